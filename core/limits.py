@@ -114,7 +114,7 @@ SCHEDULE_RUNS_TRIM_COUNT = 20
 SCHEDULE_SPANS_MAX = 16
 
 # --- Gathered calls -----------------------------------------------------------------------------
-# Inputs that one run gets, by their number and by their size together.
+# The maximum number and total size of the inputs in one batch.
 COALESCED_COUNT_MAX = 1_000
 COALESCED_BYTES_MAX = 1 * MIB
 # A call waits at most so long for others.

@@ -16,7 +16,7 @@ from perdure.engine.commands.commands import (
     Effects,
     Invoke,
     Kill,
-    LeaveRun,
+    LeaveInvocation,
     PeerDataLoss,
     RequestResult,
     Signal,
@@ -49,7 +49,7 @@ Message = (
     | RequestResult
     | StreamMessage
     | PoolMessage
-    | LeaveRun
+    | LeaveInvocation
 )
 
 

@@ -35,7 +35,7 @@ from perdure.engine.invocations import notifications
 from perdure.engine.invocations.accept import accept_call
 from perdure.engine.invocations.admission import ALREADY_INVOKED, add_attacher, is_second_start
 from perdure.engine.invocations.callers import encode_completion
-from perdure.engine.invocations.coalesced_callers import reported_callee, run_of_call
+from perdure.engine.invocations.coalesced_callers import invocation_of_call, reported_callee
 from perdure.engine.invocations.completions import attach_workflow, awaits_results
 from perdure.engine.invocations.journal_commands import attach_target, make_child
 from perdure.engine.invocations.workflow_uses import resolve_key
@@ -211,14 +211,14 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
             pass  # the caller gets the result when the invocation ends
 
 
-def _has_input(context: ApplyContext, call: Invoke, run: InvocationId) -> bool:
-    """Returns whether a run has the input of a call. If it was lost, it may have restarted."""
+def _has_input(context: ApplyContext, call: Invoke, callee: InvocationId) -> bool:
+    """Returns whether the callee has a call's input. If it was lost, it may have restarted."""
     if call.coalescing is None or call.sink is None:
         return True
     if context.store.apply_version >= LIFECYCLE:  # the caller's earlier runs have their own rows
-        return any(sink == call.sink for _, sink in context.store.attachers.scan(run))
+        return any(sink == call.sink for _, sink in context.store.attachers.scan(callee))
     suffix = attacher_suffix(call.sink.caller, call.sink.completion_id)
-    return context.store.attachers.get(run, suffix) is not None
+    return context.store.attachers.get(callee, suffix) is not None
 
 
 def _is_run_of_another(spec: Spec, request: RequestResult) -> bool:
@@ -258,10 +258,11 @@ def _result_request(
                 callee = reported_callee(context.store, caller, id_completion)
                 return None if callee is None else Attach(callee, sink, True)
             child = make_child(caller, spec, entry.call, call, sink, 0)
-            run = run_of_call(context.store, caller, entry.call, id_completion) or child.id
+            known = invocation_of_call(context.store, caller, entry.call, id_completion)
+            callee = known or child.id
             # If this partition has lost records, the call may have ended and been deleted since.
             # Then it must not run again.
-            return RequestResult(run, sink, True, None if context.store.lost_epoch else child)
+            return RequestResult(callee, sink, True, None if context.store.lost_epoch else child)
         case MessageType.ATTACH_INVOCATION_COMMAND:
             attach = pb.AttachInvocationCommandMessage.FromString(entry.payload)
             kind = MessageType.ATTACH_INVOCATION_COMPLETION
@@ -277,7 +278,7 @@ def _result_request(
 
 
 def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult | None:
-    """Returns a request for the id of the run that has a gathered call.
+    """Returns a request for the id of the shared invocation that a call has joined.
 
     The answer comes after all messages that aren't lost. So it only counts if the id is lost, and
     is that of the call then.

@@ -23,7 +23,7 @@ from perdure.engine.commands.erasure_commands import (
 )
 from perdure.engine.invocations import cancellation
 from perdure.engine.invocations.callers import encode_completion
-from perdure.engine.invocations.children import children, joined_runs
+from perdure.engine.invocations.children import children, joined_invocations
 from perdure.engine.invocations.workflow_uses import is_superseded, use_id_of
 from perdure.engine.objects import drop_object
 from perdure.engine.outcomes import ERASED
@@ -243,7 +243,7 @@ def _delete(context: ApplyContext, command: Erase, row: Invocation) -> None:
     if not isinstance(row, Scheduled | Inboxed):
         for child in children(context, target, row.progress):
             context.send(child, _forward(command, child, target))
-        for shared in joined_runs(context, target):
+        for shared in joined_invocations(context, target):
             context.send(shared, _forward(command, shared, target, is_joined=True))
     is_complete = context.store.apply_version >= COMPLETE_ERASURE
     if is_complete and spec.target.kind == HandlerKind.WORKFLOW_SHARED:

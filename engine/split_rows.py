@@ -168,10 +168,10 @@ def _object_partition_key(split: Split, group: bytes) -> int:
     return key_partition_key(names[1] if scope is None else scope)
 
 
-def _by_run(split: Split, table: TableId) -> Iterator[ChildRow]:
+def _by_stored_invocation(split: Split, table: TableId) -> Iterator[ChildRow]:
     for key, value in split.rows(table):
-        run = msgspec.msgpack.decode(value)[0]  # of an ``OpenGroup`` or a ``KeyHolder``
-        yield split.child_of(partition_key_of(run), key), key, value
+        invocation = msgspec.msgpack.decode(value)[0]  # of an ``OpenGroup`` or a ``KeyHolder``
+        yield split.child_of(partition_key_of(invocation), key), key, value
 
 
 def _streams(split: Split) -> Iterator[tuple[Stream, ChildRow]]:
@@ -287,8 +287,8 @@ DIVISIONS: dict[int, Division] = {
     TableId.PARKED: _by(_source_partition),
     TableId.INVOKED_ORDER: _by(_trailing_invocation),
     TableId.INVOKED_COUNTS: _count_invoked,
-    TableId.GATHERING: _by_run,
-    TableId.UNIQUE: _by_run,
+    TableId.GATHERING: _by_stored_invocation,
+    TableId.UNIQUE: _by_stored_invocation,
     TableId.GATHERED: _by(_leading_invocation),
     TableId.JOINED: _by(_leading_invocation),
     TableId.CALLS: _by(_leading_invocation),

@@ -37,7 +37,7 @@ from perdure.engine.commands.commands import (
     Ingest,
     Invoke,
     Kill,
-    LeaveRun,
+    LeaveInvocation,
     Move,
     PatchState,
     Pause,
@@ -82,7 +82,7 @@ from perdure.engine.commands.stream_commands import (
 from perdure.engine.invocations import cancellation, completions, ending, pausing, pools
 from perdure.engine.invocations.accept import accept_call, apply_slot_decision
 from perdure.engine.invocations.attempts import apply_effects
-from perdure.engine.invocations.coalesced_callers import leave_run
+from perdure.engine.invocations.coalesced_callers import leave_invocation
 from perdure.engine.invocations.idempotent_signals import signal_once
 from perdure.engine.invocations.invocation_streams import open_stream
 from perdure.engine.invocations.journal_writer import build_invoked_index
@@ -285,8 +285,8 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             return sources.apply_command(context, command)
         case AttachWorkflow():
             completions.attach_workflow(context, command)
-        case LeaveRun():
-            leave_run(context, command)
+        case LeaveInvocation():
+            leave_invocation(context, command)
         case Erase() | EraseState() | ErasePool() | ScheduleScrub():
             erasure.apply_command(context, command)
         case DataLoss():

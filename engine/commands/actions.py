@@ -144,8 +144,8 @@ class HookCalled(msgspec.Struct, frozen=True):
     event: str
 
 
-class RunCoalesced(msgspec.Struct, frozen=True):
-    """A run has started with what ``count`` calls have gathered. Only for statistics."""
+class CallsCoalesced(msgspec.Struct, frozen=True):
+    """An invocation that ``count`` calls share has started. Only for statistics."""
 
     target: Target
     count: int
@@ -196,7 +196,7 @@ Action = (
     | ScheduleChanged
     | RunCounted
     | HookCalled
-    | RunCoalesced
+    | CallsCoalesced
     | CallRejected
     | SubscriptionsChanged
     | SourcePartitionChanged
@@ -223,25 +223,26 @@ class OperatorResult(Enum):
 class Accepted(msgspec.Struct, frozen=True):
     """A new invocation was accepted. ``execute_at_ms`` 0: it runs immediately.
 
-    ``run``: the invocation that takes the input, if the call has joined others.
+    ``invocation`` is the invocation that receives the input, if the call shares it with others.
     """
 
     execute_at_ms: int
-    run: InvocationId | None = None
+    invocation: InvocationId | None = None
 
 
 class Existing(msgspec.Struct, frozen=True):
     """An invocation with this id exists already.
 
     ``result`` and ``expires_at_ms`` are set if it has completed. ``is_repeat``: the same request
-    created it, and was sent again because its response was lost. ``run``: as in ``Accepted``.
+    created it, and was sent again because its response was lost. ``invocation`` has the same
+    meaning as in ``Accepted``.
     """
 
     execute_at_ms: int
     result: Result | None
     expires_at_ms: int
     is_repeat: bool = False
-    run: InvocationId | None = None
+    invocation: InvocationId | None = None
 
 
 class Rejected(msgspec.Struct, frozen=True):

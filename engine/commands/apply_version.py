@@ -48,7 +48,7 @@ RULE_SET = 3
 SHARED_POOLS = 4
 """Handlers share pools. Pools have rates, urgencies, weights and bounded queues."""
 COALESCING = 4
-"""Calls gather until one run takes them."""
+"""Debounced and batched calls share one invocation."""
 SOURCES = 4
 """Subscriptions turn records of other systems into invocations."""
 STREAM_WRITERS = 4

@@ -66,7 +66,7 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
 class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
     """Claims an idempotency key for a call with a unique key.
 
-    The outcome is ``Accepted``, whose ``run`` is the call that now has the claim.
+    The outcome is ``Accepted``, whose ``invocation`` is the call that now has the claim.
 
     Attributes:
         key: The ID that a plain call with this idempotency key would have.
@@ -440,12 +440,12 @@ class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
     stop_reason: str = ""
 
 
-class LeaveRun(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=False):
-    """Takes calls of a caller out of a gathered run. The last one ends the run.
+class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=False):
+    """Removes a caller's calls from a shared invocation, which ends if no others remain.
 
     Attributes:
-        cancel_count: How often the caller has cancelled a call with the id of the run. 0 means that
-            it was killed, unless ``first_discarded`` is set.
+        cancel_count: How often the caller has cancelled a call with this id. 0 means that it was
+            killed, unless ``first_discarded`` is set.
         since_lsn: Calls from runs that were accepted before this LSN stay. 0 before version 7.
         first_discarded: The caller is rerun, and cancels its calls from this completion id on.
     """
@@ -510,7 +510,7 @@ Command = (
     | ErasureCommand
     | StreamCommand
     | SourceCommand
-    | LeaveRun
+    | LeaveInvocation
 )
 
 _ENCODER = msgspec.msgpack.Encoder()

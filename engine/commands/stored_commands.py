@@ -7,7 +7,7 @@ apply version is raised, it therefore leaves out the fields that older releases 
 import msgspec
 
 from perdure.engine.commands.apply_version import APPLY_VERSION
-from perdure.engine.commands.commands import Command, Invoke, LeaveRun, encode_command
+from perdure.engine.commands.commands import Command, Invoke, LeaveInvocation, encode_command
 from perdure.engine.commands.erasure_commands import Erase
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FlowControl, Source
@@ -18,7 +18,7 @@ _LAST_FIELDS: dict[type, dict[int, str]] = {
     CoalescingOptions: {5: "takes_lists", 6: "on_conflict"},
     Source: {6: "request"},
     FlowControl: {6: "pools"},
-    LeaveRun: {6: "cancel_count"},
+    LeaveInvocation: {6: "cancel_count"},
     Erase: {6: "object"},
 }
 

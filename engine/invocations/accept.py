@@ -54,7 +54,7 @@ def _admit(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
     else:
         outcome = _accept_coalesced(context, command, options)
     if command.source.kind != SourceKind.INGRESS and not isinstance(outcome, Rejected):
-        prevent_rejection(context, outcome.run or command.id)
+        prevent_rejection(context, outcome.invocation or command.id)
     return outcome
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.apply_version import COMPLETE_ERASURE
-from perdure.engine.commands.commands import Cancel, Kill, LeaveRun
+from perdure.engine.commands.commands import Cancel, Kill, LeaveInvocation
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.invocations.transition_types import ContinueHandover, RerunHandover, Termination
 from perdure.engine.outcomes import ERASED
@@ -17,7 +17,7 @@ from perdure.engine.tables.invocations import (
     Spec,
     origin_of,
 )
-from perdure.engine.tables.journal import Entry, completion_suffix, run_of_suffix
+from perdure.engine.tables.journal import Entry, completion_suffix, parse_joined_suffix
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.workflow_uses import handler_kind
@@ -30,7 +30,7 @@ def children(
 ) -> Iterator[InvocationId]:
     """Yields all invocations that were called, including one-way calls.
 
-    Debounced and batched calls are omitted, because their runs may have other callers.
+    Debounced and batched calls are omitted, because their invocations may have other callers.
     """
     for index in range(1, progress.journal_length):
         entry = context.store.journal.get(target, index_suffix(index))
@@ -39,10 +39,10 @@ def children(
             yield child
 
 
-def joined_runs(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
-    """Returns the debounced or batched runs that include calls from this invocation."""
+def joined_invocations(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
+    """Returns the shared invocations that this invocation's calls have joined."""
     rows = context.store.notifications.scan(target)
-    return [run for suffix, _ in rows if (run := run_of_suffix(suffix)) is not None]
+    return [shared for suffix, _ in rows if (shared := parse_joined_suffix(suffix)) is not None]
 
 
 def callees(entries: Iterable[Entry]) -> dict[int, InvocationId]:
@@ -96,8 +96,8 @@ def kill_all(end: Termination) -> None:
         return
     for child in () if is_erased else children(context, end.id, end.progress):
         context.send(child, Kill(child))
-    for run in joined_runs(context, end.id):
-        context.send(run, LeaveRun(run, end.id, 0, first_own_lsn(end.spec)))
+    for shared in joined_invocations(context, end.id):
+        context.send(shared, LeaveInvocation(shared, end.id, 0, first_own_lsn(end.spec)))
 
 
 def detach(handover: ContinueHandover) -> None:
@@ -121,8 +121,9 @@ def keep_or_cancel(rerun: RerunHandover) -> None:
     for entry in rerun.journal[rerun.command.cut :]:
         if (child := _child_to_repeat(entry)) is not None:
             context.send(child, Cancel(child, CancelReason.PARENT))
-    for run in joined_runs(context, rerun.id):
-        context.send(run, LeaveRun(run, rerun.id, 0, first_own_lsn(old), rerun.last_completion + 1))
+    for shared in joined_invocations(context, rerun.id):
+        leave = LeaveInvocation(shared, rerun.id, 0, first_own_lsn(old), rerun.last_completion + 1)
+        context.send(shared, leave)
 
 
 def _child_to_repeat(entry: Entry) -> InvocationId | None:

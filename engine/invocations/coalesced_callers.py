@@ -1,14 +1,14 @@
-"""Lets callers leave the run that has their inputs.
+"""Lets callers leave an invocation that they share with others.
 
-A handler that is cancelled also cancels its calls: its SDK sends the cancel signal to the ids that
-it has. Gathered calls share the id of their run. So a caller only leaves the run, and the last one
-ends it.
+When a handler is cancelled, its SDK sends the cancel signal to the invocation id of each of its
+calls. Debounced, batched and unique calls share that id with other callers. The cancelled handler
+therefore only leaves the shared invocation, which ends when its last caller has left.
 """
 
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.apply_version import LIFECYCLE, RUNS
-from perdure.engine.commands.commands import Complete, LeaveRun
+from perdure.engine.commands.commands import Complete, LeaveInvocation
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.cancellation import cancel, kill
 from perdure.engine.invocations.coalescing import take_out
@@ -17,7 +17,7 @@ from perdure.engine.tables.invocations import CallerSink, CancelReason, Schedule
 from perdure.engine.tables.journal import (
     CallInfo,
     completion_suffix,
-    run_suffix,
+    joined_suffix,
     unpack_notification,
 )
 from perdure.engine.tables.keys import index_suffix
@@ -28,21 +28,21 @@ from perdure.proto.frames import MessageType
 _CALL = MessageType.CALL_COMPLETION
 
 
-def note_run(context: ApplyContext, command: Complete) -> None:
-    """Notes in which run a call of the invocation is, so that a cancellation leaves it."""
+def note_joined(context: ApplyContext, command: Complete) -> None:
+    """Records which shared invocation a call has joined, so that a cancellation can leave it."""
     message = pb.NotificationMessage.FromString(command.payload)
-    run = parse_invocation_id(message.invocation_id)
-    known, suffix = context.store.notifications, run_suffix(run)
+    shared = parse_invocation_id(message.invocation_id)
+    known, suffix = context.store.notifications, joined_suffix(shared)
     if known.get(command.sink.caller, suffix) is None:
         known.put(command.sink.caller, suffix, 0)
 
 
-def run_of_call(
+def invocation_of_call(
     store: PartitionStore, caller: InvocationId, info: CallInfo, id_completion: int
 ) -> InvocationId | None:
-    """Returns the invocation that has the input of a call, as far as its caller knows it.
+    """Returns the invocation that received a call's input, or None if the caller doesn't know yet.
 
-    ``id_completion``: the completion with the id.
+    ``id_completion`` identifies the completion that reports the invocation's id.
     """
     return info.child if info.coalescing is None else reported_callee(store, caller, id_completion)
 
@@ -59,12 +59,12 @@ def reported_callee(
     return parse_invocation_id(pb.NotificationMessage.FromString(entry.payload).invocation_id)
 
 
-def leave_run(context: ApplyContext, command: LeaveRun) -> None:
+def leave_invocation(context: ApplyContext, command: LeaveInvocation) -> None:
     """Takes calls out of a shared invocation, or ends it if it has no others."""
-    store, run = context.store, command.id
+    store, shared = context.store, command.id
     calls = {
         suffix: sink
-        for suffix, sink in store.attachers.scan(run)
+        for suffix, sink in store.attachers.scan(shared)
         if sink.type != MessageType.ATTACH_INVOCATION_COMPLETION
     }
     is_killed = not command.cancel_count and not command.first_discarded
@@ -73,27 +73,27 @@ def leave_run(context: ApplyContext, command: LeaveRun) -> None:
         return
     if len(leaving) == len(calls):
         if is_killed:
-            kill(context, run)
+            kill(context, shared)
         else:
-            cancel(context, run, CancelReason.ABANDONED)
+            cancel(context, shared, CancelReason.ABANDONED)
         return
     for suffix, sink in leaving.items():
-        store.attachers.delete(run, suffix)
+        store.attachers.delete(shared, suffix)
         if sink.type == _CALL and not is_killed:
             context.send(sink.caller, encode_completion(sink, CANCELED))
-    row = store.invocations.get(run)
+    row = store.invocations.get(shared)
     if isinstance(row, Scheduled) and row.group:
-        take_out(context, run, row.group, {*leaving})
+        take_out(context, shared, row.group, {*leaving})
 
 
 def _select_leaving(
-    store: PartitionStore, command: LeaveRun, calls: dict[bytes, CallerSink]
+    store: PartitionStore, command: LeaveInvocation, calls: dict[bytes, CallerSink]
 ) -> dict[bytes, CallerSink]:
-    """Returns the calls that leave. Those that the caller made before it continued as new stay.
+    """Returns the calls that leave. Calls made before the caller continued as new always stay.
 
-    A cancellation doesn't say which call it is for. So those of one caller leave together, when it
-    has cancelled as many as it has in the run. A handler that is cancelled does so with the calls
-    that it waits for, and leaves one-way calls alone.
+    A cancellation doesn't identify the call that it is meant for. A caller's calls therefore leave
+    together, once it has sent as many cancellations as it has calls in the shared invocation. A
+    cancelled handler cancels only the calls that it awaits, so its one-way calls stay.
     """
     own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
     since_lsn = command.since_lsn if store.apply_version >= LIFECYCLE else 0

@@ -11,7 +11,7 @@ from perdure.engine.invocations.accept import start_scheduled
 from perdure.engine.invocations.admission import add_attacher, add_early_notification
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.cancellation import cancel
-from perdure.engine.invocations.coalesced_callers import note_run
+from perdure.engine.invocations.coalesced_callers import note_joined
 from perdure.engine.invocations.ending import expire
 from perdure.engine.invocations.journal_writer import deliver_notification
 from perdure.engine.invocations.key_claims import on_call_timer
@@ -63,7 +63,7 @@ def complete(context: ApplyContext, command: Complete) -> None:
         return  # after a loss, calls may run twice; only the first result counts
     _notify(context, sink.caller, row, entry, key)
     if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:  # only gathered calls wait for it
-        note_run(context, command)
+        note_joined(context, command)
 
 
 def signal(context: ApplyContext, command: Signal) -> None:

@@ -28,7 +28,7 @@ from perdure.engine.commands.commands import (
     AttachWorkflow,
     Cancel,
     Invoke,
-    LeaveRun,
+    LeaveInvocation,
     Signal,
 )
 from perdure.engine.commands.effects import Append
@@ -53,7 +53,7 @@ from perdure.engine.tables.invocations import (
     Success,
     Target,
 )
-from perdure.engine.tables.journal import CallInfo, run_suffix
+from perdure.engine.tables.journal import CallInfo, joined_suffix
 from perdure.engine.tables.timers import TimerKind
 from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto import service_pb2 as pb
@@ -161,7 +161,7 @@ def _coalesce(
     call: CallInfo,
     message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
 ) -> CoalescingOptions | None:
-    """Returns how the call joins others. The caller then learns the id of the run later."""
+    """Returns how the call joins others. The caller then learns the invocation's id later."""
     if call.coalescing is None:
         return None
     completion_id = message.invocation_id_notification_idx
@@ -340,12 +340,12 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
 
 def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: bool) -> bool:
     """Cancels a call. Returns False if the partition still needs a plain signal for that."""
-    context, suffix = invocation.context, run_suffix(target)
+    context, suffix = invocation.context, joined_suffix(target)
     cancel_count = context.store.notifications.get(invocation.id, suffix)
     if cancel_count is not None:  # other calls may share the target
         context.store.notifications.put(invocation.id, suffix, cancel_count + 1)
         since_lsn = first_own_lsn(invocation.spec)
-        context.send(target, LeaveRun(target, invocation.id, cancel_count + 1, since_lsn))
+        context.send(target, LeaveInvocation(target, invocation.id, cancel_count + 1, since_lsn))
         return True
     if context.store.apply_version < LIFECYCLE:
         return False

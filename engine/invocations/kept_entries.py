@@ -16,9 +16,9 @@ from perdure.engine.tables.invocations import Spec
 from perdure.engine.tables.journal import (
     Entry,
     completion_suffix,
+    joined_suffix,
     named_signal_suffix,
     pack_notification,
-    run_suffix,
     signal_suffix,
 )
 from perdure.engine.tables.keys import index_suffix
@@ -160,8 +160,8 @@ def write_journal(
             continue
         message = parse_notification(entry)
         if message.completion_id in gathered and message.WhichOneof("result") == "invocation_id":
-            run = parse_invocation_id(message.invocation_id)
-            context.store.notifications.put(target, run_suffix(run), 0)
+            shared = parse_invocation_id(message.invocation_id)
+            context.store.notifications.put(target, joined_suffix(shared), 0)
         match message.WhichOneof("id"):
             case "signal_idx":
                 suffix = signal_suffix(message.signal_idx)

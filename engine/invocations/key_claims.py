@@ -67,7 +67,7 @@ def _look_up(context: ApplyContext, command: ClaimKey) -> Existing | None:
     invocation = find_joined(store, command.previous) or command.previous
     row = store.invocations.get(invocation)
     if row is not None:
-        return replace(describe_existing(store, invocation, row), run=invocation)
+        return replace(describe_existing(store, invocation, row), invocation=invocation)
     if command.call is None:
         context.send(command.key, replace(command, is_lookup=False))
     return None

@@ -43,7 +43,7 @@ def release_key(end: Termination) -> None:
     if holder.successor is None:
         store.unique.delete(key)
     elif holder.successor == end.id:
-        store.unique.put(key, KeyHolder(holder.run))
+        store.unique.put(key, KeyHolder(holder.invocation))
     else:
         store.unique.put(key, KeyHolder(holder.successor))
         row = store.invocations.get(holder.successor)

@@ -1,7 +1,7 @@
-"""Admits calls with a unique key: they join the invocation that holds it, or replace it.
+"""Admits calls with a unique key, which either join or replace the key's holder.
 
-As with gathered calls, every caller is attached to the run and can leave it
-(``coalesced_callers.py``). ``key_holders.py`` passes the key on when its holder ends.
+As with debounced and batched calls, every caller is attached to the shared invocation and can leave
+it (see ``coalesced_callers.py``). ``key_holders.py`` passes the key on when its holder ends.
 """
 
 from msgspec.structs import replace
@@ -41,73 +41,73 @@ def accept_unique_call(
         return _repeat(context, command, options, known)
     holder = store.unique.get(options.group)
     if holder is None:
-        run = command.id
+        shared = command.id
         outcome = accept(context, replace(command, sink=None))
         if isinstance(outcome, Rejected):
             return outcome
-        store.unique.put(options.group, KeyHolder(run))
-    elif command.sink is not None and _is_from(command, holder.run):
+        store.unique.put(options.group, KeyHolder(shared))
+    elif command.sink is not None and _is_from(command, holder.invocation):
         _send_id(context, options, command.id)
         context.send(command.sink.caller, encode_completion(command.sink, CALLS_ITSELF))
         return Accepted(0, command.id)
     else:
-        run = _resolve_conflict(context, command, options, holder)
-    record_call(context, command, options, run)
-    _send_id(context, options, run)
-    add_caller(context, run, command.sink or options.notified)
-    row = store.invocations.get(run)
+        shared = _resolve_conflict(context, command, options, holder)
+    record_call(context, command, options, shared)
+    _send_id(context, options, shared)
+    add_caller(context, shared, command.sink or options.notified)
+    row = store.invocations.get(shared)
     assert row is not None
     if row.spec.completion_retention_ms < command.completion_retention_ms:
         spec = replace(row.spec, completion_retention_ms=command.completion_retention_ms)
-        store.invocations.put(run, replace(row, spec=spec))
-    return Accepted(row.spec.execute_at_ms, run)
+        store.invocations.put(shared, replace(row, spec=spec))
+    return Accepted(row.spec.execute_at_ms, shared)
 
 
 def _resolve_conflict(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, holder: KeyHolder
 ) -> InvocationId:
-    """Returns the run that a call joins, or makes the call the holder's successor."""
+    """Returns the invocation that a call joins, or makes the call the holder's successor."""
     store = context.store
-    # A run that sends its own next one neither joins nor cancels itself, nor replaces a newer call.
-    is_own = _is_from(command, holder.run)
+    # A holder that sends its own successor doesn't join or cancel itself, or replace a newer call.
+    is_own = _is_from(command, holder.invocation)
     replaces = options.on_conflict == OnConflict.REPLACE and not is_own
     if holder.successor is not None:
         if not replaces:
             return holder.successor
         cancel(context, holder.successor, CancelReason.REPLACED)
-    elif not (replaces or is_own or is_cancelling(store, holder.run)):
-        return holder.run
+    elif not (replaces or is_own or is_cancelling(store, holder.invocation)):
+        return holder.invocation
     due_ms = command.execute_at_ms or context.now_ms
     accept(context, replace(command, sink=None, execute_at_ms=due_ms))
     store.timers.delete(timer_key(due_ms, TimerKind.START, command.id, 0))
-    store.unique.put(options.group, KeyHolder(holder.run, command.id))
+    store.unique.put(options.group, KeyHolder(holder.invocation, command.id))
     if replaces:
-        cancel(context, holder.run, CancelReason.REPLACED, is_awaited=True)
+        cancel(context, holder.invocation, CancelReason.REPLACED, is_awaited=True)
     return command.id
 
 
 def _repeat(
-    context: ApplyContext, command: Invoke, options: CoalescingOptions, run: InvocationId
+    context: ApplyContext, command: Invoke, options: CoalescingOptions, shared: InvocationId
 ) -> Existing:
     """Answers a call that has been accepted before, and leaves the key's holder alone."""
-    row = context.store.invocations.get(run)
+    row = context.store.invocations.get(shared)
     # Before apply version 7, an invocation that is replaced before it starts leaves no row.
     existing = (
-        Existing(0, CANCELED, 0) if row is None else describe_existing(context.store, run, row)
+        Existing(0, CANCELED, 0) if row is None else describe_existing(context.store, shared, row)
     )
-    _send_id(context, options, run)
+    _send_id(context, options, shared)
     if existing.result is None:
-        add_caller(context, run, command.sink or options.notified)
+        add_caller(context, shared, command.sink or options.notified)
     elif command.sink is not None:
         context.send(command.sink.caller, encode_completion(command.sink, existing.result))
-    return replace(existing, is_repeat=True, run=run)
+    return replace(existing, is_repeat=True, invocation=shared)
 
 
-def _is_from(command: Invoke, run: InvocationId) -> bool:
-    return command.source.kind in FROM_SERVICES and command.source.invocation == run
+def _is_from(command: Invoke, shared: InvocationId) -> bool:
+    return command.source.kind in FROM_SERVICES and command.source.invocation == shared
 
 
-def _send_id(context: ApplyContext, options: CoalescingOptions, run: InvocationId) -> None:
+def _send_id(context: ApplyContext, options: CoalescingOptions, shared: InvocationId) -> None:
     if (sink := options.notified) is not None:
-        payload = notifications.invocation_id(sink.completion_id, format_invocation_id(run))
+        payload = notifications.invocation_id(sink.completion_id, format_invocation_id(shared))
         context.send(sink.caller, Complete(sink, payload, False))

@@ -111,7 +111,7 @@ def _refuse(context: ApplyContext, command: Invoke, holder: InvocationId) -> Exi
     _fail_caller(context, command, ALREADY_INVOKED)
     row = context.store.invocations.get(holder)
     assert row is not None, "the latest use exists"
-    return Existing(row.spec.execute_at_ms, ALREADY_INVOKED, 0, run=holder)
+    return Existing(row.spec.execute_at_ms, ALREADY_INVOKED, 0, invocation=holder)
 
 
 def _fail_caller(context: ApplyContext, command: Invoke, failure: Failure) -> None:

@@ -1,14 +1,14 @@
-"""Calls that gather until one run takes them.
+"""Debounced and batched calls that are waiting for their shared invocation to start.
 
 | table | key | row |
 | --- | --- | --- |
-| ``gathering`` | group | ``OpenGroup``, until its run starts |
-| ``gathered`` | id of the run, u32 number | ``CoalescedInput``, until the run of a batch starts |
-| ``joined`` | id of a call | id of the invocation that it joined, and that one's first LSN |
+| ``gathering`` | group | ``OpenGroup``, until its invocation starts |
+| ``gathered`` | id of a batch, u32 number | ``CoalescedInput``, until the batch starts |
+| ``joined`` | id of a call | id and first LSN of the invocation that it joined |
 | | digest of a unique key | id of the latest invocation with the key, if it used ``replace`` |
 
-The run is a scheduled invocation with the id of the first call. Before apply version 7, rows of
-``joined`` have no LSN.
+The shared invocation has the id of the first call, and is scheduled until it starts. Before apply
+version 7, rows of ``joined`` have no LSN.
 """
 
 import msgspec
@@ -19,16 +19,18 @@ from perdure.engine.tables.invocations import CallerSink
 
 
 class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Settings with which a call gathers with the others of its group.
+    """Determines how a call shares an invocation with the other calls in its group.
 
-    - ``group``: a digest of the handler and of what calls have in common.
-    - ``quiet_ms``: the run starts if no other call comes for so long. 0 for batches.
-    - ``wait_ms``: the run starts at most so long after the first call.
-    - ``count``: the run starts with so many calls, and gets the inputs of all. 0: it gets the last.
-    - ``notified``: the handler that made the call, and learns the id of the run.
-    - ``repeatable_ms``: the command may arrive again, so it is remembered for at least this long.
-    - ``takes_lists``: each input is an array, and the run gets their elements in one.
-    - ``on_conflict``: an ``OnConflict`` if the group is a unique key (``unique.py``), else 0.
+    Attributes:
+        group: A digest of the handler and of the value that the calls have in common.
+        quiet_ms: The invocation starts after this long without another call. 0 for batches.
+        wait_ms: The maximum time between the first call and the start of the invocation.
+        count: The number of calls that fill a batch, which receives all their inputs. If it is 0,
+            the invocation receives only the last input.
+        notified: The calling handler, which is sent the id of the shared invocation.
+        repeatable_ms: The minimum time to remember the call, because its command may arrive again.
+        takes_lists: Each input is an array, and the batch receives their concatenation.
+        on_conflict: An ``OnConflict`` if the group is a unique key (``unique.py``), otherwise 0.
     """
 
     group: bytes
@@ -77,13 +79,14 @@ class CoalescedInput(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class OpenGroup(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A group whose run hasn't started.
+    """A group of calls whose shared invocation hasn't started yet.
 
-    ``bytes``: size of the inputs in a batch. ``next_number``: of the next input. It is larger than
-    ``count`` if callers have left.
+    Attributes:
+        bytes: The total size of the inputs in a batch.
+        next_number: The number of the next input. It exceeds ``count`` if callers have left.
     """
 
-    run: InvocationId
+    invocation: InvocationId
     first_at_ms: int
     count: int = 0
     bytes: int = 0

@@ -4,7 +4,7 @@
 | --- | --- | --- |
 | ``journal`` | id, u32 index | ``Entry`` |
 | ``notifications`` | id, notification id | journal index, and whether the notification failed |
-| | id, id of a gathered run | the invocation has calls in it, and has cancelled so many |
+| | id, id of a shared invocation that it has joined | how many calls to it were cancelled |
 | | id, digest of a reusable workflow's key | how often the run has started it |
 | ``events`` | id, u32 number | ``Event``: failed attempts and the like, for people |
 | ``late_awakeables`` | id, u32 number | ``Entry`` of a signal that arrived after the end |
@@ -22,16 +22,16 @@ from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.keys import text_suffix
 
-_RUN = b"r"
+_JOINED = b"r"
 
 
 class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Child invocation and options of a call. They are determined once, when the call is recorded.
 
     ``traceparent`` continues the trace of the caller, if there is one. ``coalescing``: the call
-    joins others, and ``child`` is not the id of the run. ``flow``: scope and limit key with an
-    urgency, or with shared pools; None if the call only has what its command says. ``labels``:
-    changes to those that the child inherits.
+    joins others, and ``child`` is not the id of the shared invocation. ``flow``: scope and limit
+    key with an urgency, or with shared pools; None if the call only has what its command says.
+    ``labels``: changes to those that the child inherits.
     """
 
     child: InvocationId
@@ -111,9 +111,9 @@ def named_signal_suffix(name: str) -> bytes:
     return b"n" + text_suffix(name)
 
 
-def run_suffix(run: InvocationId) -> bytes:
-    """Returns the suffix of a gathered run in ``notifications``."""
-    return _RUN + run
+def joined_suffix(shared: InvocationId) -> bytes:
+    """Returns the suffix of a shared invocation in ``notifications``."""
+    return _JOINED + shared
 
 
 def start_count_suffix(digest: bytes) -> bytes:
@@ -121,9 +121,9 @@ def start_count_suffix(digest: bytes) -> bytes:
     return b"w" + digest
 
 
-def run_of_suffix(suffix: bytes) -> InvocationId | None:
-    """Returns the gathered run that a row of ``notifications`` names, or None."""
-    return InvocationId(suffix[len(_RUN) :]) if suffix.startswith(_RUN) else None
+def parse_joined_suffix(suffix: bytes) -> InvocationId | None:
+    """Returns the shared invocation that a row of ``notifications`` refers to, or None."""
+    return InvocationId(suffix[len(_JOINED) :]) if suffix.startswith(_JOINED) else None
 
 
 def pack_notification(index: int, failed: bool) -> int:

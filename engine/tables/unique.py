@@ -2,7 +2,7 @@
 
 | table | key | row |
 | --- | --- | --- |
-| ``unique`` | digest of the handler and the key | ``KeyHolder``, until its last run has ended |
+| ``unique`` | digest of the handler and the key | ``KeyHolder``, while the key has a holder |
 """
 
 from enum import IntEnum
@@ -22,5 +22,5 @@ class OnConflict(IntEnum):
 class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The invocation that holds a key. Its ``successor`` is Scheduled, but has no timer yet."""
 
-    run: InvocationId
+    invocation: InvocationId
     successor: InvocationId | None = None

@@ -26,12 +26,13 @@ COUNT_MIN = 2
 class CoalescingSettings(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
 ):
-    """Settings with which calls of a handler gather.
+    """Settings for debouncing or batching the calls of a handler.
 
-    With `quiet`, only the last call runs, once no other has come for so long, or `at_most` after
-    the first. With `within`, one run gets the inputs of all calls as an array, `within` after the
-    first, or once there are `count`. With `lists`, each input is an array, and the run gets their
-    elements in one. `by` separates groups. `off`: calls don't gather, whatever the code declares.
+    With `quiet`, only the last call runs, after that long without another call, or `at_most` after
+    the first. With `within`, one invocation receives the inputs of all calls as an array, `within`
+    after the first call or once there are `count`. With `lists`, each input is an array, and the
+    invocation receives their concatenation. `by` separates groups. With `off`, every call runs
+    individually, whatever the code declares.
     """
 
     by: str = ""

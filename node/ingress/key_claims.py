@@ -24,12 +24,14 @@ def claim_and_invoke(call: Invoke, pending: PendingCall | PendingSend, propose: 
     key = idempotent_invocation_id(target.service, None, target.handler, call.idempotency_key)
 
     def on_claimed(claim: ClaimKey, outcome: Outcome) -> None:
-        assert isinstance(outcome, Accepted) and outcome.run is not None
-        if outcome.run == call.id:
+        assert isinstance(outcome, Accepted) and outcome.invocation is not None
+        if outcome.invocation == call.id:
             propose(call, call.id, pending, pending.on_applied)
         elif claim.previous is None:
-            lookup = replace(claim, previous=outcome.run, is_lookup=True)
-            propose(lookup, outcome.run, pending, lambda earlier: on_looked_up(lookup, earlier))
+            lookup = replace(claim, previous=outcome.invocation, is_lookup=True)
+            propose(
+                lookup, outcome.invocation, pending, lambda earlier: on_looked_up(lookup, earlier)
+            )
         else:
             pending.id = None
             pending.reject(

@@ -153,8 +153,8 @@ class PendingCall(Pending):
             self.reject_not_running()
             return
         self.is_new = isinstance(outcome, Accepted)
-        if isinstance(outcome, Accepted | Existing) and outcome.run is not None:
-            self.id = outcome.run
+        if isinstance(outcome, Accepted | Existing) and outcome.invocation is not None:
+            self.id = outcome.invocation
         if isinstance(outcome, Existing):
             if self._handler_kind == HandlerKind.WORKFLOW_RUN and not outcome.is_repeat:
                 self._respond_result(self._rules, ALREADY_INVOKED, 0)
@@ -192,8 +192,8 @@ class PendingSend(Pending):
             outcome=outcome,
         )
         assert isinstance(outcome, Accepted | Existing)
-        if outcome.run is not None:
-            self.id = outcome.run
+        if outcome.invocation is not None:
+            self.id = outcome.invocation
         assert self.id is not None
         id_text = format_invocation_id(self.id)
         self.is_new = isinstance(outcome, Accepted) or outcome.is_repeat

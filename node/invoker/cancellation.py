@@ -10,7 +10,7 @@ from perdure.core.errors import HandlerFailed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
 from perdure.engine.commands.effects import Append, Effect, Fail
-from perdure.engine.invocations.coalesced_callers import run_of_call
+from perdure.engine.invocations.coalesced_callers import invocation_of_call
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.invocations import Invoked, Progress
@@ -94,7 +94,9 @@ def _cancel_calls(
         if entry is None or entry.call is None or entry.type != MessageType.CALL_COMMAND:
             continue
         call = pb.CallCommandMessage.FromString(entry.payload)
-        child = run_of_call(store, invocation, entry.call, call.invocation_id_notification_idx)
+        child = invocation_of_call(
+            store, invocation, entry.call, call.invocation_id_notification_idx
+        )
         result = completion_suffix(call.result_completion_id)
         if child is not None and store.notifications.get(invocation, result) is None:
             signal = pb.SendSignalCommandMessage(

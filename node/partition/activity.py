@@ -8,10 +8,10 @@ from perdure.core.limits import HISTORY_ENTRIES_MAX, KIB
 from perdure.engine.commands.actions import (
     Action,
     CallRejected,
+    CallsCoalesced,
     HookCalled,
     InvocationEnded,
     NotificationsAppended,
-    RunCoalesced,
     StartAttempt,
 )
 from perdure.engine.commands.commands import Announce, Command, Complete, FireTimers
@@ -68,7 +68,7 @@ class Activity:
                     self.hook_events[action.hook, action.event] += 1
                 elif isinstance(action, CallRejected):
                     self.rejected_calls[action.pattern] += 1
-                elif isinstance(action, RunCoalesced):
+                elif isinstance(action, CallsCoalesced):
                     handler = action.target.text()
                     self.coalesced_runs[handler] += 1
                     self.coalesced_calls[handler] += action.count

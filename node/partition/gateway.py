@@ -284,7 +284,7 @@ def find_holder(
     if workflow is not None:
         digest = group_in_latest_use(store, workflow, digest)
     holder = store.unique.get(digest)
-    return None if holder is None else holder.successor or holder.run
+    return None if holder is None else holder.successor or holder.invocation
 
 
 def find_led(

@@ -59,7 +59,7 @@ class UndecidedCalls:
 
 def _joined(outcome: Outcome) -> InvocationId | None:
     """Returns the invocation of a call that may share it with others."""
-    return outcome.run if isinstance(outcome, Accepted | Existing) else None
+    return outcome.invocation if isinstance(outcome, Accepted | Existing) else None
 
 
 def _is_repeat(outcome: Outcome) -> bool:

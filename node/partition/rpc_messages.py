@@ -171,10 +171,10 @@ def encode_outcome(outcome: Outcome) -> Applied:
     """Returns the message for an outcome of another node's command."""
     match outcome:
         case Accepted():
-            return Applied(accepted=outcome.execute_at_ms, run=outcome.run)
+            return Applied(accepted=outcome.execute_at_ms, run=outcome.invocation)
         case Existing():
             fields = (outcome.execute_at_ms, outcome.result, outcome.expires_at_ms)
-            return Applied(existing=(*fields, outcome.is_repeat), run=outcome.run)
+            return Applied(existing=(*fields, outcome.is_repeat), run=outcome.invocation)
         case Rejected():
             return Applied(refused=(outcome.pool, outcome.pattern, outcome.retry_after_ms))
         case OperatorResult():

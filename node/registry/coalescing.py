@@ -35,7 +35,7 @@ class CoalescingRule:
 
     @property
     def is_batch(self) -> bool:
-        """True if a run gets the inputs of all calls, and not only the last."""
+        """True if an invocation gets the inputs of all calls, and not only the last."""
         return self.settings.count > 0
 
     def find_problem(self, *, has_idempotency_key: bool, is_delayed: bool) -> str | None:
@@ -53,7 +53,7 @@ class CoalescingRule:
         """Returns the partition key of a call's group, and how the call joins it.
 
         Calls in different scopes, or with different limit keys, count for different limits. So they
-        don't share a run.
+        don't share an invocation.
 
         Raises:
             BadRequest: the input can't be part of a batch.

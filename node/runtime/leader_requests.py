@@ -28,9 +28,9 @@ TRANSIENT = (PartitionUnavailable, Unreachable, Overloaded)
 _REPEATABLE = (Invoke, ClaimKey, SignalOnce)
 
 
-def run_of(command: Invoke, outcome: Outcome) -> InvocationId:
+def invocation_of(command: Invoke, outcome: Outcome) -> InvocationId:
     """Returns the invocation that has the input of a call."""
-    joined = outcome.run if isinstance(outcome, Accepted | Existing) else None
+    joined = outcome.invocation if isinstance(outcome, Accepted | Existing) else None
     return command.id if joined is None else joined
 
 

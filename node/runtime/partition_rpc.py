@@ -43,9 +43,9 @@ from perdure.node.runtime.leader_requests import (
     as_outcome_unknown,
     find_confirmed,
     find_confirmed_holder,
+    invocation_of,
     not_found,
     propose_once,
-    run_of,
 )
 
 _Ticket = tuple[Writer, int]
@@ -78,7 +78,7 @@ class PartitionRpc:
 
         def applied(outcome: Outcome) -> None:
             if request.is_awaited and isinstance(outcome, Accepted) and isinstance(command, Invoke):
-                id = run_of(command, outcome)
+                id = invocation_of(command, outcome)
                 self._respond_with_result(
                     leader, id, outcome, (peer.writer, request.ticket), respond
                 )

@@ -70,11 +70,11 @@ from perdure.node.runtime.leader_requests import (
     as_outcome_unknown,
     find_confirmed,
     find_confirmed_holder,
+    invocation_of,
     is_repeatable,
     make_repeatable,
     not_found,
     propose_once,
-    run_of,
 )
 
 # A leader pushes a result that wasn't ready in time for its response. The caller waits this long
@@ -329,7 +329,7 @@ class RoutedGateway:
                     self._report(command, outcome, sent.pushed.result, on_applied)
                 elif response.will_push and isinstance(command, Invoke):
                     self._report_promise(
-                        run_of(command, outcome), node, ticket, outcome, on_applied
+                        invocation_of(command, outcome), node, ticket, outcome, on_applied
                     )
                 else:
                     self._report(command, outcome, response.result, on_applied)
@@ -385,7 +385,7 @@ class RoutedGateway:
         if result is None or not isinstance(command, Invoke):
             on_applied(outcome)
             return
-        id = run_of(command, outcome)
+        id = invocation_of(command, outcome)
         self._early_results[id] = result  # in case ``on_applied`` calls ``wait``
         on_applied(outcome)
         self._early_results.pop(id, None)

@@ -39,7 +39,7 @@ _RESERVED = ("x-restate-", "x-perdure-", "restate.")
 class Callee(msgspec.Struct, frozen=True):
     """The handler that a subscription calls, as it is registered now.
 
-    ``coalescing_rule``: set if one run takes several records. ``pools``: those that its calls
+    ``coalescing_rule``: set if records share an invocation. ``pools``: those that its calls
     enter.
     """
 

@@ -1,4 +1,4 @@
-"""Calls that gather: one run takes the last input, or all of them, and each input is in one run."""
+"""Debouncing and batching: calls share an invocation, and each input belongs to exactly one."""
 
 import json
 import random
@@ -12,7 +12,7 @@ from tests.engine.test_sources import Subscribed
 
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.limits import COALESCED_BYTES_MAX
-from perdure.engine.commands.actions import Accepted, Existing, RunCoalesced
+from perdure.engine.commands.actions import Accepted, CallsCoalesced, Existing
 from perdure.engine.commands.apply_version import COALESCING
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Cancel, Invoke, Kill, Restart
@@ -43,45 +43,45 @@ def submit(harness: EngineHarness, command: Invoke) -> Accepted | Existing:
 
 
 def send(harness: EngineHarness, body: bytes, gather: CoalescingOptions) -> InvocationId:
-    """Submits a client's call, and returns the run that has its input."""
+    """Submits a client's call, and returns the invocation that has its input."""
     outcome = submit(harness, make(harness, body, gather))
     assert isinstance(outcome, Accepted)
-    assert outcome.run is not None
-    return outcome.run
+    assert outcome.invocation is not None
+    return outcome.invocation
 
 
-def input_of(harness: EngineHarness, run: InvocationId) -> bytes:
-    _, entry = harness.entries(run)[0]
+def input_of(harness: EngineHarness, shared: InvocationId) -> bytes:
+    _, entry = harness.entries(shared)[0]
     return pb.InputCommandMessage.FromString(entry.payload).value.content
 
 
 def test_last_input_runs_after_quiet_time() -> None:
     harness = EngineHarness()
-    run = send(harness, b"1", LAST)
+    shared = send(harness, b"1", LAST)
     harness.advance(4_999)
-    assert send(harness, b"2", LAST) == run
+    assert send(harness, b"2", LAST) == shared
     harness.advance(4_999)
-    assert harness.status(run) == "scheduled"
+    assert harness.status(shared) == "scheduled"
     harness.advance(1)
-    assert harness.status(run) == "invoked"
-    assert input_of(harness, run) == b"2"
-    assert RunCoalesced(e.SERVICE, 2) in harness.take_actions()
-    assert send(harness, b"3", LAST) != run
+    assert harness.status(shared) == "invoked"
+    assert input_of(harness, shared) == b"2"
+    assert CallsCoalesced(e.SERVICE, 2) in harness.take_actions()
+    assert send(harness, b"3", LAST) != shared
     harness.check()
 
 
-def test_calls_put_off_a_run_only_up_to_the_limit() -> None:
+def test_calls_put_off_the_start_only_up_to_the_limit() -> None:
     harness = EngineHarness()
-    runs = {send(harness, b"0", LAST)}
+    ids = {send(harness, b"0", LAST)}
     for number in range(1, 4):
         harness.advance(3_999)
-        runs.add(send(harness, b"%d" % number, LAST))
-    (run,) = runs
+        ids.add(send(harness, b"%d" % number, LAST))
+    (shared,) = ids
     harness.advance(2)
-    assert harness.status(run) == "scheduled"
+    assert harness.status(shared) == "scheduled"
     harness.advance(1)
-    assert harness.status(run) == "invoked"
-    assert input_of(harness, run) == b"3"
+    assert harness.status(shared) == "invoked"
+    assert input_of(harness, shared) == b"3"
     harness.check()
 
 
@@ -123,18 +123,18 @@ def test_repeated_commands_change_nothing() -> None:
     harness = EngineHarness()
     gather = replace(BATCH, repeatable_ms=60_000)
     first, second = make(harness, b"1", gather), make(harness, b"2", gather)
-    run = first.id
+    shared = first.id
     due_ms = harness.now_ms + 2_000
-    assert submit(harness, first) == Accepted(due_ms, run)
-    assert submit(harness, second) == Accepted(due_ms, run)
+    assert submit(harness, first) == Accepted(due_ms, shared)
+    assert submit(harness, second) == Accepted(due_ms, shared)
     assert isinstance(submit(harness, first), Existing)
-    assert submit(harness, second) == Existing(due_ms, None, 0, True, run)
+    assert submit(harness, second) == Existing(due_ms, None, 0, True, shared)
     harness.advance(2_000)
-    assert input_of(harness, run) == b"[1,2]"
-    harness.end(run, e.output())
+    assert input_of(harness, shared) == b"[1,2]"
+    harness.end(shared, e.output())
     repeated = submit(harness, second)
     assert isinstance(repeated, Existing)
-    assert (repeated.result, repeated.run) == (Success(b"ok"), run)
+    assert (repeated.result, repeated.invocation) == (Success(b"ok"), shared)
     harness.advance(e.DAY_MS)
     harness.advance(1)
     assert not harness.partitions[0].store.joined.scan(b"", 9)
@@ -142,17 +142,17 @@ def test_repeated_commands_change_nothing() -> None:
 
 
 @pytest.mark.parametrize("gather", [LAST, BATCH])
-def test_handlers_get_id_and_result_of_the_run(gather: CoalescingOptions) -> None:
-    """The callers are in other partitions than the run, and in the same one."""
+def test_handlers_get_id_and_result_of_the_shared_invocation(gather: CoalescingOptions) -> None:
+    """The callers are in other partitions than the shared invocation, and in the same one."""
     harness = EngineHarness(partition_count=2)
     callers = [harness.invoke(id=harness.new_id(partition)) for partition in (0, 1)]
     for caller in callers:
         harness.effects(caller, joining(e.call(2, harness.new_id(1), e.SERVICE, b"7"), gather))
     harness.advance(12_000)
-    (run,) = {result_text(harness.notification(caller, 2)) for caller in callers}
-    assert run.startswith("id inv_1")
+    (shared,) = {result_text(harness.notification(caller, 2)) for caller in callers}
+    assert shared.startswith("id inv_1")
     found = [id for id, _ in harness.partitions[1].store.invocations.scan(b"", 9)]
-    (started,) = (id for id in found if f"id {format_invocation_id(InvocationId(id))}" == run)
+    (started,) = (id for id in found if f"id {format_invocation_id(InvocationId(id))}" == shared)
     harness.end(InvocationId(started), e.output(b"done"))
     for caller in callers:
         assert harness.last(caller) == "value done"
@@ -172,77 +172,77 @@ def join(
     partition: int = 0,
     one_way: bool = False,
 ) -> tuple[InvocationId, InvocationId]:
-    """Lets a new handler make a call that joins others. Returns its invocation, and the run."""
+    """Lets a new handler make a call that joins others. Returns its id and the shared one."""
     caller, child = harness.invoke(id=harness.new_id(partition)), harness.new_id()
     call = e.send(1, child, e.SERVICE, body) if one_way else e.call(2, child, e.SERVICE, body)
     harness.effects(caller, joining(call, gather))
     return caller, parse_invocation_id(harness.notification(caller, 2).invocation_id)
 
 
-def cancel_call(harness: EngineHarness, caller: InvocationId, run: InvocationId) -> None:
+def cancel_call(harness: EngineHarness, caller: InvocationId, shared: InvocationId) -> None:
     """Cancels a call of a handler, as SDKs do for each one that it waits for."""
-    harness.effects(caller, e.send_signal(run, CANCEL_SIGNAL))
+    harness.effects(caller, e.send_signal(shared, CANCEL_SIGNAL))
 
 
-def count_cancels(harness: EngineHarness, run: InvocationId) -> int:
-    return harness.journal(run).count("Signal(#1)")
+def count_cancels(harness: EngineHarness, shared: InvocationId) -> int:
+    return harness.journal(shared).count("Signal(#1)")
 
 
 @pytest.mark.parametrize("partition", [0, 1])
 def test_cancelled_callers_leave_a_batch(partition: int) -> None:
     harness = EngineHarness(partition_count=2)
-    staying, run = join(harness, b"1", BATCH)
+    staying, shared = join(harness, b"1", BATCH)
     leaving, _ = join(harness, b"2", BATCH, partition=partition)
-    cancel_call(harness, leaving, run)
+    cancel_call(harness, leaving, shared)
     assert harness.last(leaving) == "failure 409 canceled"
     leaving, _ = join(harness, b"3", BATCH, partition=partition, one_way=True)
-    cancel_call(harness, leaving, run)
+    cancel_call(harness, leaving, shared)
     join(harness, b"4", BATCH)
-    assert harness.status(run) == "scheduled"
+    assert harness.status(shared) == "scheduled"
     harness.advance(2_000)
-    assert input_of(harness, run) == b"[1,4]"
-    harness.end(run, e.output(b"done"))
+    assert input_of(harness, shared) == b"[1,4]"
+    harness.end(shared, e.output(b"done"))
     assert harness.last(staying) == "value done"
     harness.check()
 
 
-def test_last_caller_ends_the_run() -> None:
+def test_last_caller_ends_the_invocation() -> None:
     harness = EngineHarness()
-    first, run = join(harness, b"1", BATCH)
+    first, shared = join(harness, b"1", BATCH)
     second, _ = join(harness, b"2", BATCH, one_way=True)
-    cancel_call(harness, second, run)
-    cancel_call(harness, first, run)
-    assert harness.status(run) == "free"
+    cancel_call(harness, second, shared)
+    cancel_call(harness, first, shared)
+    assert harness.status(shared) == "free"
     assert harness.last(first) == "failure 409 canceled"
     assert not harness.partitions[0].store.coalescing_groups.scan(b"", 9)
     harness.check()
 
 
-def test_running_run_is_cancelled_once_when_all_have_left() -> None:
+def test_running_invocation_is_cancelled_once_when_all_have_left() -> None:
     harness = EngineHarness()
     callers = [join(harness, b"1", BATCH) for _ in range(3)]
-    run = callers[0][1]
+    shared = callers[0][1]
     for number, (caller, _) in enumerate(callers):
-        assert count_cancels(harness, run) == 0
-        cancel_call(harness, caller, run)
+        assert count_cancels(harness, shared) == 0
+        cancel_call(harness, caller, shared)
         assert (harness.last(caller) == "failure 409 canceled") == (number < 2)
-    assert count_cancels(harness, run) == 1
-    harness.end(run, e.output_failure(409, "undone"))
+    assert count_cancels(harness, shared) == 1
+    harness.end(shared, e.output_failure(409, "undone"))
     assert harness.last(callers[2][0]) == "failure 409 undone"  # as with any other call
     harness.check()
 
 
 @pytest.mark.parametrize("gather", [LAST, BATCH])
-def test_clients_keep_a_run(gather: CoalescingOptions) -> None:
+def test_clients_keep_an_invocation(gather: CoalescingOptions) -> None:
     """Handlers leave before and after it has started."""
     harness = EngineHarness()
-    early, run = join(harness, b"1", gather)
+    early, shared = join(harness, b"1", gather)
     send(harness, b"2", gather)
     late, _ = join(harness, b"3", gather)
-    cancel_call(harness, early, run)
+    cancel_call(harness, early, shared)
     harness.advance(12_000)
-    cancel_call(harness, late, run)
-    assert (harness.status(run), count_cancels(harness, run)) == ("invoked", 0)
+    cancel_call(harness, late, shared)
+    assert (harness.status(shared), count_cancels(harness, shared)) == ("invoked", 0)
     harness.check()
 
 
@@ -250,41 +250,41 @@ def test_calls_of_one_handler_leave_together() -> None:
     """It has sent its id once for each call that it waits for, and keeps the one-way call."""
     harness = EngineHarness()
     gather = replace(BATCH, count=9)
-    caller, run = join(harness, b"1", gather)
+    caller, shared = join(harness, b"1", gather)
     second = joining(e.call(4, harness.new_id(), e.SERVICE, b"2"), gather)
     one_way = joining(e.send(5, harness.new_id(), e.SERVICE, b"3"), gather)
     harness.effects(caller, second, one_way)
-    cancel_call(harness, caller, run)
+    cancel_call(harness, caller, shared)
     assert not harness.last(caller).startswith("failure")
-    cancel_call(harness, caller, run)
+    cancel_call(harness, caller, shared)
     assert harness.journal(caller)[-2:] == ["CallCompletion(2)", "CallCompletion(4)"]
     harness.advance(2_000)
-    assert input_of(harness, run) == b"[3]"
+    assert input_of(harness, shared) == b"[3]"
     harness.check()
 
 
-def test_other_handlers_cancel_a_run_like_operators() -> None:
+def test_other_handlers_cancel_a_batch_like_operators() -> None:
     harness = EngineHarness()
-    caller, run = join(harness, b"1", BATCH)
-    cancel_call(harness, harness.invoke(), run)
+    caller, shared = join(harness, b"1", BATCH)
+    cancel_call(harness, harness.invoke(), shared)
     assert harness.last(caller) == "failure 409 canceled"
     harness.check()
 
 
-def test_restarted_caller_leaves_the_run_alone() -> None:
+def test_restarted_caller_leaves_the_batch_alone() -> None:
     harness = EngineHarness()
-    old, run = join(harness, b"1", BATCH, one_way=True)
+    old, shared = join(harness, b"1", BATCH, one_way=True)
     harness.end(old, e.output())
     new = harness.new_id()
     harness.propose(Restart(old, new, 1, None, e.DAY_MS, e.DAY_MS), harness.partitions[0])
-    cancel_call(harness, new, run)
-    assert harness.status(run) == "scheduled"
+    cancel_call(harness, new, shared)
+    assert harness.status(shared) == "scheduled"
     harness.check()
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_callers_leave_at_random(seed: int) -> None:
-    """Each call ends once: with the result of its run, or as cancelled."""
+    """Each call ends once: with the result of its batch, or as cancelled."""
     dice, harness = random.Random(seed), EngineHarness(partition_count=2)
     gather = replace(BATCH, count=4)
     staying: dict[int, tuple[InvocationId, InvocationId]] = {}
@@ -296,19 +296,19 @@ def test_callers_leave_at_random(seed: int) -> None:
             staying[number] = join(harness, b"%d" % number, gather, partition=dice.randrange(2))
         if staying and dice.random() < 0.5:
             leaving = dice.choice([*staying])
-            caller, run = staying.pop(leaving)
-            if harness.status(run) == "scheduled":
+            caller, shared = staying.pop(leaving)
+            if harness.status(shared) == "scheduled":
                 absent.add(leaving)
-            cancel_call(harness, caller, run)
-            is_last = harness.status(run) == "invoked" and count_cancels(harness, run)
+            cancel_call(harness, caller, shared)
+            is_last = harness.status(shared) == "invoked" and count_cancels(harness, shared)
             assert is_last or harness.last(caller) == "failure 409 canceled"
         harness.advance(dice.randrange(900))
     harness.advance(2_000)
     inputs: list[int] = []
-    for run, _ in invoked(harness):
-        if harness.started(run).spec.target == e.SERVICE and (body := input_of(harness, run)):
+    for shared, _ in invoked(harness):
+        if harness.started(shared).spec.target == e.SERVICE and (body := input_of(harness, shared)):
             inputs += json.loads(body)
-            harness.end(run, e.output(b"%d" % len(inputs)))
+            harness.end(shared, e.output(b"%d" % len(inputs)))
     assert sorted(inputs) == sorted({*range(60)} - absent)
     assert all(harness.last(caller).startswith("value") for caller, _ in staying.values())
     harness.check()
@@ -317,43 +317,43 @@ def test_callers_leave_at_random(seed: int) -> None:
 def test_batch_from_before_callers_could_leave_keeps_its_inputs() -> None:
     """Its rows have fewer fields, and not all of its callers have one."""
     harness = EngineHarness()
-    run = send(harness, b"1", BATCH)
+    shared = send(harness, b"1", BATCH)
     store = harness.partitions[0].store
     (found,) = store.coalescing_groups.scan(b"", 9)
     group = msgspec.msgpack.decode(msgspec.msgpack.encode([*astuple(found[1])[:4]]), type=OpenGroup)
     store.coalescing_groups.put(BATCH.group, group)
-    store.attachers.clear(run)
-    ((suffix, _),) = store.coalesced_inputs.scan(run)
+    store.attachers.clear(shared)
+    ((suffix, _),) = store.coalesced_inputs.scan(shared)
     item = msgspec.msgpack.decode(msgspec.msgpack.encode([b"1"]), type=CoalescedInput)
-    store.coalesced_inputs.put(run, suffix, item)
+    store.coalesced_inputs.put(shared, suffix, item)
     leaving, _ = join(harness, b"2", BATCH)
-    cancel_call(harness, leaving, run)
+    cancel_call(harness, leaving, shared)
     send(harness, b"3", BATCH)
     harness.advance(2_000)
-    assert input_of(harness, run) == b"[1,3]"
+    assert input_of(harness, shared) == b"[1,3]"
     harness.check()
 
 
-def test_killed_callers_leave_the_run() -> None:
+def test_killed_callers_leave_the_batch() -> None:
     harness = EngineHarness()
-    (first, run), (second, _) = join(harness, b"1", BATCH), join(harness, b"2", BATCH)
+    (first, shared), (second, _) = join(harness, b"1", BATCH), join(harness, b"2", BATCH)
     harness.operate(Kill, first)
     harness.advance(2_000)
-    assert input_of(harness, run) == b"[2]"
+    assert input_of(harness, shared) == b"[2]"
     harness.operate(Kill, second)
-    assert harness.result(run) == KILLED
+    assert harness.result(shared) == KILLED
     harness.check()
 
 
-def test_cancelled_run_ends_for_all_callers() -> None:
+def test_cancelled_batch_ends_for_all_callers() -> None:
     harness = EngineHarness()
-    caller, run = harness.invoke(), send(harness, b"1", BATCH)
+    caller, shared = harness.invoke(), send(harness, b"1", BATCH)
     harness.effects(caller, joining(e.call(2, harness.new_id(), e.SERVICE, b"2"), BATCH))
-    harness.operate(Cancel, run)
+    harness.operate(Cancel, shared)
     assert harness.last(caller).startswith("failure 409")
-    assert harness.status(run) == "free"
+    assert harness.status(shared) == "free"
     after = send(harness, b"3", BATCH)
-    assert after != run
+    assert after != shared
     harness.advance(2_000)
     assert input_of(harness, after) == b"[3]"
     harness.check()
@@ -376,7 +376,7 @@ def test_gathered_calls_need_their_version() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_each_input_is_in_one_run(seed: int) -> None:
+def test_each_input_is_in_one_invocation(seed: int) -> None:
     """Random calls, repeats, times and cancellations in three groups."""
     dice = random.Random(seed)
     harness = EngineHarness()
@@ -386,12 +386,12 @@ def test_each_input_is_in_one_run(seed: int) -> None:
         command = make(harness, b"%d" % number, dice.choice(groups))
         outcome = submit(harness, command)
         assert isinstance(outcome, Accepted)
-        assert outcome.run is not None
-        sent[number] = command, outcome.run
+        assert outcome.invocation is not None
+        sent[number] = command, outcome.invocation
         if dice.random() < 0.3:
             repeated = submit(harness, command)
             assert isinstance(repeated, Existing)
-            assert repeated.run in (outcome.run, None)
+            assert repeated.invocation in (outcome.invocation, None)
         if dice.random() < 0.2:
             harness.advance(dice.randrange(1_500))
     harness.advance(2_000)
@@ -401,19 +401,19 @@ def test_each_input_is_in_one_run(seed: int) -> None:
         for number in json.loads(input_of(harness, InvocationId(id))):
             assert number not in found
             found[number] = InvocationId(id)
-    assert found == {number: run for number, (_, run) in sent.items()}
+    assert found == {number: shared for number, (_, shared) in sent.items()}
     harness.check()
 
 
 def test_records_of_subscriptions_join() -> None:
-    """Open invocations are counted by samples, and several samples may be in one run."""
+    """Open invocations are counted by samples, and several samples may share one."""
     harness = Subscribed(2)
     calls = [replace(harness.call(number, 0), coalescing=BATCH) for number in range(3)]
     assert harness.ingest(b"", b"3", *calls)
     assert harness.part is not None
     assert harness.part.open_count == 1
-    run = harness.id(0)
-    assert input_of(harness, run) == b"[null,null,null]"
-    harness.end(run, e.output())
+    shared = harness.id(0)
+    assert input_of(harness, shared) == b"[null,null,null]"
+    harness.end(shared, e.output())
     assert harness.part.open_count == 0
     harness.check()

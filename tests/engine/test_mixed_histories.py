@@ -150,7 +150,7 @@ class History:
         for partition in harness.partitions:
             check_indexes(partition.store)
             for key, holder in partition.store.unique.scan(b"", _ALL):
-                holders |= dict.fromkeys(filter(None, (holder.run, holder.successor)), key)
+                holders |= dict.fromkeys(filter(None, (holder.invocation, holder.successor)), key)
         assert holders == {id: row.spec.unique for id, row in running.items() if row.spec.unique}
         if checks_waits:
             check_shared_pools(harness)

@@ -119,7 +119,7 @@ def test_completed_key_starts_with_fresh_state_and_promises(h: Harness) -> None:
 
 def test_running_key_is_refused(h: Harness) -> None:
     first = h.start()
-    assert h.call(h.make(START)) == Existing(0, ALREADY_INVOKED, 0, run=first)
+    assert h.call(h.make(START)) == Existing(0, ALREADY_INVOKED, 0, invocation=first)
     parent = h.invoke()
     h.start_child(parent, 2)
     assert h.last(parent) == "failure 409 the workflow method was already invoked"
@@ -261,7 +261,7 @@ def test_turning_the_option_on_and_off(h: Harness) -> None:
     h.end(KEY_ID, e.output())
     second = h.complete()
     h.operate(Purge, KEY_ID)
-    assert h.call(h.make(ONCE)) == Existing(0, ALREADY_INVOKED, 0, run=second)
+    assert h.call(h.make(ONCE)) == Existing(0, ALREADY_INVOKED, 0, invocation=second)
     query = h.start(replace(QUERY, kind=HandlerKind.WORKFLOW_SHARED.value))
     h.effects(query, e.get_promise(1, "p"))
     assert h.last(query) == NOT_RUNNING

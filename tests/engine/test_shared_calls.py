@@ -55,7 +55,7 @@ def test_call_is_remembered_until_the_retention_ends(options: CoalescingOptions)
     harness.end(first.id, e.output())
     harness.advance(e.DAY_MS - 1)
     repeat = submit(harness, second)
-    assert isinstance(repeat, Existing) and repeat.result and repeat.run == first.id
+    assert isinstance(repeat, Existing) and repeat.result and repeat.invocation == first.id
     harness.advance(1)
     assert isinstance(submit(harness, second), Accepted)
     harness.advance(60_000)
@@ -159,11 +159,13 @@ def test_claim_lasts_as_long_as_its_call() -> None:
     harness = upgraded(2)
     home, key, other = harness.partitions[0], harness.new_id(0), harness.new_id(0)
     call = make(harness, b"1", JOIN, 1)
-    assert harness.propose(ClaimKey(key, call.id, retention_ms=e.DAY_MS), home).run == call.id
-    assert harness.propose(ClaimKey(key, other, call.id), home).run == call.id  # it is in transit
+    claim = ClaimKey(key, call.id, retention_ms=e.DAY_MS)
+    assert harness.propose(claim, home).invocation == call.id
+    # The call is in transit.
+    assert harness.propose(ClaimKey(key, other, call.id), home).invocation == call.id
     submit(harness, call)
     harness.advance(3 * e.DAY_MS)
-    assert harness.propose(ClaimKey(key, other), home).run == call.id
+    assert harness.propose(ClaimKey(key, other), home).invocation == call.id
     harness.end(call.id, e.output())
     check_nothing_is_left(harness)
 

@@ -49,20 +49,20 @@ def keys(harness: EngineHarness) -> list[bytes]:
     return [key for key, _ in harness.partitions[0].store.unique.scan(b"", 9)]
 
 
-def test_calls_join_until_the_run_has_ended() -> None:
+def test_calls_join_until_the_holder_has_ended() -> None:
     harness = upgraded(partition_count=2)
-    run = send(harness, b"1", JOIN)
-    assert harness.status(run) == "invoked"
-    assert send(harness, b"2", JOIN) == run
-    assert send(harness, b"2", replace(JOIN, group=b"other")) != run
+    shared = send(harness, b"1", JOIN)
+    assert harness.status(shared) == "invoked"
+    assert send(harness, b"2", JOIN) == shared
+    assert send(harness, b"2", replace(JOIN, group=b"other")) != shared
     caller = harness.invoke(id=harness.new_id(1))
     harness.effects(caller, joining(e.call(2, harness.new_id(), e.SERVICE, b"3"), JOIN))
     harness.deliver_messages()
-    harness.end(run, e.output(b"done"))
+    harness.end(shared, e.output(b"done"))
     harness.deliver_messages()
     assert harness.last(caller) == "value done"
     assert keys(harness) == [b"other"]
-    assert send(harness, b"4", JOIN) != run
+    assert send(harness, b"4", JOIN) != shared
     harness.check()
 
 
@@ -98,7 +98,7 @@ def test_repeated_request_never_replaces_its_successor() -> None:
     harness.check()
 
 
-def test_repeated_join_gets_the_result_of_its_own_run() -> None:
+def test_repeated_join_gets_the_result_of_its_own_invocation() -> None:
     harness = upgraded()
     first = replace(make(harness, b"1", JOIN), completion_retention_ms=0)
     second = make(harness, b"2", JOIN)
@@ -108,18 +108,18 @@ def test_repeated_join_gets_the_result_of_its_own_run() -> None:
     send(harness, b"3", JOIN)
     found = submit(harness, second)
     assert isinstance(found, Existing) and isinstance(found.result, Success)
-    assert found.run == first.id
+    assert found.invocation == first.id
 
 
 def test_cancelled_caller_leaves_and_the_last_one_cancels() -> None:
     harness = upgraded()
-    (first, run), (second, _) = join(harness, b"1", JOIN), join(harness, b"2", JOIN)
-    cancel_call(harness, first, run)
-    assert count_cancels(harness, run) == 0
-    cancel_call(harness, second, run)
-    assert count_cancels(harness, run) == 1
+    (first, shared), (second, _) = join(harness, b"1", JOIN), join(harness, b"2", JOIN)
+    cancel_call(harness, first, shared)
+    assert count_cancels(harness, shared) == 0
+    cancel_call(harness, second, shared)
+    assert count_cancels(harness, shared) == 1
     fresh = send(harness, b"3", JOIN)  # it doesn't share the cancellation
-    assert fresh != run and harness.status(fresh) == "scheduled"
+    assert fresh != shared and harness.status(fresh) == "scheduled"
     harness.check()
 
 
@@ -133,15 +133,15 @@ def test_kill_passes_the_key_on_and_names_it_for_stopping_steps() -> None:
 
 
 @pytest.mark.parametrize("gather", [JOIN, REPLACE])
-def test_run_can_send_its_own_successor_but_not_wait_for_it(gather: CoalescingOptions) -> None:
+def test_holder_can_send_its_own_successor_but_not_wait_for_it(gather: CoalescingOptions) -> None:
     harness = upgraded()
-    run = send(harness, b"1", gather)
-    harness.effects(run, joining(e.send(1, harness.new_id(), e.SERVICE, b"2"), gather))
-    successor = parse_invocation_id(harness.notification(run, 2).invocation_id)
-    harness.effects(run, joining(e.call(3, harness.new_id(), e.SERVICE, b"3"), gather))
-    assert harness.last(run).startswith("failure 409")
-    assert count_cancels(harness, run) == 0
-    harness.end(run, e.output())
+    shared = send(harness, b"1", gather)
+    harness.effects(shared, joining(e.send(1, harness.new_id(), e.SERVICE, b"2"), gather))
+    successor = parse_invocation_id(harness.notification(shared, 2).invocation_id)
+    harness.effects(shared, joining(e.call(3, harness.new_id(), e.SERVICE, b"3"), gather))
+    assert harness.last(shared).startswith("failure 409")
+    assert count_cancels(harness, shared) == 0
+    harness.end(shared, e.output())
     harness.advance(0)
     assert harness.status(successor) == "invoked"
     harness.check()
@@ -171,11 +171,11 @@ def test_older_nodes_never_see_a_unique_key() -> None:
 @pytest.mark.parametrize("seed", range(8))
 def test_at_most_one_runs_and_nothing_is_left(seed: int) -> None:
     dice, harness = random.Random(seed), upgraded()
-    runs: list[InvocationId] = []
+    ids: list[InvocationId] = []
     requests, callers = [], []
 
     def running() -> list[InvocationId]:
-        return [run for run in dict.fromkeys(runs) if harness.status(run) == "invoked"]
+        return [shared for shared in dict.fromkeys(ids) if harness.status(shared) == "invoked"]
 
     for _ in range(60):
         gather = dice.choice([JOIN, JOIN, REPLACE])
@@ -183,31 +183,31 @@ def test_at_most_one_runs_and_nothing_is_left(seed: int) -> None:
             case 0 | 1:
                 due_ms = dice.choice([0, harness.now_ms + 500])
                 requests.append(replace(make(harness, b"1", gather), execute_at_ms=due_ms))
-                runs.append(submit(harness, requests[-1]).run)
+                ids.append(submit(harness, requests[-1]).invocation)
             case 2:
                 callers.append(join(harness, b"2", gather))
-                runs.append(callers[-1][1])
+                ids.append(callers[-1][1])
             case 3 if requests:
                 request = dice.choice(requests)
                 store = harness.partitions[0].store
                 is_known = find_joined(store, request.id) or harness.row(request.id)
                 outcome = submit(harness, request)
                 assert isinstance(outcome, Existing) == bool(is_known)
-                runs.append(outcome.run)
+                ids.append(outcome.invocation)
             case 4 if callers:
                 cancel_call(harness, *callers.pop(dice.randrange(len(callers))))
-            case 5 if runs:
-                harness.operate(dice.choice([Cancel, Kill]), dice.choice(runs[-3:]))
+            case 5 if ids:
+                harness.operate(dice.choice([Cancel, Kill]), dice.choice(ids[-3:]))
             case _:
-                for run in running():
-                    harness.end(run, e.output())
+                for shared in running():
+                    harness.end(shared, e.output())
         harness.advance(dice.choice([0, 300]))
         assert len(running()) <= 1
     for _ in range(2):
         harness.advance(500)
-        for run in running():
-            harness.end(run, e.output())
-    assert {*map(harness.status, runs)} <= {"free", "completed"}
+        for shared in running():
+            harness.end(shared, e.output())
+    assert {*map(harness.status, ids)} <= {"free", "completed"}
     for _ in range(2):
         harness.advance(e.DAY_MS)
     assert not keys(harness) and not harness.partitions[0].store.joined.scan(b"", 1)

@@ -33,7 +33,7 @@ from perdure.engine.commands.actions import Outcome
 from perdure.engine.tables.coalescing import CoalescingRow
 from perdure.engine.tables.invocations import Success
 from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
-from perdure.node.runtime.leader_requests import run_of
+from perdure.node.runtime.leader_requests import invocation_of
 
 RULE = CoalescingRule(CoalescingRow(wait_ms=150, count=3, takes_lists=True, by="{input:/0/0}"))
 
@@ -55,7 +55,7 @@ class Runs:
 
     def note(self, request: Request, outcome: Outcome) -> InvocationId:
         """Returns the run of a request, which never changes."""
-        found = run_of(request.command, outcome)
+        found = invocation_of(request.command, outcome)
         if self.by_request.setdefault(request.command.id, found) != found:
             raise Violation(f"{request.command.id.hex()} is in two runs")
         request.is_acknowledged = True

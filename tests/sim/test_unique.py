@@ -104,7 +104,8 @@ def test_replacement_waits_for_the_upgrade_and_survives_a_failover() -> None:
             await machine.start()
             await cluster.until(lambda: _is_formed(cluster), "every partition has a leader")
             repeated = await propose(first)
-            assert (repeated.result, repeated.is_repeat, repeated.run) == (CANCELED, True, first.id)
+            assert (repeated.result, repeated.is_repeat) == (CANCELED, True)
+            assert repeated.invocation == first.id
             assert await propose(second) == Existing(1 << 50, None, 0, True, second.id)
             assert await find_holders(b"key") == {second.id}
             assert await find_holders(b"free") == {None}

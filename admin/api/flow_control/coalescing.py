@@ -1,4 +1,4 @@
-"""/perdure/gatherings: handlers that gather calls, so that one run takes several."""
+"""/perdure/gatherings: handlers whose calls are debounced or batched into one invocation."""
 
 import msgspec
 from msgspec import UNSET

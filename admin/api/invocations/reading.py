@@ -234,7 +234,7 @@ def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
 def _predecessor_of(store: PartitionStore, id: InvocationId, row: Scheduled) -> InvocationId | None:
     """Returns the invocation that holds the unique key for which this one is waiting, if any."""
     holder = store.unique.get(row.spec.unique) if row.spec.unique else None
-    return holder.run if holder is not None and holder.successor == id else None
+    return holder.invocation if holder is not None and holder.successor == id else None
 
 
 def _waiting_of(

@@ -169,7 +169,7 @@ async def _call(context: Context, command: Invoke) -> Result:
             ended.set_result(result)
 
     def on_applied(outcome: Outcome) -> None:
-        joined = outcome.run if isinstance(outcome, Accepted) else None
+        joined = outcome.invocation if isinstance(outcome, Accepted) else None
         context.gateway.wait(joined or command.id, end)
 
     key = partition_key_of(command.id)

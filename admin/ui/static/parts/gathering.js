@@ -1,4 +1,4 @@
-// Whether one run of a handler takes several calls, and the form for that.
+// Whether one invocation of a handler takes several calls, and the form for that.
 
 import { useState } from "../vendor/libraries.js";
 import { readable } from "../lib/times.js";
