@@ -198,7 +198,7 @@ class PendingSend(Pending):
         id_text = format_invocation_id(self.id)
         self.is_new = isinstance(outcome, Accepted) or outcome.is_repeat
         is_taken = isinstance(outcome, Existing) and outcome.result == ALREADY_INVOKED
-        if is_taken and outcome.run is not None and not self.is_new:
+        if is_taken and outcome.invocation is not None and not self.is_new:
             # A reusable workflow is running. Retries have an idempotency key, so this is a new
             # call, which would be lost if it were accepted.
             self._close(responses.failure(ALREADY_INVOKED, id_text, 0), True)

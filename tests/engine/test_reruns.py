@@ -15,9 +15,11 @@ from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Cancel, CurrentOptions, Kill, Purge, Rerun, Restart
 from perdure.engine.invocations.cancellation import is_cancelling
+from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.objects import peek_promise, state_entries
 from perdure.engine.tables.invocations import FlowControl, Success, object_of
 from perdure.engine.tables.table_rows import TableId
+from perdure.engine.tables.workflow_uses import ReusableKind
 
 
 def interrupt(harness: EngineHarness, id: InvocationId, cut: int, **options) -> Outcome:
@@ -222,3 +224,13 @@ def test_rerun_that_repeats_an_idempotent_call_gets_the_result_of_its_rerun() ->
     again, _ = rerun(harness, parent, 1)
     harness.effects(again, call)
     assert harness.last(again) == "value fixed"
+
+
+def test_rerun_of_a_reusable_workflow_stays_the_latest_use() -> None:
+    harness = upgraded()
+    start = replace(e.workflow("w"), kind=ReusableKind.START)
+    use = harness.invoke(start)
+    harness.fail(use, 500, "no")
+    assert rerun(harness, use, 1) == (use, Accepted(0))
+    key_id = workflow_invocation_id(start.service, "w", None)
+    assert resolve_key(harness.partitions[0].store, key_id) == use

@@ -195,11 +195,11 @@ def test_message_never_joins_a_call_of_the_previous_use(
     first = h.start(first_target)
     old = h.start(MESSAGE, coalescing=options)
     h.end(first, e.output())
-    assert h.call(h.make(QUERY, coalescing=options)).run == old
+    assert h.call(h.make(QUERY, coalescing=options)).invocation == old
     second = h.start()
     h.effects(second, e.get_promise(1, "p"))
     new = h.start(MESSAGE, coalescing=options)
-    assert h.call(h.make(MESSAGE, coalescing=options)).run == new
+    assert h.call(h.make(MESSAGE, coalescing=options)).invocation == new
     h.advance(10)
     h.effects(new, e.resolve_promise(1, "p", b"new"))
     assert h.last(second) == "value new"
@@ -342,7 +342,7 @@ def test_pending_start_reserves_the_key_until_its_pool_accepts_it(
     first = h.complete()
     second = h.start(flow=pool_with(h, call_count))
     assert (h.latest, h.owner) == (first, first)
-    assert h.call(h.make(START)) == Existing(0, ALREADY_INVOKED, 0, run=second)
+    assert h.call(h.make(START)) == Existing(0, ALREADY_INVOKED, 0, invocation=second)
     assert h.rerun(first) is OperatorResult.SUPERSEDED
     assert (h.latest, h.owner) == (second, None)
 

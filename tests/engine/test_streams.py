@@ -10,7 +10,7 @@ from tests.engine.entries import DAY_MS, output
 
 from perdure.core.ids import InvocationId, format_invocation_id, partition_of
 from perdure.core.limits import STREAM_AFTER_END_MS
-from perdure.engine.commands.commands import Command, DataLoss, Purge
+from perdure.engine.commands.commands import Command, DataLoss, Kill, Purge
 from perdure.engine.commands.effects import Fail
 from perdure.engine.commands.stream_commands import (
     CreateStream,
@@ -376,19 +376,17 @@ def test_end_of_an_invocation_closes_its_streams(retention_ms: int) -> None:
     harness.check()
 
 
-@pytest.mark.parametrize(
-    ("failure", "outcome"),
-    [
-        (Failure(500, "broken"), "failed"),
-        (Failure(409, "canceled"), "canceled"),
-        (Failure(409, "killed"), "killed"),
-    ],
-)
-def test_readers_learn_how_the_invocation_has_ended(failure: Failure, outcome: str) -> None:
+@pytest.mark.parametrize("outcome", ["failed", "canceled", "killed"])
+def test_readers_learn_how_the_invocation_has_ended(outcome: str) -> None:
     streams = Streams()
     id = streams.harness.invoke()
     publish(streams, id, [1], attempt=1)
-    streams.harness.effects(id, Fail(failure))
+    if outcome == "killed":
+        streams.harness.operate(Kill, id)
+    elif outcome == "canceled":
+        streams.harness.effects(id, Fail(Failure(409, "canceled"), is_cancellation=True))
+    else:
+        streams.harness.effects(id, Fail(Failure(500, "broken")))
     assert streams.get(format_invocation_id(id)).outcome == outcome
 
 

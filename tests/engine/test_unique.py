@@ -19,7 +19,7 @@ from tests.engine.test_coalescing import (
 
 from perdure.core.ids import InvocationId, parse_invocation_id
 from perdure.engine.commands.actions import AbortAttempt, Existing, OperatorResult
-from perdure.engine.commands.apply_version import UNIQUE_KEYS, VERSIONS
+from perdure.engine.commands.apply_version import APPLY_VERSION, UNIQUE_KEYS, VERSIONS
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import (
     Cancel,
@@ -38,10 +38,10 @@ JOIN = CoalescingOptions(b"key", 0, 0, 0, repeatable_ms=e.DAY_MS, on_conflict=On
 REPLACE = replace(JOIN, on_conflict=OnConflict.REPLACE)
 
 
-def upgraded(partition_count: int = 1) -> EngineHarness:
+def upgraded(partition_count: int = 1, version: int = UNIQUE_KEYS) -> EngineHarness:
     harness = EngineHarness(partition_count)
     for partition in harness.partitions:
-        harness.propose(RaiseApplyVersion(UNIQUE_KEYS, VERSIONS[UNIQUE_KEYS]), partition)
+        harness.propose(RaiseApplyVersion(version, VERSIONS[version]), partition)
     return harness
 
 
@@ -67,13 +67,13 @@ def test_calls_join_until_the_holder_has_ended() -> None:
 
 
 def test_replacement_waits_for_the_cleanup_and_only_the_last_one_runs() -> None:
-    harness = upgraded()
+    harness = upgraded(version=APPLY_VERSION)
     first = send(harness, b"1", REPLACE)
     caller, second = join(harness, b"2", REPLACE)
     third = send(harness, b"3", REPLACE)
     harness.advance(60_000)
     assert harness.last(caller) == "failure 409 canceled"
-    assert [*map(harness.status, (first, second, third))] == ["invoked", "free", "scheduled"]
+    assert [*map(harness.status, (first, second, third))] == ["invoked", "completed", "scheduled"]
     assert count_cancels(harness, first) == 1
     assert send(harness, b"4", JOIN) == third
     harness.end(first, e.output_failure(409, "canceled"))
@@ -83,15 +83,17 @@ def test_replacement_waits_for_the_cleanup_and_only_the_last_one_runs() -> None:
 
 
 def test_repeated_request_never_replaces_its_successor() -> None:
-    harness = upgraded()
+    harness = upgraded(version=APPLY_VERSION)
     later_ms = harness.now_ms + 5_000
     old = replace(make(harness, b"old", REPLACE), execute_at_ms=later_ms)
     new = replace(make(harness, b"new", REPLACE), execute_at_ms=later_ms + 1_000)
     submit(harness, old)
     submit(harness, new)
-    assert submit(harness, old) == Existing(0, CANCELED, 0, True, old.id)
+    assert submit(harness, old) == Existing(
+        later_ms, CANCELED, harness.expires_at_ms(old.id), True, old.id
+    )
     harness.advance(5_999)
-    assert (harness.status(old.id), harness.status(new.id)) == ("free", "scheduled")
+    assert (harness.status(old.id), harness.status(new.id)) == ("completed", "scheduled")
     harness.advance(1)
     submit(harness, new)
     assert (harness.status(new.id), count_cancels(harness, new.id)) == ("invoked", 0)
