@@ -44,6 +44,7 @@ CALLER_LSN = parameters.Parameter(
     "caller_lsn", {"type": "integer", "description": "The calling run, if known."}, int, 0
 )
 IS_STOPPED = parameters.flag("is_stopped", "Whether the callee was cancelled or killed.")
+IS_WORKFLOW = parameters.flag("is_workflow", "Whether the callee is a reusable workflow.")
 DEPTH = parameters.number("depth", "The number of callers below this one.", 0, _DEPTH_MAX, 0)
 ROUTES = Routes("invocations")
 
@@ -65,6 +66,7 @@ class _Query(msgspec.Struct, frozen=True):
     handler: str
     called_at_ms: int
     is_stopped: bool
+    is_workflow: bool
     depth: int
 
 
@@ -73,7 +75,7 @@ class _Query(msgspec.Struct, frozen=True):
     _PATH,
     permission=Permission.LOOK,
     routing=by_invocation,
-    query=(HANDLER, CALLED_AT, CALLER_LSN, IS_STOPPED, DEPTH),
+    query=(HANDLER, CALLED_AT, CALLER_LSN, IS_STOPPED, IS_WORKFLOW, DEPTH),
     errors=(400, 503),
 )
 async def get_call_repetition(context: Context, request: Request) -> Repetition:
@@ -84,6 +86,7 @@ async def get_call_repetition(context: Context, request: Request) -> Repetition:
         request.get(HANDLER) or "",
         request.get(CALLED_AT) or 0,
         request.get(IS_STOPPED),
+        request.get(IS_WORKFLOW),
         request.get(DEPTH),
     )
     return await _examine_caller(context, query)
@@ -99,7 +102,8 @@ def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[
         return calls[:_CALLS_MAX], 0 < len(calls) <= _CALLS_MAX and not summary.has_other_calls
     caller = spec.source.invocation if spec.source.kind in FROM_SERVICES else None
     # A second call with the same workflow key or idempotency key doesn't start anything.
-    has_fixed_id = spec.target.kind == HandlerKind.WORKFLOW_RUN or spec.idempotency_key is not None
+    runs_once = spec.target.kind == HandlerKind.WORKFLOW_RUN and not store.workflow_uses.get(id)
+    has_fixed_id = runs_once or spec.idempotency_key is not None
     # Before apply version 7, nothing records the other calls of a shared invocation.
     rule = context.registry.catalogue.coalescing_rule(spec.target.service, spec.target.handler)
     may_be_shared = bool(spec.unique) or (rule is not None and spec.sink is None)
@@ -120,9 +124,10 @@ async def find_repetition(
         PerdureError: The partition of a caller can't be read.
     """
     handler, called_at_ms = callee.spec.target.handler_name(), callee.spec.created_at_ms
+    is_workflow = callee.spec.target.kind == HandlerKind.WORKFLOW_RUN
     partition = partition_of(partition_key_of(call.caller), context.gateway.partition_count)
     if context.forwarder.is_local(partition):
-        query = _Query(call, handler, called_at_ms, is_stopped, depth)
+        query = _Query(call, handler, called_at_ms, is_stopped, is_workflow, depth)
         return await _examine_caller(context, query)
     path = _PATH.format(id=format_invocation_id(call.caller), call=format_invocation_id(call.id))
     values = {
@@ -130,6 +135,7 @@ async def find_repetition(
         CALLED_AT.name: format_time(called_at_ms),
         CALLER_LSN.name: call.caller_lsn,
         IS_STOPPED.name: str(is_stopped).lower(),
+        IS_WORKFLOW.name: str(is_workflow).lower(),
         DEPTH.name: depth,
     }
     request = ForwardRequest(partition, "GET", f"{path}?{urlencode(values)}", None, None, b"")
@@ -158,7 +164,8 @@ async def _examine_caller(context: Context, query: _Query) -> Repetition:
     row = store.invocations.get(caller)
     if row is None:
         return NEVER
-    own = _by_own_retry(store, row, query)
+    # A rerun attaches to the workflow that it has started. Only a new call starts it again.
+    own = NEVER if query.is_workflow else _by_own_retry(store, row, query)
     calls, has_no_others = calls_of(context, caller, row)
     if own == DONE or not has_no_others or query.depth == _DEPTH_MAX:
         return own
