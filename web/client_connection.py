@@ -238,11 +238,24 @@ class ClientConnection(asyncio.Protocol):
         self._fail_streams(StreamFailure("lost", "the connection was closed"))
         self._close_transport()
 
+    @property
+    def is_reading(self) -> bool:
+        """False while backpressure keeps the peer's data, and its responses to pings, unread."""
+        return not self._is_read_paused
+
+    def ping(self) -> None:
+        if self.codec.ping():
+            self._schedule_flush()
+
+    def drop(self, reason: str) -> None:
+        """Aborts the connection. Open streams fail with this reason."""
+        self.close_reason = reason
+        self._abort()
+
     def drop_if_silent(self, received_bytes: int) -> None:
         """Aborts the connection, unless it has received more than ``received_bytes`` by now."""
-        if self.received_bytes == received_bytes and not (self.is_closed or self._is_read_paused):
-            self.close_reason = "the worker has replaced this connection, which had gone silent"
-            self._abort()
+        if self.received_bytes == received_bytes and self.is_reading and not self.is_closed:
+            self.drop("the worker has replaced this connection, which had gone silent")
 
     # --- Private --------------------------------------------------------------------------------
 

@@ -5,18 +5,26 @@ TCP keep-alive can't detect that if a proxy or tunnel in between keeps the conne
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:  # needs Unix, and clients load this module too
-    from perdure.web.server_connection import ServerConnection
+from typing import Protocol
 
 _CHECKS = 12  # within the limit
 _CHECKS_BEFORE_PING = 4
 
 
-def watch_silence(
-    connection: "ServerConnection", limit_ms: int, on_dropped: Callable[[], None]
-) -> None:
+class Pingable(Protocol):
+    """A connection. ``read_count`` changes whenever the peer shows a sign of life."""
+
+    @property
+    def read_count(self) -> int: ...
+    @property
+    def is_connected(self) -> bool: ...
+    @property
+    def is_reading(self) -> bool: ...
+    def ping(self) -> None: ...
+    def abort(self) -> None: ...
+
+
+def watch_silence(connection: Pingable, limit_ms: int, on_dropped: Callable[[], None]) -> None:
     """Aborts the connection once nothing has arrived on it for ``limit_ms``, despite a ping.
 
     Silence is measured by counting checks rather than by reading the clock. However long this

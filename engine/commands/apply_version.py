@@ -94,6 +94,8 @@ COMPLETE_ERASURE = 7
 """Erasure reaches every table that holds users' data."""
 TRIGGER_OPTIONS = 7
 """A schedule starts a queued run's deadline when it makes the call, and tracks unique keys."""
+WORKER_HEARTBEATS = 7
+"""All nodes forward the heartbeats of workers whose event loop is blocked."""
 
 
 def version_of_release(release: str) -> int:

@@ -1,7 +1,8 @@
 """``/perdure/connect``: programs announce themselves, and their processes connect.
 
 A ``POST`` has the program with its manifest. Each connection is then a ``GET`` with ``Upgrade``,
-either plain or to WebSocket, after which the node sends requests over it. A worker runs code for
+either plain or to WebSocket, after which the node sends requests over it. A ``POST`` to a
+connection's path is the heartbeat of a worker whose event loop is blocked. A worker runs code for
 all callers, so a port always requires a key from it: the port may be behind a reverse proxy.
 """
 
@@ -25,7 +26,7 @@ from perdure.core.errors import (
 )
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
-from perdure.engine.commands.apply_version import STEP_OWNERS
+from perdure.engine.commands.apply_version import STEP_OWNERS, WORKER_HEARTBEATS
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.authenticator import Authenticator, check_permission
@@ -95,6 +96,8 @@ class ConnectEndpoint:
         """
         if exchange.caller.name == ANONYMOUS.name:
             self._reject_unauthenticated(exchange, gate)
+        elif exchange.method == "POST" and (blocked := _query(exchange).get("blocked")):
+            self._on_heartbeat(exchange, gate, blocked)
         elif exchange.method == "POST":
             self._start(exchange, self._register(exchange))
         elif exchange.method == "GET":
@@ -139,16 +142,27 @@ class ConnectEndpoint:
         announced = await self._announce(announcement, exchange.caller)
         exchange.respond(200, [_JSON], msgspec.json.encode(announced))
 
-    def _take(self, exchange: Exchange, gate: Authenticator) -> None:
-        """Uses the connection of a process, or passes it on to the node that the process names."""
-        socket_path = urlsplit(exchange.target)
-        deployment = self._find(unquote(socket_path.path.removeprefix(CONNECT).strip("/")))
+    def _authorize(self, exchange: Exchange, gate: Authenticator) -> Deployment:
+        """Returns the deployment in a request's path, if the caller may run its services."""
+        path = urlsplit(exchange.target).path
+        deployment = self._find(unquote(path.removeprefix(CONNECT).strip("/")))
         check_connect(exchange.caller, deployment.services)
         Claimant(exchange.caller, gate.has_key).check(deployment)
+        return deployment
+
+    def _on_heartbeat(self, exchange: Exchange, gate: Authenticator, worker_id: str) -> None:
+        deployment = self._authorize(exchange, gate)
+        self._check_version(WORKER_HEARTBEATS, "heartbeats of workers")
+        self._connected_workers.on_heartbeat(deployment.id, worker_id)
+        if self._others is not None:
+            self._others.forward_heartbeat(deployment.id, worker_id)
+        exchange.respond(200, [_JSON], b"{}")
+
+    def _take(self, exchange: Exchange, gate: Authenticator) -> None:
+        """Uses the connection of a process, or passes it on to the node that the process names."""
+        deployment = self._authorize(exchange, gate)
         handshake, wrap = _negotiate(exchange)
-        details = {
-            name: values[0][:_TEXT_MAX] for name, values in parse_qs(socket_path.query).items()
-        }
+        details = _query(exchange)
         worker = _read_worker(details, deployment, exchange.caller, self._clock.now_ms())
         is_local, address = local_user(exchange) is not None, exchange.remote
         # Only a worker on this machine is certainly in this zone: others may use a load balancer.
@@ -242,6 +256,11 @@ def check_connect(caller: Caller, services: Iterable[str]) -> None:
         check_permission(caller, Permission.CONNECT, service)
 
 
+def _query(exchange: Exchange) -> dict[str, str]:
+    parameters = parse_qs(urlsplit(exchange.target).query)
+    return {name: values[0][:_TEXT_MAX] for name, values in parameters.items()}
+
+
 def _negotiate(
     exchange: Exchange,
 ) -> tuple[Headers, Callable[[asyncio.Transport], asyncio.Transport]]:
@@ -295,4 +314,5 @@ def _read_worker(
         is_draining="process" not in details,
         pid_namespace=details.get("pid-namespace", ""),
         zone=details.get("zone", ""),
+        has_heartbeat="heartbeat" in details,
     )

@@ -15,6 +15,7 @@ from perdure.core.limits import DEPARTED_WORKERS_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.node.workers.crash_loops import CrashLoops
+from perdure.node.workers.liveness import Liveness
 from perdure.web.buffered_response import WholeResponse, fetch
 from perdure.web.client_connection import ClientConnection
 from perdure.web.codec_interface import Headers, RequestHead
@@ -58,6 +59,7 @@ class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
     zone: str = ""  # empty if it is unknown
     relay_node: int = 0  # the node that passes its connections on
     relay_zone: str = ""  # of that node
+    has_heartbeat: bool = False  # it sends heartbeats while its event loop is blocked
 
     def effective_zone(self, node_zone: str) -> str:
         """Returns its zone, or else the zone of the node that it connected to."""
@@ -69,7 +71,7 @@ class ConnectedWorkers:
 
     ``headers`` returns what processes should know, which is sent to them with each check.
     ``on_connection`` is called with the id of a process for each of its connections.
-    ``zone`` is this node's zone, or empty.
+    ``zone`` is this node's zone, or empty. ``are_heartbeats_forwarded``: see ``Liveness``.
     """
 
     def __init__(
@@ -78,6 +80,7 @@ class ConnectedWorkers:
         headers: Callable[[], Headers],
         on_connection: Callable[[str], None],
         zone: str = "",
+        are_heartbeats_forwarded: Callable[[], bool] = lambda: True,
     ) -> None:
         self.zone = zone
         self._client = client
@@ -87,6 +90,8 @@ class ConnectedWorkers:
         self._connected_workers: dict[str, WorkerInfo] = {}
         self._departed: dict[str, tuple[WorkerInfo, bool]] = {}  # with whether it said goodbye
         self._checks = TaskSet()
+        self._liveness = Liveness(are_heartbeats_forwarded, self._on_silent)
+        self._silent: set[str] = set()  # departed, because they showed no sign of life
         self.crash_loops = CrashLoops()
         self.on_new: Callable[[WorkerInfo], None] = _ignore
         """Called with each process that connects."""
@@ -100,8 +105,11 @@ class ConnectedWorkers:
                 if not is_orderly and _is_remote(worker):
                     self.crash_loops.on_lost(id, (worker.machine, worker.deployment))
                 del self._connections[id], self._connected_workers[id]
+                self._liveness.forget(id)
         while len(self._departed) > DEPARTED_WORKERS_MAX:
-            del self._departed[next(iter(self._departed))]
+            oldest = next(iter(self._departed))
+            del self._departed[oldest]
+            self._silent.discard(oldest)
         return list(self._connected_workers.values())
 
     def departed(self) -> list[str]:
@@ -169,6 +177,22 @@ class ConnectedWorkers:
             return False
         return not connections[-1].codec.is_reusable()
 
+    def is_presumed_dead(self, id: str) -> bool:
+        """Returns whether a worker's last connection was dropped because it had gone silent."""
+        return id in self._silent
+
+    def on_heartbeat(self, deployment: str, id: str) -> None:
+        """Notes that a worker is alive, although its event loop is blocked."""
+        worker = self._connected_workers.get(id)
+        if worker is not None and worker.deployment == deployment:
+            self._liveness.on_heartbeat(id)
+
+    def _on_silent(self, id: str) -> None:
+        if all(each.is_closed for each in self._connections[id]):
+            self._silent.add(id)
+            worker = self._connected_workers[id]
+            log.warning("handlers.lost", process=id, machine=worker.machine, pid=worker.pid)
+
     def take(
         self, worker: WorkerInfo, origin: Origin, transport: asyncio.Transport, admit: Admit | None
     ) -> bool:
@@ -179,6 +203,7 @@ class ConnectedWorkers:
         is_new = worker.id not in {each.id for each in self.all()}
         if is_new:
             self._departed.pop(worker.id, None)
+            self._silent.discard(worker.id)
             self._connected_workers[worker.id] = worker
             if _is_remote(worker):
                 crash_site = worker.machine, worker.deployment
@@ -197,6 +222,8 @@ class ConnectedWorkers:
             *(each for each in known if not each.is_closed),
             connection,
         ]
+        if worker.has_heartbeat:
+            self._liveness.watch(worker.id, connection)
         self._on_connection(worker.id)
         if admit is not None:
             peer = cast(Responder, _Peer(None if worker.is_relayed else transport))

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from perdure.cluster.control.membership import Membership
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import NodeRole
-from perdure.cluster.protocol.message_codec import Peer, Request
+from perdure.cluster.protocol.message_codec import Message, Peer, Request
 from perdure.cluster.transport.interface import Respond, Transport
 from perdure.cluster.transport.tunnels import PipeExpected, Take
 from perdure.core.clock import Clock
@@ -42,6 +42,14 @@ class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
     pid_namespace: str = ""
     is_draining: bool = False
     zone: str = ""
+    has_heartbeat: bool = False
+
+
+class WorkerHeartbeat(Message, frozen=True, tag=0x0424):
+    """Forwards the heartbeat of a worker whose event loop is blocked."""
+
+    deployment: str
+    process: str
 
 
 Accept = Callable[[WorkerInfo, bool], Take]
@@ -63,7 +71,10 @@ class OtherNodes:
         self._membership = membership
         self._accept = accept
         self._relay = Relay(clock)
+        self.on_heartbeat: Callable[[str, str], None] = lambda deployment, worker_id: None
+        """Called with each heartbeat that another node forwards."""
         transport.serve(RelayWorker, self._on_request)
+        transport.serve(WorkerHeartbeat, self._on_heartbeat)
         transport.on_session(self._on_session)
 
     def headers(self) -> Headers:
@@ -100,12 +111,19 @@ class OtherNodes:
             pid_namespace=worker.pid_namespace,
             is_draining=worker.is_draining,
             zone=worker.zone,
+            has_heartbeat=worker.has_heartbeat,
         )
         there, data = await self._transport.open_pipe(node, request)
         if (here := upgrade(self._headers(node))) is None:
             there.abort()
         else:
             self._relay.join(here, node, there, data)
+
+    def forward_heartbeat(self, deployment: str, worker_id: str) -> None:
+        """Sends a worker's heartbeat to the other nodes, any of which may be running its steps."""
+        for node in self._workers():
+            if node != self._transport.me.node:
+                self._transport.send(node, WorkerHeartbeat(deployment, worker_id))
 
     def watch(self, on_change: Callable[[], None]) -> None:
         """Calls a function when other nodes than before lead partitions."""
@@ -143,10 +161,14 @@ class OtherNodes:
             pid_namespace=request.pid_namespace,
             is_draining=request.is_draining,
             zone=request.zone,
+            has_heartbeat=request.has_heartbeat,
             relay_node=peer.node,
             relay_zone=relay.zone if relay is not None else "",
         )
         respond(self._transport.expect_pipe(self._accept(worker, request.is_local)))
+
+    def _on_heartbeat(self, peer: Peer, heartbeat: WorkerHeartbeat, respond: Respond) -> None:
+        self.on_heartbeat(heartbeat.deployment, heartbeat.process)
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
         """Lets processes reconnect if the other node was restarted or cut off."""

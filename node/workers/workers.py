@@ -98,6 +98,8 @@ class Workers:
             return WorkerState.PRESENT
         if self._has_exited(worker):
             return WorkerState.GONE
+        if self.processes is not None and self.processes.is_presumed_dead(worker.id):
+            return WorkerState.GONE  # its silence has used up the grace period
         now = self._clock.monotonic()
         since = self._absent_since.setdefault(worker.id, now)
         if len(self._absent_since) > DEPARTED_WORKERS_MAX:

@@ -13,7 +13,7 @@ class RegistryRead(_message.Message):
     def __init__(self) -> None: ...
 
 class TakeProcess(_message.Message):
-    __slots__ = ("deployment", "process", "machine", "pid", "caller", "is_local", "is_reserve", "pid_namespace", "is_draining", "zone")
+    __slots__ = ("deployment", "process", "machine", "pid", "caller", "is_local", "is_reserve", "pid_namespace", "is_draining", "zone", "has_heartbeat")
     DEPLOYMENT_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     MACHINE_FIELD_NUMBER: _ClassVar[int]
@@ -24,6 +24,7 @@ class TakeProcess(_message.Message):
     PID_NAMESPACE_FIELD_NUMBER: _ClassVar[int]
     IS_DRAINING_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
+    HAS_HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     deployment: str
     process: str
     machine: str
@@ -34,4 +35,13 @@ class TakeProcess(_message.Message):
     pid_namespace: str
     is_draining: bool
     zone: str
-    def __init__(self, deployment: _Optional[str] = ..., process: _Optional[str] = ..., machine: _Optional[str] = ..., pid: _Optional[int] = ..., caller: _Optional[str] = ..., is_local: _Optional[bool] = ..., is_reserve: _Optional[bool] = ..., pid_namespace: _Optional[str] = ..., is_draining: _Optional[bool] = ..., zone: _Optional[str] = ...) -> None: ...
+    has_heartbeat: bool
+    def __init__(self, deployment: _Optional[str] = ..., process: _Optional[str] = ..., machine: _Optional[str] = ..., pid: _Optional[int] = ..., caller: _Optional[str] = ..., is_local: _Optional[bool] = ..., is_reserve: _Optional[bool] = ..., pid_namespace: _Optional[str] = ..., is_draining: _Optional[bool] = ..., zone: _Optional[str] = ..., has_heartbeat: _Optional[bool] = ...) -> None: ...
+
+class WorkerHeartbeat(_message.Message):
+    __slots__ = ("deployment", "process")
+    DEPLOYMENT_FIELD_NUMBER: _ClassVar[int]
+    PROCESS_FIELD_NUMBER: _ClassVar[int]
+    deployment: str
+    process: str
+    def __init__(self, deployment: _Optional[str] = ..., process: _Optional[str] = ...) -> None: ...

@@ -13,6 +13,7 @@ import os
 import random
 import socket
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import quote, urlencode, urlsplit
 from uuid import uuid4
@@ -26,6 +27,7 @@ from perdure.proto.supervision import IsolationRequest
 from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import SERVER, Endpoint
+from perdure.sdk.serving.heartbeat import Heartbeat
 from perdure.sdk.serving.manifest import CONTENT_TYPE, VERSIONS, find_sticky, make_manifest
 from perdure.sdk.serving.placement import HOSTNAME_VARIABLE, ZONE_VARIABLE, version_with
 from perdure.sdk.serving.server_route import Refused, ServerRoute, credentials, refusal
@@ -109,6 +111,7 @@ class Connector:
         self.has_tried = asyncio.Event()  # set after the first attempt to connect
         self._id = isolation.id if isolation is not None else uuid4().hex
         self._is_draining = False
+        self._heartbeat = Heartbeat(url, self._heartbeat_target, partial(report, logging.WARNING))
         details = {
             "machine": os.environ.get(HOSTNAME_VARIABLE) or socket.gethostname(),
             "pid": os.getpid(),
@@ -216,10 +219,12 @@ class Connector:
         is_new = not self._deployment
         if is_new:
             await self._register()
+        # On a Unix socket, the kernel tells the server when this process has ended.
+        has_heartbeat = not self._route.is_local and await self._heartbeat.start(self._tasks)
         was_draining = self._is_draining
         role = "draining" if was_draining or self._is_isolated else "process"
         target = f"{PATH}/{quote(self._deployment)}?{role}={self._id}&{self._details}&node={node}"
-        response = await self._route.upgrade(target)
+        response = await self._route.upgrade(target + ("&heartbeat=1" if has_heartbeat else ""))
         if response.transport is None:
             if response.status == _NOT_FOUND and not self._is_isolated:  # deployment removed
                 self._deployment = ""
@@ -240,6 +245,9 @@ class Connector:
             self._set_nodes(nodes)
         if is_new and not self._is_beside:
             self._report(logging.INFO, f"Connected to {self._route}")
+
+    def _heartbeat_target(self) -> str:
+        return f"{PATH}/{quote(self._deployment)}?blocked={self._id}"
 
     def _on_silence(self) -> None:
         seconds = CONNECTED_SILENCE_MS / 1000

@@ -8,8 +8,13 @@ from msgspec.structs import replace
 
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
+from perdure.core.errors import NotImplementedHere
 from perdure.core.limits import CONNECTED_RETURN_MS
-from perdure.engine.commands.apply_version import CONNECTED_HANDLERS, STICKY_HOSTS
+from perdure.engine.commands.apply_version import (
+    CONNECTED_HANDLERS,
+    STICKY_HOSTS,
+    WORKER_HEARTBEATS,
+)
 from perdure.node.access.audit_log import AuditLog
 from perdure.node.access.authenticator import Authenticator, check_permission
 from perdure.node.access.caller import Caller
@@ -76,7 +81,7 @@ class ConnectedPrograms:
         others, self._gate = cluster
         headers = others.headers if others is not None else list[tuple[bytes, bytes]]
         self.processes = workers.processes = ConnectedWorkers(
-            client, headers, workers.on_connected, zone
+            client, headers, workers.on_connected, zone, self._are_heartbeats_forwarded
         )
         registry.on_change(
             lambda: self.processes.close_removed(registry.registry.deployments.keys())
@@ -94,6 +99,7 @@ class ConnectedPrograms:
         )
         if others is not None:
             others.watch(self.processes.inform)
+            others.on_heartbeat = self.processes.on_heartbeat
         if (cluster_runtime := runtime.as_cluster()) is not None:
             workers.is_node_dead = cluster_runtime.is_node_dead
 
@@ -106,6 +112,13 @@ class ConnectedPrograms:
             DeploymentNotFound: as ``ConnectEndpoint.accept``.
         """
         return self.endpoint.accept(process, None if is_local else self._gate)
+
+    def _are_heartbeats_forwarded(self) -> bool:
+        try:
+            self._runtime.gateway.check_version(WORKER_HEARTBEATS, "heartbeats of workers")
+        except NotImplementedHere:
+            return False
+        return True
 
     def _on_workers_changed(self, origin: Origin, connected: WorkerPresence) -> None:
         """Notes which processes of a version are connected. A lost one may come back."""

@@ -180,11 +180,13 @@ class WorkerCluster(SimulatedCluster):
             outage = self.history.begin_outage(kind, worker.name)
             if kind == "frozen":
                 self.loop.stop_owner(worker)
+                worker.is_frozen = True
             else:
                 self._sockets.cut.add(worker.name)
             await asyncio.sleep(self.dice.choice((2, 8, 14, 22, 45, 70)))
             if worker.is_alive:
                 self.loop.continue_owner(worker)
+            worker.is_frozen = False
             self._sockets.reconnect(worker.name)
             outage.end = self.loop.time()
             self.history.note(f"{worker.name} is back")

@@ -27,6 +27,7 @@ from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
 from perdure.node.workers.workers import Workers
 from perdure.sdk.serving.connecting import NODE_HEADER, NODES_HEADER, Connector, Program
 from perdure.sdk.serving.endpoint import Endpoint
+from perdure.sdk.serving.heartbeat_child import BLOCKED_S
 from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import ClientLimits, HttpClient
 from perdure.web.upgrade import Answer
@@ -62,6 +63,11 @@ class NodeSide:
         self.life.context.copy().run(self._processes.take, process, origin, transport, None)
 
 
+class _Heartbeat:
+    async def start(self, tasks: asyncio.TaskGroup) -> bool:
+        return True
+
+
 class SimWorker:
     """A worker's process, on a machine of its own. ``nodes`` returns the nodes that are up."""
 
@@ -77,11 +83,12 @@ class SimWorker:
         self.name = name
         self.threads = StepThreads()
         self.is_alive = True
-        self.is_draining = False
+        self.is_draining = self.is_frozen = False
         self._loop, self._sockets, self._nodes = loop, sockets, nodes
         self._history, self._dice = history, dice
         self._context = copy_context()
         self._context.run(self._start)
+        self._send_heartbeat()
 
     def _start(self) -> None:
         OWNER.set(self)
@@ -92,8 +99,17 @@ class SimWorker:
         program = Program(name="sim", version="1")
         connector = Connector(self.app, self._endpoint, program, "http://sim", lambda *_: None)
         connector._id, connector._deployment = self.name, "announced"
-        connector._route = cast(Any, self)
+        connector._route, connector._heartbeat = cast(Any, self), cast(Any, _Heartbeat())
         self._connecting = self._loop.create_task(connector.run())
+
+    def _send_heartbeat(self) -> None:
+        """Does the job of the heartbeat process, which keeps running if the worker is frozen."""
+        if not self.is_alive:
+            return
+        for name, node in self._nodes().items() if self.is_frozen else ():
+            if not self._is_unreachable(name):
+                node._processes.on_heartbeat(node.deployment.id, self.name)
+        self._loop.call_later(BLOCKED_S, self._send_heartbeat)
 
     def drain(self, grace_s: float) -> None:
         """Shuts down as after a reload or SIGTERM, and then exits."""
@@ -135,6 +151,7 @@ class SimWorker:
             caller="sim",
             since_ms=0,
             is_draining="draining" in details,
+            has_heartbeat="heartbeat" in details,
         )
         ours, theirs = self._sockets.pair(self.name, node.name)
         node.take(process, theirs)

@@ -37,6 +37,7 @@ def test_new_leader_waits_for_a_worker_that_has_just_lost_its_connection(
         processes.all.return_value, processes.departed.return_value = [Mock()], ["lost"]
         processes.find.return_value, processes.has_capacity.return_value = None, False
         processes.has_said_goodbye.return_value = has_said_goodbye
+        processes.is_presumed_dead.return_value = False
         # the other worker answers immediately
         monkeypatch.setattr(workers, "_request_claims", AsyncMock())
         monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 0)
@@ -76,6 +77,7 @@ def test_new_leader_does_not_wait_for_the_supervised_workers_of_a_dead_node(
         processes.all.return_value = [own, silent] if is_connected else [own]
         processes.departed.return_value = [] if is_connected else ["silent"]
         processes.has_capacity.return_value = processes.has_said_goodbye.return_value = False
+        processes.is_presumed_dead.return_value = False
         workers.is_node_dead = lambda node: is_dead and node == 2
         monkeypatch.setattr(workers, "_request_claims", ask)
         monkeypatch.setattr(workers_module, "CLAIMS_WAIT_MS", 0)

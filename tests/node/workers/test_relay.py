@@ -77,3 +77,15 @@ def test_refusal_of_another_node_reaches_the_process() -> None:
             await one.others.pass_on(TWO, PROCESS, False, pytest.fail)
 
     on_grpc(check)
+
+
+def test_heartbeat_reaches_the_other_nodes() -> None:
+    async def check(harness: FabricHarness) -> None:
+        first, second = await harness.pair()
+        one, two, received = Node(first), Node(second), []
+        one.others.on_heartbeat = pytest.fail
+        two.others.on_heartbeat = lambda *heartbeat: received.append(heartbeat)
+        one.others.forward_heartbeat("dp", "p")
+        await until(lambda: received == [("dp", "p")])
+
+    on_grpc(check)

@@ -53,6 +53,7 @@ class WorkerProcess:
         self._endpoint = Endpoint(own_app, SimClock(self._loop))
         connector = _Connector(own_app, self._endpoint, program, f"http://{_HOST}", self._report)
         connector._id, connector._details = self.name, f"machine={self.name}&pid=1"
+        connector._heartbeat = cast(Any, _NoHeartbeat())
         self._connecting = self._loop.create_task(connector.run())
 
     def _report(self, level: int, line: str) -> None:
@@ -112,6 +113,13 @@ def _unwind(work: Coroutine[Any, Any, Any]) -> None:
     with suppress(Exception, asyncio.CancelledError):
         work.throw(asyncio.CancelledError())
     _close(work)
+
+
+class _NoHeartbeat:
+    """Heartbeats need a process of their own. ``simulated_workers`` models them."""
+
+    async def start(self, tasks: asyncio.TaskGroup) -> bool:
+        return False
 
 
 class _Connector(Connector):

@@ -1,0 +1,92 @@
+"""Lets a server tell a remote worker whose event loop is blocked from one whose machine is dead.
+
+Neither answers pings, and TCP can't tell them apart, because a proxy acknowledges data on behalf
+of both. A small child process (``heartbeat_child``) therefore sends heartbeats while the loop is
+blocked. A thread wouldn't run while a step holds the GIL.
+"""
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+
+from perdure.sdk.serving import heartbeat_child
+
+_START_TIMEOUT_S = 10.0
+_TICK_S = heartbeat_child.BLOCKED_S / 2
+_MAIN = f"from {heartbeat_child.__name__} import main; main()"
+
+
+class Heartbeat:
+    """Runs the child process, and shows it that the event loop is running.
+
+    Args:
+        url: The server's address.
+        target: Returns the path and query to which heartbeats are posted.
+        warn: Called with a message if the process can't be started.
+    """
+
+    def __init__(self, url: str, target: Callable[[], str], warn: Callable[[str], None]) -> None:
+        self._url = url
+        self._target = target
+        self._warn = warn
+        self._task: asyncio.Task[None] | None = None
+        self._has_started = asyncio.Event()
+
+    async def start(self, tasks: asyncio.TaskGroup) -> bool:
+        """Starts the process on first use, and returns whether it is running."""
+        if self._task is None:
+            self._task = tasks.create_task(self._run())
+        await self._has_started.wait()
+        return not self._task.done()
+
+    async def _run(self) -> None:
+        try:
+            while True:
+                await self._run_child()
+        except OSError as error:
+            self._warn(
+                f"Can't start the heartbeat process: {str(error) or 'it timed out'}. If this "
+                "machine dies behind a proxy, the server will take minutes to notice"
+            )
+        finally:
+            self._has_started.set()
+
+    async def _run_child(self) -> None:
+        """Starts a child, and returns if it is killed.
+
+        Raises:
+            OSError: It can't be started.
+        """
+        if not sys.executable or getattr(sys, "frozen", False):
+            raise OSError("this program has no separate Python interpreter")
+        ours, theirs = socket.socketpair()
+        with ours:
+            with theirs:
+                child = _spawn(self._url, theirs)
+            try:
+                ours.setblocking(False)
+                async with asyncio.timeout(_START_TIMEOUT_S):
+                    if not await asyncio.get_running_loop().sock_recv(ours, 1):
+                        raise OSError("it exited immediately")
+                self._has_started.set()
+                while child.poll() is None:
+                    with suppress(BlockingIOError, ConnectionError):
+                        ours.send(f"{self._target()}\n".encode())
+                    await asyncio.sleep(_TICK_S)
+            finally:
+                child.kill()
+                child.wait()
+
+
+def _spawn(url: str, link: socket.socket) -> "subprocess.Popen[bytes]":
+    # In its own session, it keeps running if the terminal suspends the worker.
+    return subprocess.Popen(
+        [sys.executable, "-P", "-c", _MAIN, str(heartbeat_child.BLOCKED_S)],
+        stdin=link,
+        env={**os.environ, heartbeat_child.URL_VARIABLE: url},
+        start_new_session=True,
+    )

@@ -1,0 +1,42 @@
+"""The process that sends heartbeats for a worker whose event loop is blocked: see ``heartbeat``.
+
+Its standard input is a socket, on which the worker's event loop regularly writes the request
+target for heartbeats. The process is idle almost all the time, so it imports little until needed.
+"""
+
+import os
+import select
+import signal
+import sys
+
+BLOCKED_S = 4.0
+"""A heartbeat is sent each time that the worker has written nothing for this long."""
+URL_VARIABLE = "_PERDURE_HEARTBEAT_URL"
+"""Holds the server's address. An argument would show a password in the URL to other users."""
+
+
+def main() -> None:
+    worker, blocked_s, target = os.getppid(), float(sys.argv[1]), ""
+    # Some platforms signal every process at shutdown, but steps keep running for a grace period.
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)
+    os.write(0, b"\n")
+    while True:
+        if select.select([0], [], [], blocked_s)[0]:
+            if not (data := os.read(0, 1 << 20)):
+                return
+            target = data.split()[-1].decode()
+        elif os.getppid() != worker:  # a fork of the worker is keeping the socket open
+            return
+        elif target:
+            _send(target)
+
+
+def _send(target: str) -> None:
+    import asyncio
+    from contextlib import suppress
+
+    from perdure.sdk.serving.server_route import ServerRoute
+
+    with suppress(OSError):  # the server then takes the worker for dead, as it should
+        asyncio.run(ServerRoute(os.environ[URL_VARIABLE]).post(target, b""))
