@@ -1,0 +1,115 @@
+"""Tells whether a shutdown has caused a step's failure.
+
+Heroku and systemd send SIGTERM to every process, as a terminal does with Ctrl-C. The worker then
+starts its grace period, but a step's subprocess dies, and the step can report that with any
+exception. A failure is therefore blamed on any stop signal that arrived during the attempt.
+"""
+
+import asyncio
+import signal
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from types import FrameType
+
+from perdure.core.limits import STEP_GRACE_MS
+from perdure.sdk.errors import PauseForPeople, RetryLater
+from perdure.sdk.runtime.live_steps import LiveStep, LiveSteps
+
+STOP_SIGNALS = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGINT", "SIGHUP")]
+# Processes are signalled one at a time, so a failure waits for the worker's own signal: this long
+# if a subprocess is known to have been signalled, and only briefly if it may have been.
+SIGNAL_WAIT_MS = 2_000
+SIGNAL_BRIEF_WAIT_MS = 250
+_POLL_S = 0.05
+_EXIT_CODES = [code for each in STOP_SIGNALS for code in (-each, 128 + each)]
+
+signal_count = 0
+"""The number of stop signals that this process has received."""
+_initial_child_usage: object = None  # None while no signal is watched
+_interrupted = set[LiveStep]()
+
+
+def watch_signals() -> None:
+    """Counts the stop signals that the program handles. Its own handlers still run."""
+    global _initial_child_usage
+    for number in STOP_SIGNALS:
+        handler = signal.getsignal(number)
+        function = getattr(handler, "func", handler)
+        # Python's own handlers end the program, and `asyncio.run` expects to find them unchanged.
+        is_builtin = getattr(function, "__module__", "") in ("_signal", "asyncio.runners")
+        if callable(handler) and function is not _on_signal and not is_builtin:
+            with suppress(ValueError):  # this isn't the main thread
+                signal.signal(number, partial(_on_signal, handler))
+                if sys.platform != "win32":
+                    signal.siginterrupt(number, False)  # as event loops do
+                _initial_child_usage = _read_child_usage()
+
+
+async def has_caused(error: BaseException, earlier_signals: int) -> bool:
+    """Returns whether to blame an error on a shutdown, given the count when the attempt started."""
+    if isinstance(error, RetryLater | PauseForPeople):
+        return False
+    if _reports_signal(error):
+        return await wait_for_signal(earlier_signals, SIGNAL_WAIT_MS)
+    has_subprocesses = _initial_child_usage not in (None, _read_child_usage())
+    return await wait_for_signal(earlier_signals, SIGNAL_BRIEF_WAIT_MS if has_subprocesses else 0)
+
+
+async def wait_for_signal(earlier_signals: int, timeout_ms: int) -> bool:
+    """Returns whether another stop signal has arrived, or arrives within the timeout."""
+    await _poll(lambda: signal_count > earlier_signals, timeout_ms)
+    return signal_count > earlier_signals
+
+
+async def wait_for_other_steps(step: LiveStep, live: LiveSteps) -> None:
+    """Gives the other steps of an interrupted step's invocation their grace period."""
+
+    def are_done() -> bool:
+        return all(each in _interrupted for each in [*live.steps.values()] if each.is_running)
+
+    _interrupted.add(step)
+    try:
+        await _poll(are_done, STEP_GRACE_MS)
+    finally:
+        _interrupted.discard(step)
+
+
+async def _poll(condition: Callable[[], bool], timeout_ms: int) -> None:
+    for _ in range(round(timeout_ms / 1000 / _POLL_S)):
+        if condition():
+            return
+        await asyncio.sleep(_POLL_S)
+
+
+def _on_signal(handler: Callable[..., object], number: int, frame: FrameType | None) -> None:
+    global signal_count
+    signal_count += 1
+    handler(number, frame)
+
+
+def _read_child_usage() -> object:
+    """Returns a value that changes whenever a subprocess has ended."""
+    if sys.platform == "win32":
+        return None
+    import resource
+
+    return resource.getrusage(resource.RUSAGE_CHILDREN)
+
+
+def _reports_signal(error: BaseException) -> bool:
+    """Returns whether an error, or one behind it, is about a process that a signal has stopped."""
+    pending, seen = [error], set[int]()
+    while pending:
+        error = pending.pop()
+        if id(error) in seen:
+            continue
+        seen.add(id(error))
+        code = vars(error).get("returncode")
+        if isinstance(code, int) and code in _EXIT_CODES:
+            return True
+        pending += [each for each in (error.__cause__, error.__context__) if each is not None]
+        if isinstance(error, BaseExceptionGroup):
+            pending += error.exceptions
+    return False
