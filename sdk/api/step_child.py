@@ -6,6 +6,7 @@ The worker sends a ``Job``. The replies are pickled pairs of a ``Reply`` and its
 import asyncio
 import enum
 import inspect
+import logging
 import os
 import pickle
 import signal
@@ -15,6 +16,7 @@ import sys
 import threading
 from collections.abc import Coroutine
 from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from importlib.util import module_from_spec, spec_from_file_location
 from types import ModuleType
@@ -23,15 +25,23 @@ from typing import Any, NamedTuple
 from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.core.clock import SystemClock
 from perdure.core.escaping import format_traceback
+from perdure.core.executor import start_thread
 from perdure.sdk.api.current_step import CurrentStep, running_step
+from perdure.sdk.api.process_context import StepContext, enter_context, export_spans
+from perdure.sdk.api.process_errors import pack_error
+from perdure.sdk.api.process_functions import Location, find
+from perdure.sdk.api.process_logs import LogSettings, forward_records
 from perdure.sdk.api.propagation import set_variables
 from perdure.sdk.errors import PauseForPeople
+from perdure.sdk.runtime.shutdown import STOP_SIGNALS
 from perdure.sdk.source_location import find_raising_line
 
 LENGTH = struct.Struct("!Q")
 """Precedes every message."""
 MAIN_ALIAS = "__step_main__"
 """The name under which a script is imported, so that its ``__main__`` block doesn't run."""
+CANCEL = b"C"
+"""Precedes the worker's SIGTERM, to tell it from one that was sent to all processes."""
 _PROGRESS_INTERVAL_S = 0.1
 
 
@@ -49,6 +59,14 @@ class Job(NamedTuple):
     arguments: bytes
     step: dict[str, Any]  # the attributes of current_step()
     context: dict[str, str] | None = None  # as headers. A draining older worker sends none
+    # A draining worker of release 0.6.0 sends none of these, and knows only the first four replies.
+    index_in_module: int | None = None
+    logs: LogSettings | None = None
+    step_context: StepContext | None = None
+
+    @property
+    def is_legacy(self) -> bool:
+        return self.logs is None
 
 
 class Reply(enum.Enum):
@@ -56,6 +74,9 @@ class Reply(enum.Enum):
     PROGRESS = enum.auto()
     RETURNED = enum.auto()
     RAISED = enum.auto()  # with the exception, its formatted traceback and the line that raised it
+    FAILED = enum.auto()  # with the packed exception
+    LOGGED = enum.auto()
+    SIGNALLED = enum.auto()  # by someone other than the worker
 
 
 class _Step(CurrentStep):
@@ -82,6 +103,15 @@ class _Step(CurrentStep):
                 self._next_progress_at = self._clock.monotonic() + _PROGRESS_INTERVAL_S
                 self.send(Reply.PROGRESS, content)
 
+    def on_signal(self) -> bool:
+        """Returns whether the worker has cancelled the step. If not, it is told of the signal."""
+        with suppress(OSError):
+            if self._connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == CANCEL:
+                return True
+        # The signal may have interrupted a message, so another thread has to send this one.
+        start_thread("signalled", partial(self.send, Reply.SIGNALLED, None))
+        return False
+
     def _on_progress(self, content: bytes) -> None:
         with self._sending:
             is_scheduled, self._unsent = self._unsent is not None, content
@@ -103,59 +133,70 @@ def main() -> None:
     try:
         value = _call(job, step)
     except BaseException as error:  # bulkhead: the worker raises it
-        step.send(Reply.RAISED, (_make_picklable(error), *_trace(error)))
+        _send_error(job, step, error)
         return
     try:
         step.send(Reply.RETURNED, value)
     except Exception as error:  # bulkhead: pickling runs the program's code
         text = f"step {step.name} has run, but its result can't be pickled: {error}"
-        step.send(Reply.RAISED, (PauseForPeople(text), *_trace(error)))
+        _send_error(job, step, PauseForPeople(text).with_traceback(error.__traceback__))
 
 
-def _trace(error: BaseException) -> tuple[str, str]:
-    return format_traceback(error, error.__traceback__), find_raising_line(error)
+def _send_error(job: Job, step: _Step, error: BaseException) -> None:
+    if not job.is_legacy:
+        step.send(Reply.FAILED, pack_error(error))
+        return
+    trace = format_traceback(error, error.__traceback__), find_raising_line(error)
+    step.send(Reply.RAISED, (_make_picklable(error), *trace))
 
 
 def _call(job: Job, step: _Step) -> Any:
     sys.path[:], sys.argv[:] = job.sys_path, job.argv
     sys.meta_path[1:1] = job.finders
+    if job.logs is not None:
+        logging.disable()  # the worker has already logged whatever the imports log
     if job.has_django:
         import_module("django").setup()
-    declared = getattr(_import(job), job.function)
-    found = inspect.unwrap(declared, stop=_is_step)
-    function = found.function if _is_step(found) else declared
+    function = find(_import(job), Location(job.module, job.function, job.index_in_module))
     args, kwargs = pickle.loads(job.arguments)
-
-    def interrupt(*_: object) -> None:
-        step.is_cancelled = True
-        raise asyncio.CancelledError
-
-    reset_signals_in_forks([signal.SIGTERM])
-    signal.signal(signal.SIGTERM, interrupt)
     running_step.set(step)
     set_variables(job.context or {})
+    if job.step_context is not None:
+        enter_context(job.step_context)
+    if job.logs is not None:
+        forward_records(job.logs, partial(step.send, Reply.LOGGED))
+
+    def interrupt(*_: object) -> None:
+        if job.is_legacy or step.on_signal():
+            step.is_cancelled = True
+            raise asyncio.CancelledError
+
+    numbers = [each for each in STOP_SIGNALS if signal.getsignal(each) is not signal.SIG_IGN]
+    reset_signals_in_forks(numbers)
+    for number in {signal.SIGTERM, *numbers}:
+        signal.signal(number, interrupt)
     step.send(Reply.STARTED, None)
     try:
         value = function(*args, **kwargs)
-        return asyncio.run(_await(value, step)) if inspect.iscoroutine(value) else value
+        return asyncio.run(_await(value, job, step)) if inspect.iscoroutine(value) else value
+    except StopIteration as error:  # a future can't carry it
+        raise RuntimeError("StopIteration") from error
     finally:
+        export_spans()
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-async def _await(work: Coroutine[Any, Any, Any], step: _Step) -> Any:
+async def _await(work: Coroutine[Any, Any, Any], job: Job, step: _Step) -> Any:
     task = asyncio.current_task()
     assert task is not None
 
     def cancel() -> None:
-        step._cancel()
-        task.cancel()
+        if job.is_legacy or step.on_signal():
+            step._cancel()
+            task.cancel()
 
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, cancel)
     return await work
-
-
-def _is_step(value: object) -> bool:
-    return hasattr(value, "process_function")
 
 
 def _import(job: Job) -> ModuleType:
@@ -200,7 +241,7 @@ def _restore(
 
 
 def _make_picklable(error: BaseException) -> object:
-    """Preserves an exception's class if possible, because ``final`` and ``Retry.on`` match it."""
+    """Returns an exception in the form that a worker of release 0.6.0 expects."""
     kind = type(error)
     for each in (error, _Copy(kind, error.args, vars(error)), _Copy(kind, (str(error),), {})):
         with suppress(Exception):

@@ -9,35 +9,45 @@ import pickle
 import signal
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from perdure.core.child_process import Child, describe_exit, start_child
-from perdure.core.escaping import QuotedTraceback
 from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_PROCESSES_MAX
+from perdure.sdk.api.process_context import read_context
+from perdure.sdk.api.process_errors import unpack_error
+from perdure.sdk.api.process_functions import locate, split_call
+from perdure.sdk.api.process_logs import handle_record, read_settings
 from perdure.sdk.api.propagation import add_context
 from perdure.sdk.api.step_attempt import StepAttempt
-from perdure.sdk.api.step_child import LENGTH, MAIN_ALIAS, Job, Reply
+from perdure.sdk.api.step_child import CANCEL, LENGTH, MAIN_ALIAS, Job, Reply
 from perdure.sdk.errors import PauseForPeople
+from perdure.sdk.runtime import shutdown
 
 _MAIN = "from perdure.sdk.api.step_child import main; main()"
+_LAST_RECORDS_S = 1.0  # for reading what a cancelled step has logged before it exited
 _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 
 
-class ProcessTraceback(QuotedTraceback):
-    """The cause of an exception from a step's process. Its message is the original traceback."""
+async def run_in_process(
+    attempt: StepAttempt, function: Callable[..., Any], call: partial[Any]
+) -> Any:
+    """Returns the result of the call, once its process and all its descendants have ended.
 
-
-async def run_in_process(attempt: StepAttempt, call: partial[Any]) -> Any:
-    """Returns the result of the call, once its process and all its descendants have ended."""
+    ``function`` is the declared function, of which ``call`` may only have a copy.
+    """
     slots = _slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(STEP_PROCESSES_MAX))
     async with slots:
-        return await attempt.supervise(_run(attempt, _make_job(attempt, call)))
+        return await attempt.supervise(
+            _run(attempt, _make_job(attempt, function, split_call(call)))
+        )
 
 
-def _make_job(attempt: StepAttempt, call: partial[Any]) -> Job:
+def _make_job(attempt: StepAttempt, function: Callable[..., Any], call: partial[Any]) -> Job:
+    location = locate(function, attempt.name)
     try:
         arguments = pickle.dumps((call.args, call.keywords))
     except Exception as error:  # bulkhead: pickling runs the program's code
@@ -46,19 +56,22 @@ def _make_job(attempt: StepAttempt, call: partial[Any]) -> Job:
             "Pass plain values, then resume the invocation"
         ) from None
     sys.modules.setdefault(MAIN_ALIAS, sys.modules["__main__"])
-    module = sys.modules.get(call.func.__module__)
+    module = sys.modules.get(location.module)
     return Job(
         sys.path,
         sys.argv,
         [each for each in sys.meta_path if getattr(each, "is_inherited_by_steps", False)],
         _is_django_set_up(),
-        call.func.__module__,
+        location.module,
         getattr(module, "__package__", None),
         getattr(module, "__file__", None),
-        call.func.__name__,
+        location.name,
         arguments,
         attempt.describe(),
         add_context({}),
+        location.index_in_module,
+        read_settings(),
+        read_context(),
     )
 
 
@@ -74,39 +87,66 @@ async def _run(attempt: StepAttempt, job: Job) -> Any:
             command = [sys.executable, "-P", "-c", _MAIN, str(theirs.fileno()), attempt.name]
             child = start_child(command, pass_fds=[theirs.fileno()])
         exited = asyncio.create_task(child.wait())
-        outcome = asyncio.create_task(_converse(ours, attempt, job))
+        signalled = asyncio.Event()
+        outcome = asyncio.create_task(_converse(ours, attempt, job, signalled))
+        stop = partial(_ask_to_stop, child, ours)
+        relay = asyncio.create_task(_relay_signal(signalled, shutdown.signal_count, stop))
         try:
-            await _wait_for_both(child, exited, outcome, attempt.stop_grace_s)
+            await _wait_for_both(stop, exited, outcome, attempt.stop_grace_s)
         finally:
             child.kill()
             outcome.cancel()
-            await asyncio.wait([exited, outcome])
-    if outcome.cancelled() or (found := outcome.result()) is None:
-        raise ChildProcessError(f"the step's process ended with {describe_exit(exited.result())}")
-    reply, value = found
+            relay.cancel()
+            await asyncio.wait([exited, outcome, relay])
+    if outcome.cancelled() or (last := outcome.result()) is None:
+        raise _make_exit_error(exited.result())
+    reply, value = last
     if reply is Reply.RETURNED:
         return value
-    error, text, origin = value
-    cause = ProcessTraceback(f"\n{text}")
-    cause.origin = origin
-    raise error from cause
+    raise unpack_error(value)
+
+
+def _make_exit_error(code: int) -> ChildProcessError:
+    error = ChildProcessError(f"the step's process ended with {describe_exit(code)}")
+    vars(error)["returncode"] = code  # as on the errors of `subprocess`
+    return error
+
+
+def _ask_to_stop(child: Child, connection: socket.socket) -> None:
+    with suppress(OSError):  # the process has gone, or has yet to read its job
+        connection.send(CANCEL, socket.MSG_DONTWAIT)
+    child.signal_group(signal.SIGTERM)
+
+
+async def _relay_signal(
+    signalled: asyncio.Event, earlier_signals: int, stop: Callable[[], None]
+) -> None:
+    """Stops a process that has received a stop signal, unless the worker has received one too."""
+    await signalled.wait()
+    if not await shutdown.wait_for_signal(earlier_signals, shutdown.SIGNAL_WAIT_MS):
+        stop()
 
 
 async def _wait_for_both(
-    child: Child, exited: "asyncio.Task[int]", outcome: "asyncio.Task[Any]", grace_s: float
+    stop: Callable[[], None],
+    exited: "asyncio.Task[int]",
+    outcome: "asyncio.Task[Any]",
+    grace_s: float,
 ) -> None:
     try:
         await asyncio.wait([exited, outcome], return_when=asyncio.FIRST_COMPLETED)
         # A leftover thread can delay the exit, and a detached descendant the end of the socket.
         await asyncio.wait([exited, outcome], timeout=STEP_PROCESS_EXIT_MS / 1000)
     except asyncio.CancelledError:
-        child.signal_group(signal.SIGTERM)
+        stop()
         await asyncio.wait([exited], timeout=grace_s)
+        if exited.done():
+            await asyncio.wait([outcome], timeout=_LAST_RECORDS_S)
         raise
 
 
 async def _converse(
-    connection: socket.socket, attempt: StepAttempt, job: Job
+    connection: socket.socket, attempt: StepAttempt, job: Job, signalled: asyncio.Event
 ) -> tuple[Reply, Any] | None:
     """Sends the job and returns the last reply, or None if the process died without one."""
     reader, writer = await asyncio.open_unix_connection(sock=connection.dup())
@@ -121,6 +161,10 @@ async def _converse(
                     attempt.start_clock()
                 elif reply is Reply.PROGRESS:
                     attempt._on_progress(value)
+                elif reply is Reply.LOGGED:
+                    handle_record(value)
+                elif reply is Reply.SIGNALLED:
+                    signalled.set()
                 else:
                     return reply, value
         return None

@@ -1,6 +1,8 @@
 """Steps with ``process=True``, in real processes."""
 
 import asyncio
+import functools
+import logging
 import os
 import signal
 import subprocess
@@ -109,6 +111,53 @@ def return_lock() -> object:
     return threading.Lock()
 
 
+def wrapped(function):
+    return functools.wraps(function)(hidden(function))
+
+
+def hidden(function):
+    return lambda *args: function(*args)
+
+
+@wrapped
+@step(process=True)
+def below_wraps() -> int:
+    return os.getpid()
+
+
+@hidden
+@step(process=True)
+def below_plain_decorator() -> int:
+    return os.getpid()
+
+
+@step(process=True)
+@hidden
+def above_plain_decorator() -> int:
+    return os.getpid()
+
+
+class Renderer:
+    @step(process=True)
+    def render(self, options: list[str] = []) -> int:  # noqa: B006
+        return os.getpid()
+
+
+job = ContextVar("job", default="")
+
+
+@step(process=True)
+def log_twice() -> None:
+    logging.getLogger("media").debug("hidden")
+    logging.getLogger("media").info("job %s", job.get(), extra={"lock": threading.Lock()})
+
+
+@step(process=True, retry=Retry(tries=1))
+def signal_itself() -> None:
+    os.kill(os.getpid(), signal.SIGTERM)
+    current_step().sleep(600)
+
+
 def run(durable, work, *args):
     service = Service("Processes")
 
@@ -128,6 +177,28 @@ def is_alive(pid):
 def test_function_runs_in_another_process(durable):
     result = run(durable, double, Size(2)).result
     assert result.startswith("Size(width=4") and f"pid={os.getpid()})" not in result
+
+
+@pytest.mark.parametrize(
+    "work", [below_wraps, below_plain_decorator, above_plain_decorator, Renderer().render]
+)
+def test_decorated_function_or_method_runs_in_another_process(durable, work):
+    assert int(run(durable, work).result) != os.getpid()
+
+
+def test_records_reach_the_handlers_of_the_worker(durable, caplog):
+    async def work():
+        job.set("7")
+        await log_twice()
+
+    with caplog.at_level(logging.INFO, "media"):
+        run(durable, work)
+    assert [each.message for each in caplog.records if each.name == "media"] == ["job 7"]
+
+
+def test_signal_to_the_process_alone_fails_the_attempt(durable):
+    with pytest.raises(TerminalError, match="failed 1 time"):
+        _ = run(durable, signal_itself).result
 
 
 def test_async_function_sees_its_step(durable):
@@ -275,3 +346,21 @@ def test_context_variables_reach_the_process(durable, request):
         return await read_tenant()
 
     assert durable.run(buy).result == "Müller"
+
+
+@step(process=True)
+def read_trace_id() -> str:
+    from opentelemetry import trace
+
+    return f"{trace.get_current_span().get_span_context().trace_id:x}"
+
+
+def test_process_continues_the_trace(durable):
+    from opentelemetry import trace
+
+    async def work():
+        parent = trace.SpanContext(0xABC, 1, False, trace.TraceFlags(1))
+        with trace.use_span(trace.NonRecordingSpan(parent)):
+            return await read_trace_id()
+
+    assert run(durable, work).result == "'abc'"

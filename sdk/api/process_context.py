@@ -1,0 +1,64 @@
+"""Carries a step's context variables and trace context into its process."""
+
+import pickle
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from contextvars import ContextVar, copy_context
+from typing import Any, NamedTuple
+
+from perdure.sdk.runtime import labels, logs, tracing
+from perdure.sdk.source_location import is_users
+
+_EXPORT_MS = 5_000  # an unreachable collector delays a step's result by this long
+
+
+class StepContext(NamedTuple):
+    variables: list[tuple[str, str, bytes]]  # the module, a global name and the pickled value
+    trace_headers: dict[str, str]
+
+
+def read_context() -> StepContext:
+    values, variables = copy_context(), list[tuple[str, str, bytes]]()
+    for module, name, variable in _find_variables():
+        if variable in values:
+            with suppress(Exception):  # a connection, for example, can't be shared
+                variables.append((module, name, pickle.dumps(values[variable])))
+    headers = dict[str, str]()
+    if tracing.is_used():
+        from opentelemetry import propagate
+
+        propagate.inject(headers)
+    return StepContext(variables, headers)
+
+
+def enter_context(step_context: StepContext) -> None:
+    """Sets the variables of the modules that this process has imported, and the parent span."""
+    for module, name, content in step_context.variables:
+        with suppress(Exception):
+            getattr(sys.modules[module], name).set(pickle.loads(content))
+    if step_context.trace_headers:
+        from opentelemetry import context, propagate
+
+        context.attach(propagate.extract(step_context.trace_headers))
+
+
+def export_spans() -> None:
+    """Exports batched spans now, because the process has little time to exit after its result."""
+    if tracing.is_used():
+        from opentelemetry import trace
+
+        with suppress(Exception):  # the default provider can't flush, and an exporter may fail
+            provider: Any = trace.get_tracer_provider()
+            provider.force_flush(_EXPORT_MS)
+
+
+def _find_variables() -> Iterator[tuple[str, str, ContextVar[Any]]]:
+    """Yields the global context variables of the program's modules, and those for log formats."""
+    for module_name, module in sys.modules.copy().items():
+        with suppress(AttributeError):  # `vars` would make a lazy module load itself
+            members = object.__getattribute__(module, "__dict__")
+            if module in (logs, labels) or is_users(members.get("__file__") or "<none>"):
+                for name, value in members.copy().items():
+                    if type(value) is ContextVar:
+                        yield module_name, name, value

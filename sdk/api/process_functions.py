@@ -1,0 +1,126 @@
+"""Lets a step's process find the function that the step was declared with.
+
+A name is usually enough. If a decorator hides the function, the process imports the module that
+declared the step, and takes the function from the same declaration.
+"""
+
+import inspect
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from types import FrameType, MethodType
+from typing import Any, NamedTuple
+
+from perdure.sdk.errors import PauseForPeople
+
+
+class Location(NamedTuple):
+    """A qualified name in a module or, with an index, one of its declarations with that label."""
+
+    module: str
+    name: str
+    index_in_module: int | None = None
+
+
+_declared = dict[tuple[str, str], list[Any]]()  # by module and label
+
+
+def declare(function: Callable[..., Any], step_name: str) -> None:
+    """Remembers a function whose step is declared during an import.
+
+    Raises:
+        TypeError: A new process has no way to find the function.
+    """
+    function = split_call(function).func
+    if (module := _find_importing_module()) is not None:
+        _declared.setdefault((module, _make_label(function)), []).append(function)
+    elif "<" in getattr(function, "__qualname__", "<") and _find_declared(function) is None:
+        raise TypeError(_describe_unreachable(step_name))
+
+
+def split_call(function: Any) -> partial[Any]:
+    """Separates a function from the instance and arguments that are bound to it."""
+    args: tuple[Any, ...] = ()
+    keywords = dict[str, Any]()
+    while True:
+        if type(function) is partial:
+            args, keywords = (*function.args, *args), function.keywords | keywords
+            function = function.func
+        elif type(function) is MethodType:
+            function, args = function.__func__, (function.__self__, *args)
+        elif type(function) is staticmethod:
+            function = function.__func__
+        else:
+            return partial(function, *args, **keywords)
+
+
+def locate(function: Callable[..., Any], step_name: str) -> Location:
+    """Returns the location of a function, for ``find``."""
+    function = split_call(function).func
+    with suppress(AttributeError, LookupError):
+        location = Location(function.__module__, function.__qualname__)
+        if find(sys.modules[location.module], location) is function:
+            return location
+    if (declared := _find_declared(function)) is None:
+        raise PauseForPeople(_describe_unreachable(step_name))
+    return declared
+
+
+def find(module: Any, location: Location) -> Any:
+    """Returns the function at a location, without the decorators above its step."""
+    if location.index_in_module is not None:
+        functions = _declared.get((module.__name__, location.name), [])
+        if location.index_in_module >= len(functions):
+            raise PauseForPeople(_describe_unreachable(location.name))
+        return functions[location.index_in_module]
+    value = module
+    for name in location.name.split("."):
+        value = getattr(value, name)
+    inner = inspect.unwrap(value, stop=_is_step)
+    return split_call(inner.function if _is_step(inner) else value).func
+
+
+def _is_step(value: Any) -> bool:
+    # `functools.wraps` copies a step's attributes to the wrapper, but not those of its class.
+    return hasattr(value, "process_function") and hasattr(value.__class__, "function")
+
+
+def _find_declared(function: object) -> Location | None:
+    for (module, label), functions in _declared.items():
+        for index, candidate in enumerate(functions):
+            if candidate is function:
+                return Location(module, label, index)
+    return None
+
+
+def _make_label(function: Any) -> str:
+    """Names a function and those that it wraps, so that an edit doesn't confuse two wrappers."""
+    parts = [function, *getattr(function, "__dict__", {}).values()]
+    for cell in getattr(function, "__closure__", None) or ():
+        with suppress(ValueError):  # the cell is empty
+            parts.append(cell.cell_contents)
+    names = [each.__qualname__ for each in parts if inspect.isfunction(each)]
+    return "/".join(names) or type(function).__qualname__
+
+
+def _find_importing_module() -> str | None:
+    """Returns the module whose import is running, if there is one."""
+    frame: FrameType | None = sys._getframe()
+    is_in_function = False
+    while frame is not None:
+        module: str = frame.f_globals.get("__name__", "")
+        if frame.f_code.co_name == "<module>" and module in sys.modules:
+            # The whole program runs below the top level of its script.
+            return None if module == "__main__" and is_in_function else module
+        if frame.f_code.co_flags & inspect.CO_OPTIMIZED and not module.startswith("perdure.sdk."):
+            is_in_function = True
+        frame = frame.f_back
+    return None
+
+
+def _describe_unreachable(step_name: str) -> str:
+    return (
+        f"process=True needs a function that a new process can import, but {step_name} isn't one. "
+        "Define it and its step at the top level of a module or class"
+    )

@@ -1,0 +1,105 @@
+"""Passes the log records of a step's process to the worker's log handlers.
+
+The worker may have configured logging in code that the process never runs, such as ``main``.
+"""
+
+import logging
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import NamedTuple
+
+from perdure.sdk.api.process_errors import (
+    PackedError,
+    PackedValue,
+    pack_error,
+    pack_value,
+    unpack_error,
+    unpack_value,
+)
+from perdure.sdk.runtime.logs import filter_all_handlers
+
+
+class _LoggerSettings(NamedTuple):
+    level: int
+    propagate: bool
+    disabled: bool
+    has_handlers: bool
+
+
+class LogSettings(NamedTuple):
+    disabled_level: int
+    loggers: dict[str, _LoggerSettings]
+
+
+class PackedRecord(NamedTuple):
+    logger: str  # whose handlers receive it
+    is_filtered: bool  # by the logger that created it
+    attributes: dict[str, PackedValue]
+    error: list[PackedError] | None
+
+
+def read_settings() -> LogSettings:
+    loggers = {
+        each.name: _LoggerSettings(each.level, each.propagate, each.disabled, bool(each.handlers))
+        for each in (logging.root, *logging.root.manager.loggerDict.copy().values())
+        if isinstance(each, logging.Logger)
+    }
+    return LogSettings(logging.root.manager.disable, loggers)
+
+
+def forward_records(settings: LogSettings, send: Callable[[PackedRecord], None]) -> None:
+    """Gives this process the worker's loggers. Handlers that the step adds later work as usual."""
+    filter_all_handlers()
+    logging.disable(settings.disabled_level)
+    for name, (level, propagate, disabled, has_handlers) in settings.loggers.items():
+        logger = logging.getLogger(name)
+        logger.level, logger.propagate, logger.disabled = level, propagate, disabled
+        logger.handlers = [_Forwarder(logger, send)] if has_handlers else []
+    logging.root.setLevel(logging.root.level)  # clears the cached levels of all loggers
+
+
+def handle_record(packed: PackedRecord) -> None:
+    attributes = {name: unpack_value(value) for name, value in packed.attributes.items()}
+    record = logging.makeLogRecord(attributes)
+    if packed.error is not None:
+        error = unpack_error(packed.error)
+        record.exc_info = type(error), error, error.__traceback__
+    if packed.is_filtered or logging.getLogger(record.name).filter(record):
+        _call_handlers(logging.getLogger(packed.logger).handlers, record)
+
+
+class _Forwarder(logging.Handler):
+    def __init__(self, logger: logging.Logger, send: Callable[[PackedRecord], None]) -> None:
+        super().__init__()
+        self._logger, self._replaced = logger.name, logger.handlers
+        self._send = send
+        self._pid = os.getpid()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            if os.getpid() == self._pid:  # a fork's messages would interleave with ours
+                with suppress(OSError):  # the step has ended, and the worker no longer listens
+                    self._send(self._pack(record))
+                    return
+            _call_handlers(self._replaced or [logging.StreamHandler()], record)
+        except Exception:  # bulkhead: as in any handler, a bad record doesn't fail its caller
+            self.handleError(record)
+
+    def _pack(self, record: logging.LogRecord) -> PackedRecord:
+        attributes = vars(record) | {"exc_info": None}
+        if record.args:
+            attributes |= {"msg": record.getMessage(), "args": ()}
+        error = record.exc_info[1] if record.exc_info else None
+        return PackedRecord(
+            self._logger,
+            bool(logging.getLogger(record.name).filters),
+            {name: pack_value(value) for name, value in attributes.items()},
+            None if error is None else pack_error(error),
+        )
+
+
+def _call_handlers(handlers: list[logging.Handler], record: logging.LogRecord) -> None:
+    for handler in handlers:
+        if record.levelno >= handler.level:
+            handler.handle(record)
