@@ -41,7 +41,7 @@ from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.retries import TRIES_OF_MISTAKES, tries_before
-from perdure.sdk.runtime import tracing
+from perdure.sdk.runtime import shutdown, tracing
 from perdure.sdk.runtime.causes import (
     drop_failure,
     drop_tracebacks,
@@ -382,6 +382,7 @@ class StepExecution:
         while True:
             tries += 1
             raised: BaseException | None = None
+            earlier_signals = shutdown.signal_count
             if self._early is None:
                 self._begin_try(tries)
             try:
@@ -392,7 +393,7 @@ class StepExecution:
                 raise
             except BaseException as caught:  # bulkhead: even a Rust panic is retried
                 raised = caught
-                if self._is_cancelled:
+                if self._is_cancelled or await self._hand_over(caught, earlier_signals):
                     return None
                 delay_s, wait_s, is_last = self._plan_retry(caught, tries)
                 cause = self._pause_if_in_doubt(caught, is_last)
@@ -425,6 +426,20 @@ class StepExecution:
                     drop_tracebacks(raised)
             if self._invocation.is_over:
                 return None
+
+    async def _hand_over(self, error: BaseException, earlier_signals: int) -> bool:
+        """Leaves the step to the next worker, uncounted, if a shutdown has caused its error."""
+        if not await shutdown.has_caused(error, earlier_signals):
+            return False
+        _log.warning(
+            "step %s of %s was interrupted by a shutdown and will run again: %s",
+            *(self.name, self._invocation.description, describe_error(error)),
+        )
+        assert self._live is not None, "the step has started"
+        await shutdown.wait_for_other_steps(self, self._live)
+        self.forget()
+        self._invocation.stop()
+        return True
 
     async def _wait_if_expired(self, error: BaseException) -> None:
         """Holds back a retry after the deadline, even if the server is slow to cancel the step."""
@@ -525,7 +540,7 @@ class StepExecution:
             elif step.function is step.process_function:  # not replaced by a test
                 from perdure.sdk.api.step_process import run_in_process  # it needs Unix
 
-                in_process = partial(run_in_process, attempt, self._given)
+                in_process = partial(run_in_process, attempt, step.function, self._given)
                 value = await self._wrap(in_process, is_async=True)()
             elif in_thread:
                 function = self._wrap(self._given) if around_steps else self._given

@@ -122,11 +122,10 @@ class Step(Generic[P, R]):
         self.scope = find_scope(function) if is_in_handler() else None
         if options.once is not None:
             function = in_transaction(function, options.once)
-        if options.process and not getattr(function, "__qualname__", "").isidentifier():
-            raise TypeError(
-                f"process=True needs a function that a new process can import, but {self.name} "
-                "isn't one. Define it with def at the top level of a module"
-            )
+        if options.process:
+            from perdure.sdk.api.process_functions import declare  # few programs need it
+
+            declare(function, self.name)
         self.process_function = function if options.process else None
         self.function = function
         self._codec = _find_codec(function)
@@ -170,6 +169,8 @@ class Step(Generic[P, R]):
         bound = object.__new__(type(self))
         vars(bound).update(vars(self))
         bound.function = vars(bound)["__wrapped__"] = self.function.__get__(instance, owner)
+        if self.function is self.process_function:
+            bound.process_function = bound.function
         return bound
 
     def _record(

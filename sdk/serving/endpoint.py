@@ -20,6 +20,7 @@ from perdure.sdk.protocol.output import Output
 from perdure.sdk.runtime.failures import describe_error
 from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.runtime.live_steps import Registry
+from perdure.sdk.runtime.shutdown import watch_signals
 from perdure.sdk.runtime.slots import HandlerSlots, Slots
 from perdure.sdk.runtime.stream_address import HEADER
 from perdure.sdk.serving.identity import RequestVerifier
@@ -75,6 +76,7 @@ class Endpoint:
         self, app: Services, clock: Clock | None = None, streams_max: int | None = None
     ) -> None:
         """``streams_max`` limits the number of concurrent requests on each connection."""
+        watch_signals()  # whoever runs the endpoint has installed its handlers by now
         self._app = app
         self._attempts: set[_Attempt] = set()
         self._watched: dict[_Attempt, None] = {}  # an ordered set
