@@ -10,8 +10,6 @@ from typing import Any, NamedTuple
 from perdure.sdk.runtime import labels, logs, tracing
 from perdure.sdk.source_location import is_users
 
-_EXPORT_MS = 5_000  # an unreachable collector delays a step's result by this long
-
 
 class StepContext(NamedTuple):
     variables: list[tuple[str, str, bytes]]  # the module, a global name and the pickled value
@@ -24,12 +22,7 @@ def read_context() -> StepContext:
         if variable in values:
             with suppress(Exception):  # a connection, for example, can't be shared
                 variables.append((module, name, pickle.dumps(values[variable])))
-    headers = dict[str, str]()
-    if tracing.is_used():
-        from opentelemetry import propagate
-
-        propagate.inject(headers)
-    return StepContext(variables, headers)
+    return StepContext(variables, tracing.read_context() if tracing.is_used() else {})
 
 
 def enter_context(step_context: StepContext) -> None:
@@ -38,19 +31,7 @@ def enter_context(step_context: StepContext) -> None:
         with suppress(Exception):
             getattr(sys.modules[module], name).set(pickle.loads(content))
     if step_context.trace_headers:
-        from opentelemetry import context, propagate
-
-        context.attach(propagate.extract(step_context.trace_headers))
-
-
-def export_spans() -> None:
-    """Exports batched spans now, because the process has little time to exit after its result."""
-    if tracing.is_used():
-        from opentelemetry import trace
-
-        with suppress(Exception):  # the default provider can't flush, and an exporter may fail
-            provider: Any = trace.get_tracer_provider()
-            provider.force_flush(_EXPORT_MS)
+        tracing.enter_context(step_context.trace_headers)
 
 
 def _find_variables() -> Iterator[tuple[str, str, ContextVar[Any]]]:

@@ -27,13 +27,14 @@ from perdure.core.clock import SystemClock
 from perdure.core.escaping import format_traceback
 from perdure.core.executor import start_thread
 from perdure.sdk.api.current_step import CurrentStep, running_step
-from perdure.sdk.api.process_context import StepContext, enter_context, export_spans
+from perdure.sdk.api.process_context import StepContext, enter_context
 from perdure.sdk.api.process_errors import pack_error
 from perdure.sdk.api.process_functions import Location, find
 from perdure.sdk.api.process_logs import LogSettings, forward_records
 from perdure.sdk.api.propagation import set_variables
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
+from perdure.sdk.runtime.tracing import export_spans
 from perdure.sdk.source_location import find_raising_line
 
 LENGTH = struct.Struct("!Q")

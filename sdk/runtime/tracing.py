@@ -6,6 +6,7 @@ Replayed steps have no span, and spans that a handler opens while it is replayin
 
 import sys
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -20,6 +21,7 @@ T = TypeVar("T")
 API = "opentelemetry.trace"
 """The module that each program with OpenTelemetry imports."""
 _NAME = "perdure"
+_EXPORT_MS = 5_000  # how long a step's process asks its exporter to take at most
 
 
 def is_used() -> bool:
@@ -34,6 +36,32 @@ def add_current(headers: Mapping[str, str]) -> dict[str, str]:
     found = dict[str, str]()
     TraceContextTextMapPropagator().inject(found)
     return found | {name.lower(): text for name, text in headers.items()}
+
+
+def read_context() -> dict[str, str]:
+    """Returns the current span and baggage as headers, for a step's process."""
+    from opentelemetry import propagate
+
+    headers = dict[str, str]()
+    propagate.inject(headers)
+    return headers
+
+
+def enter_context(headers: dict[str, str]) -> None:
+    """Continues the trace that ``read_context`` has described."""
+    from opentelemetry import context, propagate
+
+    context.attach(propagate.extract(headers))
+
+
+def export_spans() -> None:
+    """Exports batched spans now, because a step's process has little time after its result."""
+    if is_used():
+        from opentelemetry import trace
+
+        with suppress(Exception):  # the default provider can't flush, and an exporter may fail
+            provider: Any = trace.get_tracer_provider()
+            provider.force_flush(_EXPORT_MS)
 
 
 # These two aren't context managers, because ``contextlib`` assigns to the ``__traceback__`` of an
