@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote
 import msgspec
 
 from perdure.sdk.serving.app import App
-from perdure.sdk.serving.replay import Recording, check_replay
+from perdure.sdk.serving.replay import Recording, ReplayProblem, replay
 from perdure.storage.disk import OsDisk
 
 _VERSION = re.compile(r"(.+)\.v(\d+)")
@@ -23,13 +23,17 @@ _NUMBERS = re.compile(r"(?<![:\d])\d+")  # except line numbers
 
 
 class Difference(msgspec.Struct):
-    """A journal mismatch, and the number of invocations that it affects."""
+    """A journal mismatch, and the number of invocations that it affects.
+
+    ``is_warning`` is set if only arguments differ, which doesn't even fail a test.
+    """
 
     target: str
     text: str
     example: str
     is_harmless: bool
     count: int = 0
+    is_warning: bool = False
 
 
 def save(folder: Path, invocation: str, recording: Recording) -> None:
@@ -73,13 +77,23 @@ class Comparison:
     async def add(self, invocation: str, recording: Recording) -> None:
         """Replays a journal, and reports where the code diverges from it."""
         self.count += 1
-        problem = await check_replay(self._app, recording)
+        result = await replay(self._app, recording)
+        problem = result.problem
         if problem is None:
-            return
+            changed = next((each for each in result.differences if not each.is_expected), None)
+            if changed is None:
+                return
+            problem = ReplayProblem(
+                f"  recorded #{changed.command}  {changed.description}\n"
+                f"  now          different arguments   {changed.location}",
+                is_harmless=True,
+            )
         target = f"{recording.service}/{recording.handler}"
         difference = self._found.setdefault(
             (target, _shape(problem.text)),
-            Difference(target, problem.text, invocation, problem.is_harmless),
+            Difference(
+                target, problem.text, invocation, problem.is_harmless, is_warning=not result.problem
+            ),
         )
         difference.count += 1
 

@@ -22,9 +22,14 @@ _STATE_VALUE = 3
 _ENDING = _IS_COMPENSATION = 1000
 _WAKE_UP_TIME = 1
 _CALLED_AT = 1000  # perdure's SDK only. Servers store a command as it is, and replay it
+# Of a run, likewise. A number below 16 saves a byte in every step.
+_FINGERPRINT, _ENCODED_FINGERPRINT = 9, 1001
 _COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # of a promise or awakeable
 _SIGNAL_NUMBER, _SIGNAL_NAME, _IS_PROPAGATED = 2, 3, 1000
 _SERVICE, _HANDLER, _PARAMETER, _INVOKE_TIME = 1, 2, 3, 4
+
+FINGERPRINT_KEY = bytes((_FINGERPRINT << 3,))
+"""Precedes the fingerprint, which is already a varint, at the end of a run."""
 
 
 class _RequestFields(NamedTuple):
@@ -98,7 +103,9 @@ _VALUES: dict[int, int] = {
     MessageType.SEND_SIGNAL_COMMAND: wire.VALUE,
 }
 _CALLS = (MessageType.CALL_COMMAND, MessageType.ONE_WAY_CALL_COMMAND)
+_STREAM_APPEND = wire.text(_SERVICE, "perdure.Streams") + wire.text(_HANDLER, "append")
 _SHOWN_MAX = 80
+_FINGERPRINT_JSON = re.compile(rb'\s*"([0-9a-f]{8})"\s*')
 _TIME = re.compile(rb"\d{4}-\d\d-\d\dT\d\d:\d\d[\d:.]*(?:Z|[+-]\d\d:\d\d)?")
 
 
@@ -139,7 +146,7 @@ def fits(recorded: Command, now: Command, *, is_strict: bool) -> bool:
     ids = (dict(wire.fields(each.payload)).get(_RESULT_COMPLETION) for each in (recorded, now))
     if _identity(recorded, kind) != _identity(now, kind) or next(ids) != next(ids):
         return False
-    return not is_strict or _is_same(_value(recorded), _value(now))
+    return not is_strict or is_same(_value(recorded), _value(now))
 
 
 def _value(command: Command) -> bytes:
@@ -150,7 +157,22 @@ def _value(command: Command) -> bytes:
     return content if command.kind in _CALLS else wire.read_value(content)
 
 
-def _is_same(recorded: bytes, now: bytes) -> bool:
+def is_run(command: Command) -> bool:
+    return command.kind == _RUN
+
+
+def has_arguments(command: Command) -> bool:
+    """Returns whether a command is a step, call or send. Publishing to a stream doesn't count."""
+    is_call = command.kind in _CALLS and not command.payload.startswith(_STREAM_APPEND)
+    return is_call or is_run(command)
+
+
+def read_input(command: Command) -> bytes:
+    """Returns the input of a call or send."""
+    return _value(command)
+
+
+def is_same(recorded: bytes, now: bytes) -> bool:
     """Compares JSON structurally, ignoring timestamps, which libraries add to what they create."""
     if recorded == now:
         return True
@@ -182,6 +204,28 @@ def called_at_ms(command: Command) -> int:
     """Returns the time of a ``timed_run``, or 0 for a plain run."""
     found: int = dict(wire.fields(command.payload)).get(_CALLED_AT, 0)
     return found
+
+
+def encode_fingerprint(fingerprint: bytes, encode: Callable[[bytes], bytes]) -> bytes:
+    """Returns the field that holds a fingerprint if the program has a payload codec."""
+    # A codec may expect JSON, like any other payload.
+    return wire.data(_ENCODED_FINGERPRINT, encode(b'"%b"' % fingerprint.hex().encode()))
+
+
+def parse_fingerprint(decoded: bytes) -> bytes:
+    """Returns the fingerprint in a decoded field, or nothing if the field is still encoded."""
+    match = _FINGERPRINT_JSON.fullmatch(decoded)
+    return bytes.fromhex(match[1].decode()) if match else b""
+
+
+def read_fingerprint(run: Command) -> tuple[bytes | None, bytes | None]:
+    """Returns the plain and the encoded fingerprint of a run, which has at most one of them."""
+    fields = dict(wire.fields(run.payload))
+    if (number := fields.get(_FINGERPRINT)) is None:
+        return None, fields.get(_ENCODED_FINGERPRINT)
+    # Leading zeros are restored, because a fingerprint always has four bytes.
+    low = (number >> shift & 127 | 128 for shift in (0, 7, 14))
+    return bytes((*low, number >> 21 & 127)), None
 
 
 @lru_cache(maxsize=4096)

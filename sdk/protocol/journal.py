@@ -19,10 +19,13 @@ from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import wire
 from perdure.sdk.protocol.commands import (
     CANCEL_SIGNAL,
+    FINGERPRINT_KEY,
     Command,
     describe,
     describe_difference,
+    encode_fingerprint,
     fits,
+    has_arguments,
 )
 from perdure.sdk.protocol.sizes import check_size
 from perdure.sdk.protocol.wire import VOID, InvalidMessage
@@ -30,6 +33,7 @@ from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
     from perdure.proto.runs import Run
+    from perdure.sdk.protocol.arguments import ArgumentCodec, ArgumentComparison, MixUp, Position
 
 _START = int(MessageType.START)
 _INPUT = int(MessageType.INPUT_COMMAND)
@@ -80,9 +84,11 @@ class Journal:
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
+    arguments: "ArgumentComparison | None" = None  # set once a replayed command differs at all
 
-    def __init__(self, version: int) -> None:
+    def __init__(self, version: int, codec: "ArgumentCodec | None" = None) -> None:
         self.version = version
+        self._codec = codec
         self.start: Start | None = None
         self.input = b""
         self._headers: list[bytes] = []
@@ -177,13 +183,17 @@ class Journal:
         """Calls back once the code has repeated the recorded command with this number."""
         self._awaited_command, self._on_command = number, callback
 
-    def add(self, command: Command, location: str = "") -> Command:
+    def add(
+        self, command: Command, location: str = "", fingerprint: bytes = b"", origin: object = None
+    ) -> Command:
         """Sends a new command or, in a replay, checks it against the recorded one and returns that.
 
         ``location`` is the command's source location, which defaults to the running user code.
+        ``fingerprint`` stands for the arguments of a step. Steps with the same name can only be
+        mixed up with each other if they also have the same ``origin``.
 
         Raises:
-            JournalMismatch: A different command was recorded.
+            JournalMismatch: A different command was recorded, or the results would be mixed up.
             AttemptOver: The attempt has ended, so nothing can be recorded.
             NeedsCorrection: The command is too large.
         """
@@ -191,34 +201,59 @@ class Journal:
             raise AttemptOver
         self._commands += 1
         location = location or find_user_code()
+        payload = command.payload
+        if fingerprint and self._codec is None:
+            payload += FINGERPRINT_KEY + fingerprint
         if not self._recorded:
+            if self.arguments is not None:
+                position = self._commands, location, origin
+                self._stop_mix_up(self.arguments.check_new(command, fingerprint, position))
+            if fingerprint and self._codec is not None:
+                payload += encode_fingerprint(fingerprint, self._codec.encode_fingerprint)
             if self.before_new_command is not None:
                 self.before_new_command(self)
-            self._unsent_bytes += len(command.payload)
+            self._unsent_bytes += len(payload)
             if self._unsent_bytes >= HANDLER_UNSENT_BYTES_HIGH:
-                check_size(command.payload, describe(command), location)
+                check_size(payload, describe(command), location)
                 self.on_much_unsent()
-            self._output.append(encode_frame(command.kind, command.payload))
+            self._output.append(encode_frame(command.kind, payload))
             self.last_place = location
             return command
         recorded = self._recorded.popleft()
-        if recorded != command and not fits(recorded, command, is_strict=self._compares_value()):
-            was, now = describe_difference(recorded, command)
-            raise self._mismatch(was, f"{now}   {location}" if location != "?" else now)
+        if recorded != (command.kind, payload) and recorded != command:
+            self._compare(recorded, command, fingerprint, (self._commands, location, origin))
         self.last_place = location
         if self._commands == self._awaited_command and (callback := self._on_command):
             self._on_command = None
             callback()
         return recorded
 
-    def _compares_value(self) -> bool:
-        """Returns whether the last command must have the same value as the recorded one.
-
-        A rerun may have a new invocation id, so the commands that it has kept can differ.
-        """
+    def _compare(
+        self, recorded: Command, command: Command, fingerprint: bytes, position: "Position"
+    ) -> None:
+        """Checks a replayed command whose bytes differ from the recorded ones."""
+        number, location, _ = position
+        # A rerun may have a new invocation id, so the commands that it has retained can differ.
         run = self.start.run if self.start is not None else None
-        kept = run.retained[-1].last_command if run is not None and run.retained else 0
-        return self.is_strict and self._commands > kept
+        last_retained = run.retained[-1].last_command if run is not None and run.retained else 0
+        if not fits(recorded, command, is_strict=self.is_strict and number > last_retained):
+            was, now = describe_difference(recorded, command)
+            raise self._mismatch(was, f"{now}   {location}" if location != "?" else now)
+        if not has_arguments(command):
+            return
+        if self.arguments is None:
+            from perdure.sdk.protocol.arguments import ArgumentComparison  # rarely needed
+
+            self.arguments = ArgumentComparison(self._codec, last_retained)
+        self._stop_mix_up(self.arguments.compare(recorded, command, fingerprint, position))
+
+    def _stop_mix_up(self, mix_up: "MixUp | None") -> None:
+        """Raises a mismatch for a mix-up, and for every command that other tasks add after it."""
+        if mix_up is not None and self.mismatch is None:
+            self.take_output()  # unsent commands may be based on the wrong results
+            self.mismatch = JournalMismatch(f"{self._headline()}\n{mix_up.describe()}")
+        if self.mismatch is not None:
+            raise self.mismatch
 
     def peek(self) -> Command | None:
         """Returns the recorded command that the code has to repeat next, if any."""
@@ -301,10 +336,13 @@ class Journal:
         output.clear()
         return data
 
-    def _mismatch(self, recorded: str, now: str) -> JournalMismatch:
+    def _headline(self) -> str:
         name = self.start.name if self.start is not None else "this invocation"
+        return f"This code doesn't match the journal of {name}."
+
+    def _mismatch(self, recorded: str, now: str) -> JournalMismatch:
         lines = [
-            f"This code doesn't match the journal of {name}.",
+            self._headline(),
             f"  recorded #{self._commands}  {recorded}",
             f"  now          {now}",
         ]

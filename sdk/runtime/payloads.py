@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import re
 from base64 import b64decode
 from collections.abc import Callable
+from functools import partial
 from typing import NoReturn
 
 from perdure.core.labels import DEADLINE_MESSAGE
@@ -24,6 +26,7 @@ ENCODED_ERROR_TEXT_BYTES_MAX = 512 * KIB
 
 _METADATA = "perdure-encoded"  # holds all the metadata of a failure
 _HEAD_CHARACTERS = ENCODED_EVENT_TEXT_BYTES_MAX // 4
+_ITEM = re.compile(rb'"\[encoded item: ([A-Za-z0-9+/=]*)\]"')
 _CONFLICT = 409
 _ENDINGS = ("canceled", "cancelled", "killed", DEADLINE_MESSAGE)
 """The server recognizes these by their text, even when a caller passes them on."""
@@ -44,6 +47,28 @@ class Payloads:
 
     def decode(self, content: bytes) -> bytes:
         return content
+
+    def encode_fingerprint(self, content: bytes) -> bytes:
+        """Encodes the fingerprint of a step. If the codec fails, the attempt is retried."""
+        try:
+            return self.encode(content)
+        except Exception as error:  # bulkhead: the codec is the program's code
+            refuse(error)
+
+    def decode_arguments(self, content: bytes) -> bytes | None:
+        """Decodes a fingerprint or the input of a call, or returns None if the codec can't.
+
+        The handler doesn't need these values, so they must not pause it.
+        """
+        if self.codec is None:
+            return content
+        decode = partial(_call_unwatched, self.codec.decode)
+        try:
+            if b'"[encoded item: ' in content:  # the items of a batch
+                return _ITEM.sub(lambda token: decode(b64decode(token[1])), content)
+            return decode(content)
+        except Exception:  # bulkhead: the codec is the program's code
+            return None
 
     def encode_error(self, error: TerminalError) -> Failure:
         """Returns the failure to store. Only its code and the name of its class are readable."""
@@ -145,7 +170,7 @@ def payloads_for(codec: PayloadCodec | None) -> Payloads:
     return UNCHANGED if codec is None else _EncodedPayloads(codec)
 
 
-def refuse(error: UndecodablePayload) -> NoReturn:
+def refuse(error: Exception) -> NoReturn:
     """Raises the error. In a handler it ends the attempt instead, so that it can't be caught.
 
     A handler that caught it would record commands that a replay with the right key doesn't repeat.

@@ -59,14 +59,14 @@ class Items:
                 "an async generator can't be passed to a step: pass a list instead, such as "
                 "`[item async for item in items]`"
             )
-        self._items: list[Any] = [*islice(iterator, STEP_ITEMS_MAX)]
-        if len(self._items) == STEP_ITEMS_MAX:
+        self.values: list[Any] = [*islice(iterator, STEP_ITEMS_MAX)]
+        if len(self.values) == STEP_ITEMS_MAX:
             raise TypeError(
                 "an iterator passed to a step appears to be infinite: pass a list instead"
             )
 
     def _copy_for_step(self) -> Iterator[Any]:
-        items: list[Any] = copy_value(self._items)
+        items: list[Any] = copy_value(self.values)
         return iter(items)
 
 
@@ -103,6 +103,11 @@ def has_values(function: Any) -> bool:
         defaults = *(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()
         return any(copy_value(each) is not each for each in defaults)
     return isinstance(function, partial) or getattr(function, "__self__", None) is not None
+
+
+def is_copied(kind: Any) -> bool:
+    """Returns whether a step receives copies of the values of a type."""
+    return _copier(kind) is not None
 
 
 def copy_value(value: Any) -> Any:

@@ -15,6 +15,7 @@ from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.inputs import UnreadableInput, read_input
 from perdure.sdk.errors import TerminalError, UndecodablePayload
 from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.arguments import ArgumentDifference
 from perdure.sdk.protocol.commands import describe, read_output_failure
 from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.failures import MISMATCH
@@ -69,29 +70,49 @@ class ReplayProblem(msgspec.Struct, frozen=True):
     is_harmless: bool = False
 
 
+class ReplayResult(msgspec.Struct, frozen=True):
+    """What a replay has found.
+
+    Attributes:
+        problem: Why the code is incompatible with the journal, or None if it is compatible.
+        differences: The steps and calls whose arguments differ from the recorded ones, up to the
+            problem if there is one.
+    """
+
+    problem: ReplayProblem | None = None
+    differences: tuple[ArgumentDifference, ...] = ()
+
+
 async def check_replay(app: App, recording: Recording) -> ReplayProblem | None:
     """Returns why an application is incompatible with a journal, or None if it is compatible."""
+    return (await replay(app, recording)).problem
+
+
+async def replay(app: App, recording: Recording) -> ReplayResult:
+    """Replays a journal against an application's code."""
     name = f"{recording.service}/{recording.handler}"
     handler = app.find(recording.service, recording.handler)
     if handler is None:
-        return ReplayProblem(f"  now          {name} doesn't exist")
+        return ReplayResult(ReplayProblem(f"  now          {name} doesn't exist"))
     if not PROTOCOL_MIN <= recording.version <= PROTOCOL_MAX:
-        return ReplayProblem(
-            f"  recorded     in version {recording.version} of the service protocol"
-        )
+        text = f"  recorded     in version {recording.version} of the service protocol"
+        return ReplayResult(ReplayProblem(text))
     if not recording.has_begun:  # any code is compatible, provided that it can read the input
         invocation = app.invoke(handler, recording.version, _Output(), SystemClock())
         invocation.journal.feed(recording.frames)
         unreadable = _find_input_problem(invocation, handler, UnreadableInput)
-        return ReplayProblem(unreadable) if unreadable else None
+        return ReplayResult(ReplayProblem(unreadable) if unreadable else None)
     # Try a strict replay first, which also compares values and usually succeeds. Skip it if there
     # is a codec, because encryption produces different bytes each time.
-    strict = "" if app.encodes_payloads else await _replay(app, handler, recording, is_strict=True)
-    if not strict and not app.encodes_payloads:
-        return None
-    if text := await _replay(app, handler, recording, is_strict=False):
-        return ReplayProblem(text)
-    return ReplayProblem(strict, is_harmless=True) if strict else None
+    strict = ""
+    if not app.encodes_payloads:
+        strict, differences = await _replay(app, handler, recording, is_strict=True)
+        if not strict:
+            return ReplayResult(None, differences)
+    text, differences = await _replay(app, handler, recording, is_strict=False)
+    if text:
+        return ReplayResult(ReplayProblem(text), differences)
+    return ReplayResult(ReplayProblem(strict, is_harmless=True) if strict else None, differences)
 
 
 class _Output:
@@ -110,8 +131,8 @@ class _Output:
 
 async def _replay(
     app: App, handler: Handler[..., object], recording: Recording, *, is_strict: bool
-) -> str:
-    """Returns a description of the mismatch, or "" if there is none."""
+) -> tuple[str, tuple[ArgumentDifference, ...]]:
+    """Returns a description of the mismatch, or "" if there is none, and the differences."""
     output = _Output()
     invocation = app.invoke(handler, recording.version, output, SystemClock())
     invocation.runs_steps = False
@@ -121,12 +142,14 @@ async def _replay(
     loop.call_soon(invocation.end_input)
     await asyncio.sleep(0)
     if not invocation.journal.is_complete:
-        return "  recorded     an incomplete journal: fetch it again"
+        return "  recorded     an incomplete journal: fetch it again", ()
     await output.closed
     problem = _find_problem(invocation, bytes(output.sent), recording.failure)
-    if recording.has_failed:  # possibly because its input was invalid
-        return problem
-    return _find_input_problem(invocation, handler, TerminalError, UnreadableInput) or problem
+    if not recording.has_failed:  # otherwise, its input may have been invalid
+        unreadable = _find_input_problem(invocation, handler, TerminalError, UnreadableInput)
+        problem = unreadable or problem
+    arguments = invocation.journal.arguments
+    return problem, tuple(arguments.differences) if arguments is not None else ()
 
 
 def _find_input_problem(

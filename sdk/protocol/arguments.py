@@ -1,0 +1,185 @@
+"""Tells mixed-up results from changed arguments when a replay differs from its journal.
+
+Different arguments alone are harmless: a deploy may have changed a constant. It is a *mix-up* if
+the arguments have moved, so that a step or call now has those that were recorded for another one.
+"""
+
+import json
+from hashlib import blake2b
+from math import lgamma, log
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from perdure.sdk.protocol import commands
+from perdure.sdk.protocol.commands import Command
+from perdure.sdk.protocol.fingerprints import FINGERPRINT_BITS
+
+# Fingerprints can collide, so n matches count only if the probability of getting them by chance
+# is below this number divided by n². For any length of journal, these add up to less than 1e-5.
+_CHANCE_MAX = 5e-6
+_INPUT_DIGEST_BYTES = 16
+
+Position = tuple[int, str, object]
+"""The number, source location and origin of a command. See ``Journal.add``."""
+
+
+class ArgumentCodec(Protocol):
+    """The program's payload codec, as the journal uses it."""
+
+    def encode_fingerprint(self, content: bytes) -> bytes: ...
+
+    def decode_arguments(self, content: bytes) -> bytes | None:
+        """Decodes a fingerprint or a call's input. Returns None if that isn't possible."""
+        ...
+
+
+class ArgumentDifference(msgspec.Struct, frozen=True, gc=False):
+    """A step or call that a replay has reached with other arguments than the recorded ones.
+
+    Attributes:
+        command: Its number among the journal's commands.
+        description: The command in words, such as ``step "charge"``.
+        location: The line of code that has reached it.
+        is_expected: True if there is no reason to report it: a rerun has retained the command from
+            an invocation with another ID, or only the timestamps in a call's input differ.
+    """
+
+    command: int
+    description: str
+    location: str
+    is_expected: bool
+
+
+class MixUp(NamedTuple):
+    """Arguments that were recorded for one command, and now belong to another."""
+
+    description: str
+    recorded_command: int
+    command: int
+    location: str
+
+    def describe(self) -> str:
+        """Returns the lines of a journal mismatch that follow its headline."""
+        where = f"   {self.location}" if self.location != "?" else ""
+        return (
+            f"  recorded #{self.recorded_command}  {self.description}\n"
+            f"  now          its arguments have moved to #{self.command}{where}\n"
+            "  so results would be mixed up. Is this a loop over a set, or a reordered list?\n"
+            "Restore the recorded order, or rerun the invocation. Iterate over sets with sorted()."
+        )
+
+
+class _Group:
+    """The differing commands of one step or call target, by the digest of their arguments.
+
+    Commands that repeat their recorded arguments aren't here, because they show nothing: a
+    changed constant may well equal the argument of another command.
+    """
+
+    def __init__(self, description: str, bits: int) -> None:
+        self._description = description
+        self._bits = bits
+        self._recorded: dict[bytes, int] = {}
+        self._replayed: dict[bytes, Position] = {}
+        self._moved: set[bytes] = set()
+
+    def add(self, recorded: bytes, now: bytes, position: Position) -> MixUp | None:
+        """Adds a command. A digest is empty if it is unknown, or if the command is a new one."""
+        if recorded:
+            self._recorded.setdefault(recorded, position[0])
+        if now:
+            self._replayed.setdefault(now, position)
+        moved = [
+            digest
+            for digest in (now, recorded)
+            if digest in self._recorded and digest in self._replayed
+        ]
+        self._moved.update(moved)
+        if not moved or self._may_be_chance():
+            return None
+        number, location, _ = self._replayed[moved[0]]
+        return MixUp(self._description, self._recorded[moved[0]], number, location)
+
+    def _may_be_chance(self) -> bool:
+        """Bounds the probability of n collisions by ``expected ** n / n!``."""
+        expected = len(self._recorded) * len(self._replayed) / 2**self._bits
+        matches = len(self._moved)
+        return matches * log(expected) - lgamma(matches + 1) > log(_CHANCE_MAX / matches**2)
+
+
+class ArgumentComparison:
+    """Collects the differences of one attempt. ``last_retained`` is 0 unless it is a rerun."""
+
+    def __init__(self, codec: ArgumentCodec | None, last_retained: int) -> None:
+        self.differences: list[ArgumentDifference] = []
+        self._reported = 0  # the number of differences
+        self._codec = codec
+        self._last_retained = last_retained
+        self._groups: dict[tuple[str, object], _Group] = {}
+
+    def compare(
+        self, recorded: Command, now: Command, fingerprint: bytes, position: Position
+    ) -> MixUp | None:
+        """Compares the arguments of a replayed command with the recorded ones."""
+        number, location, origin = position
+        is_expected = number <= self._last_retained
+        if is_step := commands.is_run(now):
+            before = self._read_fingerprint(recorded)
+            if before is None or before == fingerprint != b"":
+                return None
+            digests = before, fingerprint
+        else:
+            stored = commands.read_input(recorded), commands.read_input(now)
+            if stored[0] == stored[1]:
+                return None
+            was, given = self._decode(stored[0]), self._decode(stored[1])
+            if was == given is not None:
+                return None
+            digests = _digest(was), _digest(given)
+            if digests[0] == digests[1] != b"":
+                return None
+            is_expected = is_expected or bool(was and given and commands.is_same(was, given))
+        description = commands.describe(now)
+        self.differences.append(ArgumentDifference(number, description, location, is_expected))
+        if (key := (description, origin)) not in self._groups:
+            bits = FINGERPRINT_BITS if is_step else 8 * _INPUT_DIGEST_BYTES
+            self._groups[key] = _Group(description, bits)
+        return self._groups[key].add(*digests, position)
+
+    def check_new(self, command: Command, fingerprint: bytes, position: Position) -> MixUp | None:
+        """Checks whether a new command has the arguments that an earlier one has lost."""
+        if not self._groups or not commands.has_arguments(command):
+            return None
+        group = self._groups.get((commands.describe(command), position[2]))
+        if group is None:
+            return None
+        if commands.is_run(command):
+            return group.add(b"", fingerprint, position)
+        return group.add(b"", _digest(self._decode(commands.read_input(command))), position)
+
+    def take_unreported(self) -> list[ArgumentDifference]:
+        """Returns the differences that were found since the last call."""
+        first, self._reported = self._reported, len(self.differences)
+        return self.differences[first:]
+
+    def _read_fingerprint(self, run: Command) -> bytes | None:
+        """Returns None if no fingerprint was recorded, and nothing if it can't be decoded."""
+        plain, encoded = commands.read_fingerprint(run)
+        if encoded is None:
+            return plain
+        return commands.parse_fingerprint(self._decode(encoded) or b"")
+
+    def _decode(self, content: bytes) -> bytes | None:
+        return self._codec.decode_arguments(content) if self._codec and content else content
+
+
+def _digest(content: bytes | None) -> bytes:
+    """Hashes a call's input. The spacing of JSON and the order of its keys don't count."""
+    if content is None:
+        return b""
+    try:
+        canonical = json.dumps(json.loads(content), sort_keys=True).encode()
+    except (ValueError, RecursionError):
+        canonical = content
+    return blake2b(canonical, digest_size=_INPUT_DIGEST_BYTES).digest()

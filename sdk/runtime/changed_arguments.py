@@ -1,0 +1,28 @@
+"""Warns when a replay passes other arguments to a step or call than the recorded ones."""
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from perdure.sdk.own_log import log
+
+if TYPE_CHECKING:
+    from perdure.sdk.protocol.arguments import ArgumentDifference
+
+# A deploy affects every replay of every in-flight invocation, so each line is reported only once.
+_LOCATIONS_MAX = 10_000
+_reported_locations = set[str]()
+
+
+def warn_of_changed_arguments(invocation: str, differences: "Iterable[ArgumentDifference]") -> None:
+    """Logs the differences at lines for which this process hasn't logged one yet."""
+    for difference in differences:
+        if difference.is_expected or difference.location in _reported_locations:
+            continue
+        if len(_reported_locations) < _LOCATIONS_MAX:
+            _reported_locations.add(difference.location)
+            log.warning(
+                "%s replayed %s (#%d, %s) with different arguments, and keeps what it has "
+                "recorded. Unless a deploy has changed them, the handler isn't deterministic, "
+                "for example because it iterates over a set",
+                *(invocation, difference.description, difference.command, difference.location),
+            )
