@@ -26,6 +26,7 @@ from perdure.sdk.errors import (
 )
 from perdure.sdk.options import Duration, check_duration, make_options, to_exceptions, to_seconds
 from perdure.sdk.protocol import commands
+from perdure.sdk.protocol.fingerprints import find_bound_values, find_origin, take_fingerprint
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.awaited import watch_future
@@ -120,6 +121,9 @@ class Step(Generic[P, R]):
         self.is_once = options.once is not None
         self.name = options.name or getattr(function, "__name__", "step")
         self.scope = find_scope(function) if is_in_handler() else None
+        self._origin = find_origin(function, self.scope)
+        # The function that holds further arguments, such as captured variables, if there is one.
+        self._carrier = function if self._origin or find_bound_values(function, None) else None
         if options.once is not None:
             function = in_transaction(function, options.once)
         if options.process:
@@ -171,6 +175,7 @@ class Step(Generic[P, R]):
         bound.function = vars(bound)["__wrapped__"] = self.function.__get__(instance, owner)
         if self.function is self.process_function:
             bound.process_function = bound.function
+        bound._carrier = bound.function
         return bound
 
     def _record(
@@ -182,15 +187,20 @@ class Step(Generic[P, R]):
         if self._codec is None:  # its type was declared after it
             self._codec = _find_codec(self.function) or codec_for(Any, Use.STEP_RESULT)
         journal = invocation.journal
+        values = args
+        if self._carrier is not None:
+            values += find_bound_values(self._carrier, self.scope)
+        fingerprint = take_fingerprint(values, kwargs) if values or kwargs else b""
         if self.is_once:
             invocation.steps.announce(self.name)
         completion = journal.next_completion()
         total, give_up_at_ms = self.options.retry.total, 0
         if total is None:
-            journal.add(commands.run(completion, self.name))
+            journal.add(commands.run(completion, self.name), "", fingerprint, self._origin)
         else:
             now_ms = invocation.clock.now_ms()
-            recorded = journal.add(commands.timed_run(completion, self.name, now_ms))
+            command = commands.timed_run(completion, self.name, now_ms)
+            recorded = journal.add(command, "", fingerprint, self._origin)
             called_at_ms = commands.called_at_ms(recorded) or now_ms
             give_up_at_ms = called_at_ms + round(to_seconds("total", total) * 1000)
         result: StepResult[R] = StepResult(invocation.loop, completion)

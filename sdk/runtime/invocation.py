@@ -32,6 +32,7 @@ from perdure.sdk.protocol.journal import Journal, Notification, Start
 from perdure.sdk.protocol.output import ClosedOutput, Output
 from perdure.sdk.runtime.awaited import warn_of_unawaited
 from perdure.sdk.runtime.causes import drop_tracebacks
+from perdure.sdk.runtime.changed_arguments import warn_of_changed_arguments
 from perdure.sdk.runtime.failures import (
     FAILED,
     MISMATCH,
@@ -100,7 +101,7 @@ class Invocation:
         self.clock = clock
         self.payloads = payloads
         self._registry = live_steps if live_steps is not None else {}
-        self.journal = Journal(version)
+        self.journal = Journal(version, None if payloads.codec is None else payloads)
         self.steps = StepTable(self.journal)
         self.loop = DurableLoop(self)  # type: ignore[abstract]  # the remaining methods do I/O
         self.loop.invocation = self
@@ -630,6 +631,8 @@ class Invocation:
                 break
             self._deliver(self.journal.take_notification())
         self.journal.check_complete("the code waits without it")
+        if self.journal.arguments is not None and self.runs_steps:
+            warn_of_changed_arguments(self.start.name, self.journal.arguments.take_unreported())
 
     def _deliver(self, notification: Notification) -> None:
         completion, signal = notification.completion, notification.signal
@@ -698,6 +701,8 @@ class Invocation:
         self.journal.check_complete("the end of the handler")
         if self.runs_steps:
             self.loop.log_unseen_failures()
+            if self.journal.arguments is not None:
+                warn_of_changed_arguments(self.start.name, self.journal.arguments.take_unreported())
         if self.next_declaration is not None:
             self.steps.stop_all()  # the next run couldn't reach them
         self.has_ended = True
