@@ -1,19 +1,16 @@
 """Warns when a replay passes other arguments to a step or call than the recorded ones."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from perdure.sdk.own_log import log
-
-if TYPE_CHECKING:
-    from perdure.sdk.protocol.arguments import ArgumentDifference
+from perdure.sdk.protocol.arguments import ArgumentDifference
 
 # A deploy affects every replay of every in-flight invocation, so each line is reported only once.
 _LOCATIONS_MAX = 10_000
 _reported_locations = set[str]()
 
 
-def warn_of_changed_arguments(invocation: str, differences: "Iterable[ArgumentDifference]") -> None:
+def warn_of_changed_arguments(invocation: str, differences: Iterable[ArgumentDifference]) -> None:
     """Logs the differences at lines for which this process hasn't logged one yet."""
     for difference in differences:
         if difference.is_expected or difference.location in _reported_locations:

@@ -32,7 +32,6 @@ from perdure.sdk.protocol.journal import Journal, Notification, Start
 from perdure.sdk.protocol.output import ClosedOutput, Output
 from perdure.sdk.runtime.awaited import warn_of_unawaited
 from perdure.sdk.runtime.causes import drop_tracebacks
-from perdure.sdk.runtime.changed_arguments import warn_of_changed_arguments
 from perdure.sdk.runtime.failures import (
     FAILED,
     MISMATCH,
@@ -632,7 +631,14 @@ class Invocation:
             self._deliver(self.journal.take_notification())
         self.journal.check_complete("the code waits without it")
         if self.journal.arguments is not None and self.runs_steps:
-            warn_of_changed_arguments(self.start.name, self.journal.arguments.take_unreported())
+            self._warn_of_changed_arguments()
+
+    def _warn_of_changed_arguments(self) -> None:
+        assert self.journal.arguments is not None
+        if differences := self.journal.arguments.take_unreported():
+            from perdure.sdk.runtime import changed_arguments  # rarely needed
+
+            changed_arguments.warn_of_changed_arguments(self.start.name, differences)
 
     def _deliver(self, notification: Notification) -> None:
         completion, signal = notification.completion, notification.signal
@@ -702,7 +708,7 @@ class Invocation:
         if self.runs_steps:
             self.loop.log_unseen_failures()
             if self.journal.arguments is not None:
-                warn_of_changed_arguments(self.start.name, self.journal.arguments.take_unreported())
+                self._warn_of_changed_arguments()
         if self.next_declaration is not None:
             self.steps.stop_all()  # the next run couldn't reach them
         self.has_ended = True
