@@ -36,7 +36,7 @@ from perdure.sdk.api.resources import close_resources
 from perdure.sdk.api.steps import Step
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
 from perdure.sdk.errors import TerminalError, Unreachable
-from perdure.sdk.own_log import log
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import guard
 from perdure.sdk.runtime.failures import describe_error
@@ -641,7 +641,7 @@ class Durable:
 def _raise_differences(comparison: Comparison) -> None:
     for difference in comparison.differences:
         if difference.is_warning:
-            log.warning("%s", describe(difference))
+            _log.warning("%s", describe(difference))
     if failures := [each for each in comparison.differences if not each.is_warning]:
         raise ReplayDiffers("\n\n".join(map(describe, failures)))
 

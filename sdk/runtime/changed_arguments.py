@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from perdure.sdk.own_log import log
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.arguments import ArgumentDifference
 
 # A deploy affects every replay of every in-flight invocation, so each line is reported only once.
@@ -17,7 +17,7 @@ def warn_of_changed_arguments(invocation: str, differences: Iterable[ArgumentDif
             continue
         if len(_reported_locations) < _LOCATIONS_MAX:
             _reported_locations.add(difference.location)
-            log.warning(
+            _log.warning(
                 "%s replayed %s (#%d, %s) with different arguments, and keeps what it has "
                 "recorded. Unless a deploy has changed them, the handler isn't deterministic, "
                 "for example because it iterates over a set",
