@@ -1,4 +1,4 @@
-"""How a server asks a worker for its free slots and its status. Payloads are JSON."""
+"""How a server asks a worker for its slots and its status. Structured payloads are JSON."""
 
 import msgspec
 
@@ -10,12 +10,31 @@ count means that the worker is full, but accepts that many attempts, because the
 run a step there and may need no slot.
 """
 
+RESERVE_PATH = "/slots/reserve"
+"""``POST`` with a ``Reservation`` holds a slot for the next step, or responds with 409."""
+
+RELEASE_PATH = "/slots/release"
+"""``POST`` with an invocation id cancels its reservation."""
+
+RECALL_PATH = "/slots/recall"
+"""``POST`` with an invocation id ends its attempt with ``RECALLED``. 409: a step has started."""
+
+RECALLED = 0x03E8
+"""The type of the empty frame that ends an attempt whose steps were all waiting for a slot."""
+
 STATUS_PATH = "/status"
 """``GET`` returns a ``WorkerStatus``."""
 
 encode = msgspec.json.Encoder().encode
 decode_wanted = msgspec.json.Decoder(list[str]).decode
 decode_free = msgspec.json.Decoder(dict[str, int]).decode
+
+
+class Reservation(msgspec.Struct, frozen=True):
+    """``handler`` has the form ``Service/handler``."""
+
+    invocation: bytes
+    handler: str
 
 
 class ServiceSlots(msgspec.Struct, frozen=True):
@@ -48,4 +67,5 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     blocking_steps: list[str] = []
 
 
+decode_reservation = msgspec.json.Decoder(Reservation).decode
 decode_status = msgspec.json.Decoder(WorkerStatus).decode

@@ -169,6 +169,21 @@ class Workers(Protocol):
         """Returns the slots of a deployment's workers, or None if none has connected."""
         ...
 
+    async def reserve_slot(self, id: str, invocation: InvocationId, handler: str) -> bool:
+        """Asks a worker to hold a slot for an invocation's next step. False: it has none."""
+        ...
+
+    def release_slot(self, id: str, invocation: InvocationId) -> None:
+        """Cancels a reservation, which would otherwise expire after a few seconds."""
+        ...
+
+    async def recall_steps(self, id: str, invocation: InvocationId) -> bool | None:
+        """Asks a worker to end an attempt whose steps all wait for a slot.
+
+        Returns whether it did, or None if the worker is too old to support that.
+        """
+        ...
+
     def describe(self, id: str, deployment: str) -> Worker: ...
 
     def is_responsive(self, id: str) -> bool: ...

@@ -6,18 +6,25 @@ has run out and something is waiting.
 
 An attempt that leaves this queue still needs its turn at the concurrency limiter. Otherwise a burst
 would keep the limiter full, and other handlers would wait there until the burst was over.
+
+Steps that wait in a worker have entries in the same queue: see ``waiting_steps.py``.
 """
 
 import asyncio
 import heapq
+from collections import Counter
 from collections.abc import Callable, Coroutine
 from itertools import count
-from typing import Any
+from typing import Any, NamedTuple
 
 from perdure.core.limits import FREE_SLOTS_MAX, SLOTS_POLL_MS, WORKER_POLL_MS
 from perdure.core.task_set import TaskSet
 from perdure.core.timer import Timer
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart
+
+# Further invocations that wait in one worker are recalled, because each occupies a stream and
+# perhaps one of the threads for synchronous handlers.
+HELD_STEPS_PER_WORKER_MAX = 64
 
 RequestSlots = Callable[[str, list[str]], Coroutine[Any, Any, dict[str, int] | None]]
 """Asks a worker for its free slots, naming the handlers that wait. Returns None without an answer.
@@ -30,6 +37,15 @@ Rank = tuple[int, int]
 
 _Line = tuple[str, str]
 """The invocations of a handler that wait for one host, or for any if the host is empty."""
+
+
+class HeldStep(NamedTuple):
+    """A queued step that is also waiting in a worker. ``displace`` recalls it from there."""
+
+    rank: Rank
+    worker: str
+    host: str
+    displace: Callable[[], None]
 
 
 class WorkerCredit:
@@ -109,6 +125,8 @@ class DeploymentSlots:
         self._request_slots = request_slots
         self._usable = usable
         self._waiting: dict[_Line, list[tuple[Rank, int, QueuedStart]]] = {}  # heaps
+        self._held: dict[QueuedStart, HeldStep] = {}
+        self._review_timer = Timer()
         self._numbers = count()
         self._tasks = TaskSet()
         self._timer = Timer()
@@ -153,6 +171,21 @@ class DeploymentSlots:
         """Returns a worker on a host, even if it is full."""
         return next(iter(self._usable(host)), None)
 
+    def is_usable(self, worker: str, host: str) -> bool:
+        return worker in self._usable(host)
+
+    def hold(self, queued: QueuedStart, step: HeldStep) -> None:
+        """Notes that an entry of the queue is a step that may still get a slot where it is."""
+        self._held[queued] = step
+        if not self._review_timer.is_pending:
+            self._review_timer.start(SLOTS_POLL_MS / 1000, self._review)
+
+    def on_refused(self, worker: str, handler: str) -> None:
+        """Discards a worker's offer, which has turned out to be outdated."""
+        if (credit := self.workers.get(worker)) is not None and credit.free is not None:
+            credit.free[handler] = credit.smallest_offer = 0
+            self._maybe_full.add(credit)
+
     def enqueue(
         self,
         handler: str,
@@ -191,7 +224,36 @@ class DeploymentSlots:
     def close(self) -> None:
         self._waiting.clear()
         self._timer.cancel()
+        self._review_timer.cancel()
         self._tasks.cancel()
+
+    def _review(self) -> None:
+        """Recalls the steps that shouldn't get the next slot of the worker that they wait in."""
+        self._drop_cancelled()
+        if not self._held:
+            return
+        self._review_timer.start(SLOTS_POLL_MS / 1000, self._review)
+        steps = sorted(self._held.values(), key=lambda step: step.rank)
+        usable = {host: set(self._usable(host)) for host in {step.host for step in steps}}
+        top_urgency = min((heap[0][0][0] for heap in self._waiting.values()), default=None)
+        counts = Counter[str]()
+        for step in steps:
+            counts[step.worker] += 1
+            if (
+                step.worker not in usable[step.host]
+                or (top_urgency is not None and step.rank[0] > top_urgency)
+                or counts[step.worker] > HELD_STEPS_PER_WORKER_MAX
+            ):
+                step.displace()
+
+    def _drop_cancelled(self) -> None:
+        """Most held steps get a slot where they are, and their entries would accumulate."""
+        self._held = {entry: step for entry, step in self._held.items() if not entry.is_cancelled}
+        for line, heap in [*self._waiting.items()]:
+            heap[:] = [entry for entry in heap if not entry[2].is_cancelled]
+            heapq.heapify(heap)
+            if not heap:
+                del self._waiting[line]
 
     def _remove(self, lines: list[_Line]) -> list[tuple[str, QueuedStart]]:
         """Removes the invocations of some lines. Returns them by rank, with their handlers."""

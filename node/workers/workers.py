@@ -39,7 +39,15 @@ from perdure.proto.supervision import (
     IsolatedExit,
     IsolationRequest,
 )
-from perdure.proto.worker_slots import SLOTS_PATH, decode_free, encode
+from perdure.proto.worker_slots import (
+    RECALL_PATH,
+    RELEASE_PATH,
+    RESERVE_PATH,
+    SLOTS_PATH,
+    Reservation,
+    decode_free,
+    encode,
+)
 from perdure.web.buffered_response import WholeResponse, fetch
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import StreamFailure
@@ -48,6 +56,9 @@ if TYPE_CHECKING:  # loaded when the first worker connects
     from perdure.node.workers.connections import ConnectedWorkers
 
 log = logger("handlers")
+
+# A worker that takes longer to reserve a slot may be frozen, so the step tries another one.
+RESERVE_TIMEOUT_MS = 2_000
 
 
 class Workers:
@@ -81,6 +92,25 @@ class Workers:
 
     def slots_of(self, deployment: str) -> DeploymentSlots | None:
         return self._slots.get(deployment)
+
+    async def reserve_slot(self, id: str, invocation: InvocationId, handler: str) -> bool:
+        body = encode(Reservation(invocation, handler))
+        try:
+            async with asyncio.timeout(RESERVE_TIMEOUT_MS / 1000):
+                response = await self._request(self.describe(id, ""), "POST", RESERVE_PATH, body)
+        except TimeoutError:
+            return False
+        # 0.6.0 responds with 404, so its offer is all that there is to go by.
+        return isinstance(response, WholeResponse) and response.status in (200, 404)
+
+    def release_slot(self, id: str, invocation: InvocationId) -> None:
+        self._run(self._request(self.describe(id, ""), "POST", RELEASE_PATH, invocation))
+
+    async def recall_steps(self, id: str, invocation: InvocationId) -> bool | None:
+        response = await self._request(self.describe(id, ""), "POST", RECALL_PATH, invocation)
+        if isinstance(response, StreamFailure):
+            return False
+        return None if response.status == 404 else response.status == 200
 
     def describe(self, id: str, deployment: str) -> Worker:
         worker = self.processes.find(id) if self.processes is not None else None

@@ -29,14 +29,14 @@ def thread_limit() -> int:
 
 
 class Limit:
-    """A number of slots. ``demand`` counts the steps that hold one or are waiting for one."""
+    """A number of slots. ``running`` counts those that are in use or reserved."""
 
-    __slots__ = ("demand", "owner", "running", "size")
+    __slots__ = ("owner", "running", "size")
 
     def __init__(self, size: int | None, owner: str) -> None:
         self.size = size
         self.owner = owner
-        self.running = self.demand = 0
+        self.running = 0
 
     def __str__(self) -> str:
         return f"{self.owner} (limit {self.size})"
@@ -47,11 +47,11 @@ class Limit:
 
     @property
     def is_oversubscribed(self) -> bool:
-        return self.size is not None and self.demand > self.size
+        return self.size is not None and self.running > self.size
 
     @property
     def free(self) -> int:
-        return FREE_SLOTS_MAX if self.size is None else max(self.size - self.demand, 0)
+        return FREE_SLOTS_MAX if self.size is None else max(self.size - self.running, 0)
 
 
 class Slots:
@@ -62,7 +62,8 @@ class Slots:
         self.threads = Limit(thread_limit(), "the thread pool")  # which enforces it
         self.services: dict[str, Limit] = {}
         self.abandoned = Counter[str]()  # by name: steps that still run, but hold no slot
-        self.waiting: dict[asyncio.Future[None], HandlerSlots] = {}  # oldest first
+        # oldest first, with whether the step needs a thread
+        self.waiting: dict[asyncio.Future[None], tuple[HandlerSlots, bool]] = {}
         self.on_release: Callable[[], None] | None = None
 
     def for_handler(self, service: str, concurrency: int | None) -> "HandlerSlots":
@@ -72,10 +73,10 @@ class Slots:
     def hand_over(self) -> None:
         """Gives free slots to the steps that have waited longest."""
         granted = []
-        for future, handler in self.waiting.items():
+        for future, (handler, in_thread) in self.waiting.items():
             if self.total.is_full:
                 break
-            if not future.done() and handler.take():
+            if not future.done() and handler.take(in_thread):
                 future.set_result(None)
                 granted.append(future)
         for future in granted:
@@ -88,6 +89,7 @@ class HandlerSlots:
     def __init__(self, slots: Slots, service: Limit) -> None:
         self.attempts = 0
         self.threads, self.abandoned = slots.threads, slots.abandoned
+        self.reserved: dict[bytes, bool] = {}  # by invocation id: whether it includes a thread
         self._slots = slots
         self._total = slots.total
         self._service = service
@@ -120,36 +122,48 @@ class HandlerSlots:
         """Returns the limits that a running step counts against."""
         return [self._total, self._service, *([self.threads] if in_thread else [])]
 
-    def request(self, in_thread: bool) -> "asyncio.Future[None] | None":
+    def reserve(self, invocation: bytes) -> bool:
+        """Takes a slot for the next step of an invocation. Returns False if none is free."""
+        self._has_steps = True
+        if self.free <= 0 or not self.take(self._uses_threads):
+            return False
+        self.reserved[invocation] = self._uses_threads
+        return True
+
+    def cancel_reservation(self, invocation: bytes) -> None:
+        """Frees a reserved slot, unless a step has taken it."""
+        if invocation in self.reserved:
+            self.release(self.reserved.pop(invocation), None)
+
+    def request(self, in_thread: bool, invocation: bytes = b"") -> "asyncio.Future[None] | None":
         """Takes a slot, or returns a future that is done once it has. ``release`` must follow."""
         self._has_steps = True
-        self._total.demand += 1
-        self._service.demand += 1
         if in_thread:
             self._uses_threads = True
-            self.threads.demand += 1
-        if self.take():
+        if invocation in self.reserved:
+            self.threads.running += in_thread - self.reserved.pop(invocation)
+            return None
+        if self.take(in_thread):
             return None
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._slots.waiting[future] = self
+        self._slots.waiting[future] = self, in_thread
         return future
 
-    def take(self) -> bool:
+    def take(self, in_thread: bool) -> bool:
         if self._total.is_full or self._service.is_full:
             return False
         self._total.running += 1
         self._service.running += 1
+        self.threads.running += in_thread
         return True
 
     def release(self, in_thread: bool, turn: "asyncio.Future[None] | None") -> None:
         """Gives up a slot, or the wait for one. ``turn`` is what ``request`` returned."""
         slots = self._slots
-        self._total.demand -= 1
-        self._service.demand -= 1
-        slots.threads.demand -= in_thread
         if turn is None or slots.waiting.pop(turn, None) is None:
             self._total.running -= 1
             self._service.running -= 1
+            self.threads.running -= in_thread
             if slots.waiting:
                 slots.hand_over()
         if slots.on_release is not None:

@@ -13,7 +13,14 @@ from perdure.core.clock import Clock, SystemClock
 from perdure.core.limits import FRAME_BYTES_MAX, STREAM_EVENT_PAUSE_MS
 from perdure.proto import stream_frames
 from perdure.proto.step_reports import CLAIMS_PATH, STOP_PATH
-from perdure.proto.worker_slots import SLOTS_PATH, STATUS_PATH, encode
+from perdure.proto.worker_slots import (
+    RECALL_PATH,
+    RELEASE_PATH,
+    RESERVE_PATH,
+    SLOTS_PATH,
+    STATUS_PATH,
+    encode,
+)
 from perdure.sdk.api.handlers import Handler, ServiceLike
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.output import Output
@@ -30,6 +37,7 @@ from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
 
 if TYPE_CHECKING:
+    from perdure.sdk.serving.step_moves import Reservations
     from perdure.web.server import HttpServer
     from perdure.web.server_connection import ServerConnection
 
@@ -86,6 +94,7 @@ class Endpoint:
         self._clock = clock or SystemClock()
         self._streams_max = streams_max
         self._offers = SlotOffers(app.slots, app.handler_slots)
+        self._reservations: Reservations | None = None
         self._publishing = Batcher(STREAM_EVENT_PAUSE_MS)
         self.credentials: Callable[[Exchange], Headers] | None = None
         self.is_worker = False
@@ -212,6 +221,9 @@ class Endpoint:
         if self.is_worker and path == SLOTS_PATH:
             self._offers.on_request(exchange)
             return
+        if self.is_worker and path in (RESERVE_PATH, RELEASE_PATH, RECALL_PATH):
+            self._move_steps(exchange, path)
+            return
         if self.is_worker and path == STATUS_PATH:
             app, now_ms = self._app, self._clock.now_ms()
             status = read_status(app.slots, app.live_steps, self._is_stopping, now_ms)
@@ -248,6 +260,31 @@ class Endpoint:
             live.stop_all(partial(exchange.respond, 200, [], b""))
         else:
             exchange.respond(200, [], b"")
+
+    def _move_steps(self, exchange: Exchange, path: str) -> None:
+        """Reserves or releases a slot, or gives up an invocation whose steps wait for one."""
+        from perdure.sdk.serving.step_moves import Reservations, recall  # rarely needed
+
+        if self._reservations is None:
+            self._reservations = Reservations(self._app.handler_slots, self._is_replaying)
+        if path == RECALL_PATH:
+            is_recalled = recall(self._app.live_steps.get(bytes(exchange.body)))
+            exchange.respond(200 if is_recalled else 409, [], b"")
+        elif path == RELEASE_PATH:
+            self._reservations.release(bytes(exchange.body))
+            exchange.respond(200, [], b"")
+        elif self._is_stopping:
+            exchange.respond(409, [], b"")
+        else:
+            self._reservations.on_request(exchange)
+
+    def _is_replaying(self, id: bytes) -> bool:
+        """Returns whether an invocation has an attempt here that has yet to reach its next step."""
+        for attempt in self._attempts:
+            invocation, journal = attempt.invocation, attempt.invocation.journal
+            if journal.start is not None and journal.start.id == id and not journal.is_ended:
+                return not journal.is_complete or journal.is_replaying or invocation.loop.is_paused
+        return False
 
     def _describe(self, exchange: Exchange) -> None:
         """Responds with the discovery document."""

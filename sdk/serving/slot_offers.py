@@ -82,11 +82,11 @@ def read_status(slots: Slots, registry: Registry, is_draining: bool, now_ms: int
     held = Counter(limit for step in lasting for limit in step.blocked_limits)
     blocked = {limit for limit in held if limit.size is not None and held[limit] >= limit.size}
     total, threads = slots.total, slots.threads
-    without_thread = 0 if total.size is not None else max(threads.demand - (threads.size or 0), 0)
+    without_thread = max(threads.running - (threads.size or 0), 0)
     running_count = max(total.running - without_thread, 0)
     return WorkerStatus(
         running_steps=running_count,
-        waiting_steps=total.demand - running_count,
+        waiting_steps=len(slots.waiting) + without_thread,
         concurrency=total.size,
         oldest_step=oldest.name if oldest else "",
         oldest_invocation=oldest.invocation_id if oldest else "",

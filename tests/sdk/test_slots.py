@@ -28,7 +28,38 @@ def test_full_service_does_not_block_others(monkeypatch: pytest.MonkeyPatch) -> 
         assert second_gpu.done()
         gpu.release(False, second_gpu)
         cpu.release(False, second_cpu)
-        assert (slots.total.running, slots.total.demand, slots.waiting) == (0, 0, {})
+        assert (slots.total.running, slots.waiting) == (0, {})
+
+    asyncio.run(check())
+
+
+def test_steps_that_wait_for_their_service_leave_other_slots_free(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("PERDURE_CONCURRENCY", "3")
+
+    async def check() -> None:
+        slots = Slots()
+        gpu, cpu = slots.for_handler("Gpu", 1), slots.for_handler("Cpu", None)
+        for _ in range(100):
+            gpu.request(True)
+        assert (gpu.free, cpu.free) == (0, 2)
+
+    asyncio.run(check())
+
+
+def test_a_reserved_slot_goes_only_to_its_invocation() -> None:
+    async def check() -> None:
+        slots = Slots()
+        gpu = slots.for_handler("Gpu", 1)
+        assert gpu.reserve(b"moved") and not gpu.reserve(b"late")
+        turn = gpu.request(True, b"local")
+        assert gpu.request(True, b"moved") is None
+        gpu.cancel_reservation(b"moved")
+        assert turn is not None and not turn.done()
+        gpu.release(True, None)
+        gpu.release(True, turn)
+        assert (slots.total.running, slots.threads.running) == (0, 0)
 
     asyncio.run(check())
 

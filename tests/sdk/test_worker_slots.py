@@ -35,6 +35,11 @@ async def render(name: str) -> None:
     await work(name)
 
 @gpu.handler
+async def render_later(name: str) -> None:
+    await asyncio.sleep(0.5)
+    await work(name)
+
+@gpu.handler
 async def nap() -> None:
     await asyncio.sleep(3600)
 
@@ -115,6 +120,21 @@ def test_new_worker_takes_what_is_waiting(tmp_path: Path, monkeypatch: pytest.Mo
             await_waiting(node, "Cpu", 2)
             (tmp_path / "go").touch()
             started(tmp_path, 6)
+
+
+@pytest.mark.slow
+def test_new_worker_takes_a_step_that_waits_in_a_full_one(tmp_path: Path) -> None:
+    program = write(tmp_path)
+    with server(tmp_path / "data") as node, connected(program, node.ingress_url):
+        for number in range(3):
+            send(node, "Gpu/render_later", str(number))
+        started(tmp_path, 1)
+        await_waiting(node, "Gpu", 2)
+        with connected(program, node.ingress_url):
+            assert len({pid for _, pid in started(tmp_path, 2)}) == 2
+            await_waiting(node, "Gpu", 1)
+            (tmp_path / "go").touch()
+            assert sorted(name for name, _ in started(tmp_path, 3)) == ["0", "1", "2"]
 
 
 @pytest.mark.slow

@@ -96,7 +96,7 @@ class WorkerCluster(SimulatedCluster):
     def _is_busy(self) -> bool:
         alive = (each for each in self.workers if each.is_alive)
         return bool(self.history.running) or any(
-            each.is_draining or each.app.slots.total.demand or each.app.slots.total.running
+            each.is_draining or each.app.slots.waiting or each.app.slots.total.running
             for each in alive
         )
 

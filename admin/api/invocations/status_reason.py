@@ -355,10 +355,11 @@ def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
             return _held_back(row, session, since)
         text = "waiting for a free slot: the node is at its concurrency limit"
         return Reason(code="node_busy", short="node is busy", sentence=text, since=since)
-    if facts.waiting.awaited and facts.waiting.awaited[0].kind != "step":
+    report, awaited = report_of(session.steps), facts.waiting.awaited
+    if awaited and awaited[0].kind != "step" and not report.awaited_limit:
         return waits(facts.waiting, format_time(max(changed_at_ms, session.last_start_at_ms)))
     worker = session.steps.worker if session.steps is not None else None
-    if worker is not None and (report := report_of(session.steps)).step:
+    if worker is not None and report.step:
         return _running_step(session, worker, report, facts)
     return _working(session, changed_at_ms, facts)
 
@@ -404,6 +405,8 @@ def _running_step(
     text = f"{step} has been running{position} for {elapsed}"
     if limit := _clip(report.awaited_limit, _SHORT_CHARACTERS):
         text = f"{step} has been waiting{position} for {elapsed}: all slots of {limit} are in use"
+    elif report.has_waiting_steps:
+        text += ", and other steps are waiting for a slot of the same worker"
     if (failure := report.failure) is not None:
         name, message = (_clip(each, _SHORT_CHARACTERS) for each in (failure.name, failure.message))
         text += f" ({name!r} has failed at least {failure.count} times: {message})"

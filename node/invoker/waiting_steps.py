@@ -1,0 +1,160 @@
+"""Queues a step that is waiting for a slot in its worker, and moves it when another has one.
+
+The attempt stays where it is while it is in the queue, so waiting costs no replay. When its turn
+comes, the node reserves the free slot, recalls the step, and starts the next attempt there.
+"""
+
+import asyncio
+from typing import Protocol
+
+from perdure.core.task_set import TaskSet
+from perdure.core.timer import Timer
+from perdure.engine.tables.invocations import Invoked
+from perdure.node.invoker.attempt_stream import AttemptStream
+from perdure.node.invoker.concurrency_limiter import QueuedStart
+from perdure.node.invoker.interfaces import Session, Workers
+from perdure.node.invoker.priority import rank_of
+from perdure.node.invoker.worker_slots import DeploymentSlots, HeldStep
+from perdure.proto.step_reports import StepReport
+
+# An attempt joins the queue once it has been blocked for this long in total. Each journal entry
+# adds a millisecond, so that a replay always costs much less than the wait before it.
+MOVE_AFTER_MS = 1_000
+MOVE_AFTER_MS_PER_ENTRY = 1
+
+
+class HandlerSession(Session, Protocol):
+    handler: str
+
+
+class WaitingSteps:
+    """The steps of one attempt that wait for slots. It is *blocked* while none of its steps runs.
+
+    ``since_ms`` is the time since when any step has been waiting, or 0 if none is.
+    """
+
+    def __init__(self, session: HandlerSession, attempt: AttemptStream, workers: Workers) -> None:
+        self.since_ms = 0
+        self._session = session
+        self._workers = workers
+        self._worker = attempt.worker
+        self._route = attempt.route
+        self._slots = workers.slots_of(attempt.route.deployment_id)
+        self._loop = asyncio.get_running_loop()
+        self._blocked_at: float | None = None
+        self._blocked_s = 0.0  # before ``_blocked_at``
+        self._timer = Timer()
+        self._entry: QueuedStart | None = None
+        self._move = TaskSet()
+        self._target = ""  # the worker that holds a slot for the next attempt
+        self._journal_length = 0  # at the recall
+        self._is_recalled = False
+
+    def on_report(self, report: StepReport) -> None:
+        if report.awaited_limit or report.has_waiting_steps:
+            self.since_ms = self.since_ms or self._session.ports.clock.now_ms()
+        else:
+            self.since_ms = 0
+        is_blocked = bool(report.awaited_limit) and not report.is_stopping
+        if is_blocked and self._blocked_at is None:
+            self._blocked_at = self._loop.time()
+            if all(task.done() for task in self._move):
+                self._enqueue_later()
+        elif not is_blocked and self._blocked_at is not None:
+            self._blocked_s += self._loop.time() - self._blocked_at
+            self._leave_queue()
+
+    def on_recalled(self) -> None:
+        """Called when the worker has ended the attempt in response to the recall."""
+        self._is_recalled = True
+
+    def on_attempt_end(self) -> None:
+        self.since_ms = 0
+        self._leave_queue()
+        self._move.cancel()
+        if not self._is_recalled:
+            self._release_target()
+
+    def close(self) -> None:
+        self.on_attempt_end()
+        self._release_target()
+
+    def take_reserved(self, slots: DeploymentSlots, host: str) -> str | None:
+        """Returns the worker with the reserved slot, if the next attempt may still use it."""
+        if slots is not self._slots or not slots.is_usable(self._target, host):
+            self._release_target()
+            return None
+        target, self._target = self._target, ""
+        slots.on_end(target, self)  # the attempt counts in its place
+        return target
+
+    def has_missed_entries(self, journal_length: int) -> bool:
+        """Returns whether anything has arrived since the recall, such as a timeout for the step."""
+        return self._is_recalled and journal_length > self._journal_length
+
+    def _read_row(self) -> Invoked | None:
+        row = self._session.ports.store.invocations.get(self._session.id)
+        return row if isinstance(row, Invoked) else None
+
+    def _enqueue_later(self) -> None:
+        if self._blocked_at is not None and (row := self._read_row()) is not None:
+            delay_ms = MOVE_AFTER_MS + MOVE_AFTER_MS_PER_ENTRY * row.progress.journal_length
+            self._timer.start(max(delay_ms / 1000 - self._blocked_s, 0), self._enqueue)
+
+    def _enqueue(self) -> None:
+        session, slots, row = self._session, self._slots, self._read_row()
+        if slots is None or row is None or self._blocked_at is None:
+            return
+        rank = rank_of(session.ports.store, session.id, row.spec)
+        limiter, host = session.ports.limiters.of(self._route), row.progress.host
+        self._entry = slots.enqueue(session.handler, rank, self._on_turn, limiter, host)
+        slots.hold(self._entry, HeldStep(rank, self._worker, host, self._displace))
+
+    def _leave_queue(self) -> None:
+        self._blocked_at = None
+        self._timer.cancel()
+        if self._entry is not None:
+            self._entry.cancel()
+
+    def _on_turn(self) -> None:
+        slots, handler, row = self._slots, self._session.handler, self._read_row()
+        if slots is None or row is None:
+            return
+        if target := slots.choose_on(row.progress.host, handler, has_grant=True):
+            self._target = target
+            slots.on_start(target, self, handler)
+        elif slots.is_usable(self._worker, row.progress.host):
+            self._enqueue()
+            return
+        self._move.start(self._reserve_and_recall(slots), name="invoker.move")
+
+    def _displace(self) -> None:
+        """Recalls the step although no other worker has a slot, so that it waits in this node."""
+        assert self._slots is not None and self._entry is not None, "it is in the queue"
+        self._entry.cancel()
+        self._move.start(self._reserve_and_recall(self._slots), name="invoker.move")
+
+    async def _reserve_and_recall(self, slots: DeploymentSlots) -> None:
+        id, handler = self._session.id, self._session.handler
+        if self._target and not await self._workers.reserve_slot(self._target, id, handler):
+            slots.on_refused(self._target, handler)
+            self._release_target()
+            self._enqueue()
+            return
+        if self._blocked_at is not None and (row := self._read_row()) is not None:
+            self._journal_length = row.progress.journal_length
+            is_recalled = await self._workers.recall_steps(self._worker, id)
+            if is_recalled:
+                return
+            if is_recalled is None:
+                self._release_target()
+                self._slots = None  # its steps can't move, so they only count as waiting
+        self._release_target()
+        self._blocked_s = 0.0
+        self._enqueue_later()
+
+    def _release_target(self) -> None:
+        target, self._target = self._target, ""
+        if target and self._slots is not None:
+            self._slots.on_end(target, self)
+            self._workers.release_slot(target, self._session.id)

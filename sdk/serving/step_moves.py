@@ -1,0 +1,76 @@
+"""Lets a server move steps that wait for a slot: one worker reserves it, another gives them up."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+import msgspec
+
+from perdure.proto.worker_slots import decode_reservation
+from perdure.sdk.api.current_step import lock
+from perdure.sdk.runtime.live_steps import LiveSteps
+from perdure.sdk.runtime.slots import HandlerSlots
+from perdure.web.exchange import Exchange
+
+# A slot is reserved for this long, and for longer while the attempt is replaying its journal.
+RESERVATION_MS = 3_000
+
+
+class Reservations:
+    """The slots that are held for invocations on their way here.
+
+    Args:
+        handlers: The slots of each ``Service/handler``.
+        is_replaying: Returns whether an invocation has an attempt here that is still replaying.
+    """
+
+    def __init__(
+        self, handlers: Mapping[str, HandlerSlots], is_replaying: Callable[[bytes], bool]
+    ) -> None:
+        self._handlers = handlers
+        self._is_replaying = is_replaying
+        self._held: dict[bytes, tuple[HandlerSlots, asyncio.TimerHandle]] = {}
+
+    def on_request(self, exchange: Exchange) -> None:
+        try:
+            reservation = decode_reservation(exchange.body)
+        except msgspec.DecodeError as error:
+            exchange.respond(400, [], str(error).encode())
+            return
+        self.release(reservation.invocation)
+        slots = self._handlers.get(reservation.handler)
+        if slots is None or not slots.reserve(reservation.invocation):
+            exchange.respond(409, [], b"")
+            return
+        self._release_later(reservation.invocation, slots)
+        exchange.respond(200, [], b"")
+
+    def release(self, invocation: bytes) -> None:
+        if (held := self._held.pop(invocation, None)) is not None:
+            slots, timer = held
+            timer.cancel()
+            slots.cancel_reservation(invocation)
+
+    def _release_later(self, invocation: bytes, slots: HandlerSlots) -> None:
+        loop = asyncio.get_running_loop()
+        timer = loop.call_later(RESERVATION_MS / 1000, self._expire, invocation, slots)
+        self._held[invocation] = slots, timer
+
+    def _expire(self, invocation: bytes, slots: HandlerSlots) -> None:
+        if invocation in slots.reserved and self._is_replaying(invocation):
+            self._release_later(invocation, slots)
+        else:
+            self.release(invocation)
+
+
+def recall(live: LiveSteps | None) -> bool:
+    """Ends an invocation's attempt if all of its steps wait for a slot. Returns whether it did."""
+    if live is None or live.attempt is None or not live.attempt.can_be_recalled:
+        return False
+    steps = [*live.steps.values()]
+    with lock:  # or a thread could start one of them in the meantime
+        if not steps or not all(step.is_queued for step in steps):
+            return False
+        for step in steps:
+            step.withdraw()
+    live.attempt.end_recalled()
+    return True
