@@ -56,6 +56,7 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
         failure: A recent failure of a step that the worker is retrying.
         crash: The last crash of an unfinished step. Only the server sets this.
         awaited_limit: The limit that ``step`` is waiting for a slot of, if no step is running.
+        has_waiting_steps: Whether any step is waiting for a slot, even if others are running.
     """
 
     step: str = ""
@@ -66,6 +67,7 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     failure: StepFailure | None = None
     crash: StepCrash | None = None
     awaited_limit: str = ""
+    has_waiting_steps: bool = False
 
 
 NO_STEPS = StepReport()

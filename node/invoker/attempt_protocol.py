@@ -60,6 +60,7 @@ from perdure.proto.journal_commands import COMMANDS, type_name
 from perdure.proto.pool_holds import HOLD, Hold, decode_hold
 from perdure.proto.step_reports import REPORT, StepReport, decode_report
 from perdure.proto.stream_frames import PUBLICATION
+from perdure.proto.worker_slots import RECALLED
 
 # Compared for every frame, so these are plain integers.
 _RUN_COMMAND = int(MessageType.RUN_COMMAND)
@@ -112,7 +113,11 @@ class Ended(msgspec.Struct, frozen=True):
     """The service ended the invocation, after its Output."""
 
 
-Terminal = Failed | Suspended | Ended
+class Recalled(msgspec.Struct, frozen=True):
+    """The worker gave up the attempt on request, because its steps were waiting for a slot."""
+
+
+Terminal = Failed | Suspended | Ended | Recalled
 
 
 class Received(msgspec.Struct, frozen=True):
@@ -426,8 +431,8 @@ class Attempt:
             if type_code == HOLD:
                 self.holds += (decode_hold(payload),)
                 return None
-            if type_code == MessageType.END:
-                return Ended()
+            if type_code == MessageType.END or (type_code == RECALLED and self.takes_reports):
+                return Recalled() if type_code == RECALLED else Ended()
             if type_code == MessageType.SUSPENSION:
                 return Suspended(self._parse_suspension(payload))
             if type_code == MessageType.ERROR:

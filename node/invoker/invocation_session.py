@@ -43,7 +43,15 @@ from perdure.engine.tables.invocations import Invocation, Invoked, Pin, Worker
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import deadline_key
-from perdure.node.invoker.attempt_protocol import Behavior, Ended, Failed, Suspended, Terminal, fail
+from perdure.node.invoker.attempt_protocol import (
+    Behavior,
+    Ended,
+    Failed,
+    Recalled,
+    Suspended,
+    Terminal,
+    fail,
+)
 from perdure.node.invoker.attempt_stats import FAILURES, AttemptEnd
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.cancellation import (
@@ -69,6 +77,7 @@ from perdure.node.invoker.session_waits import (
     Wait,
 )
 from perdure.node.invoker.step_owners import StepOwners
+from perdure.node.invoker.waiting_steps import WaitingSteps
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.catalogue import Route
 from perdure.proto.step_reports import StepFailure, StepReport
@@ -102,6 +111,7 @@ class InvocationSession:
     _last_server: str | None = None
     _needs_memory = False  # for a message that exceeded the receive budget
     _is_waiting_for_fence = False  # there is something to send
+    waiting_steps: WaitingSteps | None = None  # of the latest attempt, if any has waited for a slot
 
     def __init__(
         self,
@@ -384,18 +394,28 @@ class InvocationSession:
         host: str | None,
     ) -> str | None:
         """Returns a worker with a free slot, or "" for any. Otherwise queues the attempt."""
+        waiting = self.waiting_steps
+        if waiting is not None and (reserved := waiting.take_reserved(slots, host or "")):
+            return reserved
         if host is None:
             worker = slots.choose(self.handler, has_grant)
         else:
             worker = slots.choose_on(host, self.handler, has_grant)
-        if worker is None and has_pending_cancel(self.ports.store, self.id, row.progress):
-            worker = "" if host is None else slots.any_on(host)  # cancellations skip the backlog
+        if worker is None and (
+            has_pending_cancel(self.ports.store, self.id, row.progress)
+            or self._has_missed_entries(row.progress.journal_length)
+        ):
+            worker = "" if host is None else slots.any_on(host)  # these skip the backlog
         if worker is not None:
             return worker
         rank = rank_of(self.ports.store, self.id, row.spec)
         start = partial(self.start, True, None, True)
         self.wait = AwaitingSlot(slots.enqueue(self.handler, rank, start, limiter, host or ""))
         return None
+
+    def _has_missed_entries(self, journal_length: int) -> bool:
+        waiting = self.waiting_steps
+        return waiting is not None and waiting.has_missed_entries(journal_length)
 
     def open_attempt(
         self, row: Invoked, route: Route, version: int, step_report: bytes | None, worker: str = ""
@@ -407,6 +427,8 @@ class InvocationSession:
                 self._retry_in(_REJECTED_RETRY_MS)
                 return
         self._count_start()
+        if self.waiting_steps is not None:
+            self.waiting_steps = None
         self._route = route
         self._pin = Pin(route.deployment_id, version)
         self._attempt = AttemptStream(self, row, route, version)
@@ -434,6 +456,11 @@ class InvocationSession:
             self.propose([effect], _ignore)
         if report.failure != self._step_failure:
             self._on_step_failure(report.failure)
+        if self.waiting_steps is None and (report.awaited_limit or report.has_waiting_steps):
+            assert self._attempt is not None, "it has sent the report"
+            self.waiting_steps = WaitingSteps(self, self._attempt, self._owners.workers)
+        if self.waiting_steps is not None:
+            self.waiting_steps.on_report(report)
 
     def _on_step_failure(self, step_failure: StepFailure | None) -> None:
         self._step_failure, self._step_failed_at_ms = step_failure, self.ports.clock.now_ms()
@@ -523,6 +550,9 @@ class InvocationSession:
             if self._attempt.is_request_closed_mid_step and not self._is_winding_down:
                 # The next attempt adopts the step and gets the entry.
                 self.abort_attempt(retry_ms=0.0)
+        elif self._has_missed_entries(journal_length) and self.lacks_worker_slot:
+            self._stop_waiting()
+            self._wait_until(0.0)
         elif cancelled_at(self.ports.store, self.id) == journal_length - 1:
             if self.lacks_worker_slot:
                 self._stop_waiting()
@@ -585,6 +615,19 @@ class InvocationSession:
                 self._record_end(AttemptEnd.SUSPENDED, [*effects, suspend], None)
             case Failed():
                 self._on_failed(terminal, effects)
+            case Recalled():
+                self._on_recalled(effects)
+
+    def _on_recalled(self, effects: list[Effect]) -> None:
+        """Starts the next attempt without a delay. It continues this one, so it isn't counted."""
+        self.attempt_count -= 1
+        if self.waiting_steps is not None:
+            self.waiting_steps.on_recalled()
+        if effects:
+            self._record_end(AttemptEnd.SUSPENDED, effects, 0.0)
+        else:
+            self._count_end(AttemptEnd.SUSPENDED)
+            self._retry_when_settled(0.0)
 
     def propose(self, effects: list[Effect], done: Callable[[Outcome], None]) -> bool:
         """Appends effects of the running attempt; returns False if the log refuses them."""
@@ -752,6 +795,8 @@ class InvocationSession:
     def _count_end(self, end: AttemptEnd) -> None:
         if self._placement is not None:
             self._placement.on_attempt_end(end)
+        if self.waiting_steps is not None:
+            self.waiting_steps.on_attempt_end()
         if self._worker_slot is not None:
             (slots, worker), self._worker_slot = self._worker_slot, None
             slots.on_end(worker, self)
@@ -813,6 +858,9 @@ class InvocationSession:
             if self._placement is not None:
                 self._placement.on_session_end()
                 self._placement = None  # it refers to this session
+            if self.waiting_steps is not None:
+                self.waiting_steps.close()
+                self.waiting_steps = None  # it refers to this session
             self._on_end(self)
             self._attempt = None  # it refers to this session
 

@@ -213,7 +213,7 @@ class Invoker:
         """Returns how many invocations of each service are ready to run, but wait for capacity."""
         waiting = Counter[str]()
         for session in self._sessions.values():
-            if session.lacks_capacity:
+            if session.lacks_capacity or (session.waiting_steps and session.waiting_steps.since_ms):
                 waiting[session.handler.partition("/")[0]] += 1
         for handler, retries in self._retry_queue.queues.items():
             waiting[handler.partition("/")[0]] += len(retries)
@@ -234,6 +234,8 @@ class Invoker:
         for session in self._sessions.values():
             if session.handler not in held and session.lacks_capacity and not session.lacks_process:
                 held[session.handler] = session
+            if session.waiting_steps and session.waiting_steps.since_ms:
+                since.append((session.handler, session.waiting_steps.since_ms))
         for name, session in held.items():
             if session.attempt_count:
                 since.append((name, session.next_retry_at_ms))

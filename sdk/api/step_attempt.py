@@ -91,6 +91,10 @@ class StepAttempt(CurrentStep):
         return self._awaited_invocations > 0
 
     @property
+    def has_begun_in_thread(self) -> bool:
+        return self._has_begun
+
+    @property
     def stop_error(self) -> BaseException | None:
         """Why the function was asked to stop: a timeout or a cancellation."""
         return self._error
@@ -159,6 +163,10 @@ class StepAttempt(CurrentStep):
         margin_s = STEP_PROCESS_EXIT_MS / 1000 if self._is_in_process else 0  # for SIGKILL
         self._call_later(self.stop_grace_s + margin_s, self._abandon)
         return True
+
+    def withdraw(self) -> None:
+        """Keeps a function that is queued for a thread from starting. The caller holds ``lock``."""
+        self._cancel()
 
     def begin_commit(self) -> None:
         """Called before a ``once`` step commits. From here on, the attempt can't be stopped."""

@@ -168,6 +168,11 @@ class StepExecution:
         return self.outcome is None
 
     @property
+    def is_queued(self) -> bool:
+        attempt = self._attempt
+        return bool(self.awaited_limit and attempt and not attempt.has_begun_in_thread)
+
+    @property
     def blocked_limits(self) -> list[Limit]:
         attempt, slots = self._attempt, self._invocation.slots
         if attempt is None or slots is None or not attempt.is_awaiting_invocation:
@@ -231,6 +236,15 @@ class StepExecution:
                 task.get_loop().call_soon_threadsafe(self._interrupt, live, task)
             else:
                 self._interrupt(live, task)
+        live.remove(self)
+
+    def withdraw(self) -> None:
+        live, task, attempt = self._live, self._task, self._attempt
+        assert live is not None and task is not None and attempt is not None, "it is queued"
+        self._is_cancelled = True
+        attempt.withdraw()
+        task.add_done_callback(partial(self._on_stopped, live))
+        task.cancel()
         live.remove(self)
 
     def _interrupt(self, live: LiveSteps, task: "asyncio.Task[None]") -> None:
@@ -525,7 +539,7 @@ class StepExecution:
             attempt.limit(options.timeout, options.stall_timeout)
         slots = self._invocation.slots
         in_thread = _runs_in_thread(step)
-        turn = slots.request(in_thread) if slots is not None else None
+        turn = slots.request(in_thread, self._start.id) if slots is not None else None
         try:
             if slots is not None and turn is not None:
                 self._set_awaited_limit(slots.full_limit)

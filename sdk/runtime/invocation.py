@@ -25,6 +25,7 @@ from perdure.proto.step_reports import (
     decode_report,
     encode_report,
 )
+from perdure.proto.worker_slots import RECALLED
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch, OutsideHandler, TerminalError
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
@@ -200,6 +201,20 @@ class Invocation:
             self._fail(encode_fault(FAILED, message, delay_ms=0))
             self._detach()
             self._flush()
+
+    @property
+    def can_be_recalled(self) -> bool:
+        """True if the handler is waiting, and none of its output is held back."""
+        is_busy = self.loop.is_paused or self._is_writing_paused or self.steps.are_stopping
+        return self._task is not None and not (is_busy or self.is_over)
+
+    def end_recalled(self) -> None:
+        """Ends the attempt without a failure, after its steps have been withdrawn."""
+        self._add_report(is_failing=True)
+        self.journal.send(RECALLED)
+        self.journal.is_ended = True
+        self._unwind()
+        self._flush()
 
     def end_step(self, completion: int, result: bytes | Failure) -> None:
         """Records the result of a step."""

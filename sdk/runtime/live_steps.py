@@ -38,11 +38,25 @@ class LiveStep(Protocol):
         """The limits in which it holds a slot while it waits for another invocation."""
         ...
 
+    @property
+    def is_queued(self) -> bool:
+        """True while it waits for a slot or a thread, so that its function hasn't started."""
+        ...
+
+    def withdraw(self) -> None:
+        """Drops a queued step, which a later attempt will start again."""
+        ...
+
     def cancel(self) -> None: ...
 
 
 class Attempt(Protocol):
     """The attempt that an invocation's steps currently belong to."""
+
+    @property
+    def can_be_recalled(self) -> bool: ...
+
+    def end_recalled(self) -> None: ...
 
     def on_steps_stopped(self) -> None: ...
 
@@ -132,7 +146,7 @@ class KeptResult:
     Unlike the step, it refers neither to the arguments nor to the attempt that has ended.
     """
 
-    is_running = False
+    is_running = is_queued = False
     slot_taken_at_ms = 0
     awaited_limit: Limit | None = None
     failure: StepFailure | None = None
@@ -147,6 +161,8 @@ class KeptResult:
 
     def cancel(self) -> None:
         self._live.remove(self)
+
+    withdraw = cancel
 
 
 def make_report(
@@ -177,6 +193,7 @@ def make_report(
         values,
         failure,
         awaited_limit=str(awaited or ""),
+        has_waiting_steps=any(step.awaited_limit is not None for step in running),
     )
 
 
