@@ -37,8 +37,8 @@ from perdure.engine.commands.effects import (
     Yield,
 )
 from perdure.engine.hook_events import RETRYING
-from perdure.engine.invocations.cancellation import has_begun
-from perdure.engine.outcomes import DEADLINE_EXCEEDED
+from perdure.engine.invocations.host_queues import has_begun
+from perdure.engine.outcomes import CANCELED, DEADLINE_EXCEEDED
 from perdure.engine.tables.invocations import Invocation, Invoked, Pin, Worker
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
@@ -112,6 +112,7 @@ class InvocationSession:
     _needs_memory = False  # for a message that exceeded the receive budget
     _is_waiting_for_fence = False  # there is something to send
     waiting_steps: WaitingSteps | None = None  # of the latest attempt, if any has waited for a slot
+    host_queue = ""  # set by the invoker, unless the invocation is in its handler's own queue
 
     def __init__(
         self,
@@ -303,7 +304,7 @@ class InvocationSession:
             self.wait = AwaitingLeadership(fence.wait(start))
             return
         step_report = None
-        if (owners := self._owners) is not None and owners.workers.serve(route):
+        if (owners := self._owners) is not None and (owners.workers.serve(route) or row.spec.host):
             step_report = b""
             is_sticky = route.is_sticky or row.progress.host
             if is_sticky or self._placement is not None or owners.is_involved(self.id, row):
@@ -497,6 +498,9 @@ class InvocationSession:
         store = self.ports.store
         if self.incompatible and failed and has_pending_cancel(store, self.id, row.progress):
             self._end_cancelled(failed)
+            return
+        if missing_host and row.progress.cancellation and not has_begun(store, self.id, row):
+            self._record_end(AttemptEnd.FAILED, [Fail(CANCELED, None, True)], None)
             return
         entry = enqueue(self._end_wait)
         self.wait = AwaitingHost(entry, missing_host) if missing_host else AwaitingWorker(entry)

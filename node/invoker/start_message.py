@@ -3,7 +3,7 @@
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import format_labels
-from perdure.engine.commands.apply_version import POOL_HOLDS, RUNS
+from perdure.engine.commands.apply_version import HOST_QUEUES, POOL_HOLDS, RUNS
 from perdure.engine.invocations.workflow_uses import NO_OBJECT, is_superseded
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.outcomes import cancellation_of, is_expired
@@ -59,6 +59,7 @@ def start_frame(
         start.step_report = step_report
     if route.takes_stream_frames:
         start.labels = format_labels(row.spec.labels) if row.spec.labels else ""
+        start.supports_hosts = store.apply_version >= HOST_QUEUES
         if row.spec.deadline_ms and _will_expire(store, id, row):
             start.deadline_ms = row.spec.deadline_ms
     if row.spec.unique:
