@@ -63,6 +63,7 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     deadline_ms: int = 0
     holdable_pools: bytes = b""
     is_unique: bool = False
+    supports_hosts: bool = False
 
 
 class Notification(NamedTuple):
@@ -402,6 +403,7 @@ def _read_start(payload: bytes) -> Start:
         deadline_ms=found.get(1021, 0),
         holdable_pools=found.get(1030, b""),
         is_unique=1031 in found,
+        supports_hosts=1038 in found,
     )
 
 
