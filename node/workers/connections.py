@@ -11,6 +11,7 @@ from typing import Any, cast
 import msgspec
 
 from perdure.core.errors import IssuerUnavailable, PerdureError, TooManyRequests
+from perdure.core.host_names import normalize_host
 from perdure.core.limits import DEPARTED_WORKERS_MAX
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
@@ -88,6 +89,7 @@ class ConnectedWorkers:
         self._headers = headers
         self._connections: dict[str, list[ClientConnection]] = {}  # oldest first
         self._connected_workers: dict[str, WorkerInfo] = {}
+        self._by_host: dict[str, dict[str, WorkerInfo]] = {}
         self._departed: dict[str, tuple[WorkerInfo, bool]] = {}  # with whether it said goodbye
         self._checks = TaskSet()
         self._liveness = Liveness(are_heartbeats_forwarded, self._on_silent)
@@ -106,6 +108,10 @@ class ConnectedWorkers:
                     self.crash_loops.on_lost(id, (worker.machine, worker.deployment))
                 del self._connections[id], self._connected_workers[id]
                 self._liveness.forget(id)
+                host = normalize_host(worker.machine)
+                del self._by_host[host][id]
+                if not self._by_host[host]:
+                    del self._by_host[host]
         while len(self._departed) > DEPARTED_WORKERS_MAX:
             oldest = next(iter(self._departed))
             del self._departed[oldest]
@@ -130,30 +136,30 @@ class ConnectedWorkers:
         Those that miss pings, and after them the reserve, count only if there are no others.
         """
         ranked: dict[tuple[bool, bool], list[str]] = {}
-        for id, worker in self._connected_workers.items():
-            if worker.deployment == deployment and self._takes_work(worker, host):
+        for id, worker in self._on_host(host).items():
+            if worker.deployment == deployment and self._takes_work(worker):
                 ranked.setdefault((not self.is_responsive(id), worker.is_reserve), []).append(id)
         return ranked[min(ranked)] if ranked else []
 
     def deployments_on(self, host: str) -> set[str]:
         """Returns the deployments that can get new attempts on a host, or on any if it is empty."""
-        connected_workers = self._connected_workers.values()
-        return {each.deployment for each in connected_workers if self._takes_work(each, host)}
+        return {each.deployment for each in self._on_host(host).values() if self._takes_work(each)}
 
     def is_any_full(self, host: str) -> bool:
         """Returns whether a process on a host takes no work only until one of its streams ends."""
         return any(
             not connection.is_retired() and not connection.is_draining
-            for id, worker in self._connected_workers.items()
-            if host in ("", worker.machine) and not self._takes_work(worker, host)
+            for id, worker in self._on_host(host).items()
+            if not self._takes_work(worker)
             for connection in self._connections.get(id, ())
         )
 
-    def _takes_work(self, worker: WorkerInfo, host: str) -> bool:
+    def _on_host(self, host: str) -> dict[str, WorkerInfo]:
+        return self._by_host.get(normalize_host(host), {}) if host else self._connected_workers
+
+    def _takes_work(self, worker: WorkerInfo) -> bool:
         connections = self._connections.get(worker.id, ())
-        return host in ("", worker.machine) and any(
-            each.has_capacity() and not each.is_draining for each in connections
-        )
+        return any(each.has_capacity() and not each.is_draining for each in connections)
 
     def is_distant(self, worker: WorkerInfo) -> bool:
         """Returns whether requests to a process are known to leave this node's zone."""
@@ -205,6 +211,7 @@ class ConnectedWorkers:
             self._departed.pop(worker.id, None)
             self._silent.discard(worker.id)
             self._connected_workers[worker.id] = worker
+            self._by_host.setdefault(normalize_host(worker.machine), {})[worker.id] = worker
             if _is_remote(worker):
                 crash_site = worker.machine, worker.deployment
                 self.crash_loops.on_connected(worker.id, crash_site, worker.since_ms)

@@ -1,0 +1,44 @@
+"""The names of workers' hosts, and their form in the header of a call. Pure."""
+
+from collections.abc import Mapping
+from urllib.parse import quote, unquote
+
+HOST_HEADER = "x-perdure-host"
+HOST_PATH_PREFIX = "/restate/on-host"
+"""May precede the path of a call. Servers that would ignore the header reject this path."""
+HOSTS_NEED_UPGRADE = "calls to a named host need perdure 0.7.0 or later on every node"
+
+_HOST_CHARACTERS_MAX = 255  # as in DNS
+
+
+def normalize_host(name: str) -> str:
+    """Returns the form in which host names are compared. As in DNS, case doesn't matter."""
+    return name.strip().rstrip(".").lower()
+
+
+def check_host(name: object) -> str:
+    """Returns a normalized host name.
+
+    Raises:
+        TypeError, ValueError: The name is invalid.
+    """
+    if not isinstance(name, str):
+        raise TypeError(f"a host name must be a string, not {type(name).__name__}")
+    host = normalize_host(name)
+    if not 0 < len(host) <= _HOST_CHARACTERS_MAX or not host.isprintable() or {*host} & {*",*"}:
+        raise ValueError(
+            f"{name[:40]!r} is not a valid host name: use the name of exactly one host, with 1 to "
+            f"{_HOST_CHARACTERS_MAX} printable characters"
+        )
+    return host
+
+
+def format_host(name: str) -> str:
+    """Returns the header value for a host name. Raises the same errors as ``check_host``."""
+    return quote(check_host(name), safe="")
+
+
+def host_parts(headers: Mapping[str, str]) -> tuple[str, ...]:
+    """Returns what a call's host adds to the identity of its group or unique key."""
+    text = headers.get(HOST_HEADER)
+    return () if text is None else (HOST_HEADER, normalize_host(unquote(text)))
