@@ -142,6 +142,7 @@ class SyncHandler(Handler[P, R]):
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
+        host: str | None = None,
     ) -> SyncCallOptions[P, R]:
         """Returns the handler with options applied. See ``Handler.using``."""
         made = super().using(
@@ -153,6 +154,7 @@ class SyncHandler(Handler[P, R]):
             labels=labels,
             deadline=deadline,
             unique=unique,
+            host=host,
         )
         return SyncCallOptions(made)
 
@@ -189,6 +191,7 @@ class SyncBoundHandler(BoundHandler[P, R]):
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
+        host: str | None = None,
     ) -> SyncCallOptions[P, R]:
         """Returns the handler with options applied. See ``Handler.using``."""
         made = super().using(
@@ -200,6 +203,7 @@ class SyncBoundHandler(BoundHandler[P, R]):
             labels=labels,
             deadline=deadline,
             unique=unique,
+            host=host,
         )
         return SyncCallOptions(made)
 
