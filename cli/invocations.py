@@ -34,6 +34,7 @@ from perdure.cli.output import emit_facts, emit_rows, emit_table, plain, print_e
 from perdure.cli.streams import read_stream
 from perdure.core.durations import format_duration
 from perdure.core.errors import NotFound, NotImplementedHere
+from perdure.core.host_names import normalize_host
 
 _ACCEPTED = 202
 # These commands ask for confirmation only if invocations are selected by options.
@@ -422,7 +423,9 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
     while True:
         page = context.client.get("/perdure/invocations", query)
         rows = rows_of(page, "invocations")
-        yield from (str(row["id"]) for row in rows if row.get("sticky_host") == host)
+        for row in rows:
+            if normalize_host(str(row.get("sticky_host", ""))) == normalize_host(host):
+                yield str(row["id"])
         if "cursor" not in page:
             return
         query["cursor"] = str(page["cursor"])

@@ -12,6 +12,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.task_supervisor import Supervisor
 from perdure.embed.listeners import EmbeddedListeners
 from perdure.node.config.model import Config
+from perdure.node.registry.catalogue import EMBEDDED_HOST
 from perdure.node.registry.discovery_protocol import Endpoint
 from perdure.node.registry.edits import normalize_uri
 from perdure.node.registry.manifest import Discovered
@@ -27,7 +28,7 @@ from perdure.web.codec_selection import make_client_codec
 from perdure.web.connection_pool import HttpClient
 from perdure.web.in_process import InProcessServer
 
-HOST = "embedded.invalid"
+HOST = EMBEDDED_HOST
 """The host name of an embedded deployment. Names under ``.invalid`` never resolve."""
 
 URL = f"http://{HOST}"

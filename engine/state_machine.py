@@ -16,6 +16,7 @@ from perdure.engine.commands.actions import Action, LeaderAnnounced, MessageAppl
 from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     FLOW_CONTROL,
+    HOST_QUEUES,
     INVOKED_INDEX,
     LIFECYCLE,
     check_known,
@@ -83,6 +84,7 @@ from perdure.engine.invocations import cancellation, completions, ending, pausin
 from perdure.engine.invocations.accept import accept_call, apply_slot_decision
 from perdure.engine.invocations.attempts import apply_effects
 from perdure.engine.invocations.coalesced_callers import leave_invocation
+from perdure.engine.invocations.host_queues import build_host_queues
 from perdure.engine.invocations.idempotent_signals import signal_once
 from perdure.engine.invocations.invocation_streams import open_stream
 from perdure.engine.invocations.journal_writer import build_invoked_index
@@ -310,8 +312,11 @@ def _raise_apply_version(context: ApplyContext, command: RaiseApplyVersion) -> N
         begin_outcome_index(store)
     if store.apply_version < INVOKED_INDEX <= command.version:
         build_invoked_index(store)
+    lacks_host_queues = store.apply_version < HOST_QUEUES <= command.version
     if command.version > store.apply_version:
         store.apply_version, store.apply_release = command.version, command.release
+    if lacks_host_queues:
+        build_host_queues(context)
 
 
 def _trim_outbox(context: ApplyContext, command: TrimOutbox) -> None:

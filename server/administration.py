@@ -107,6 +107,7 @@ class Administration:
             coalesced_runs=node.activity.coalesced_runs,
             service_processes=self._count_processes(),
             service_waiting=self._count_waiting(),
+            host_waiting={each.host: each.count for each in status.findings.handlers.missing_hosts},
             worker_problems={
                 **count_worker_problems(status.findings.failing),
                 "missing_host": len(status.findings.handlers.missing_hosts),
@@ -140,10 +141,11 @@ class Administration:
         return {service: waiting[service] for service in self._count_processes()}
 
     def _read_handlers(self) -> HandlerFindings:
-        invokers = (local.leader.invoker for local in self._node.runtime.partitions)
+        invokers = [local.leader.invoker for local in self._node.runtime.partitions]
         sessions = [session for invoker in invokers for session in invoker.sessions()]
+        queues = (queue for invoker in invokers for queue in invoker.missing_hosts())
         return HandlerFindings(
-            self._count_processes(), find_incompatibilities(sessions), find_missing_hosts(sessions)
+            self._count_processes(), find_incompatibilities(sessions), find_missing_hosts(queues)
         )
 
     async def aclose(self) -> None:

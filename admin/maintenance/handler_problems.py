@@ -4,17 +4,18 @@ It is about programs whose processes connect by themselves: ``perdure up shop.py
 """
 
 import shlex
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 
 import msgspec
 
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
-from perdure.core.ids import format_invocation_id
+from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.node.invoker.cancellation import mask_numbers
 from perdure.node.invoker.invocation_session import InvocationSession
 
 _MESSAGE_CHARACTERS = 1_000
+_HOSTS_LISTED_MAX = 10
 _NO_HANDLER = "the connected workers have no such handler, so it may have been renamed or removed"
 
 
@@ -28,7 +29,7 @@ class Incompatibility(msgspec.Struct, frozen=True):
 
 
 class MissingHost(msgspec.Struct, frozen=True):
-    """Sticky invocations that wait, because their host has no worker for them."""
+    """Invocations that wait, because their host has no worker for them."""
 
     host: str
     example: str
@@ -66,15 +67,15 @@ def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incom
     )
 
 
-def find_missing_hosts(sessions: Iterable[InvocationSession]) -> tuple[MissingHost, ...]:
-    """Returns the hosts that sticky invocations are waiting for."""
-    groups: dict[str, list[InvocationSession]] = defaultdict(list)
-    for session in sessions:
-        if session.missing_host and not session.lacks_handler:
-            groups[session.missing_host].append(session)
+def find_missing_hosts(queues: Iterable[tuple[str, InvocationId, int]]) -> tuple[MissingHost, ...]:
+    """Sums up ``Invoker.missing_hosts`` by host, longest queue first."""
+    counts, examples = Counter[str](), dict[str, InvocationId]()
+    for host, example, count in queues:
+        counts[host] += count
+        examples.setdefault(host, example)
     return tuple(
-        MissingHost(host, format_invocation_id(invocations[0].id), len(invocations))
-        for host, invocations in sorted(groups.items())
+        MissingHost(host, format_invocation_id(examples[host]), count)
+        for host, count in counts.most_common()
     )
 
 
@@ -88,13 +89,21 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
             "start the program, or check its log to see why it can't start or connect. If you no "
             "longer need it, remove it with `perdure deployments remove`",
         )
-    for host, example, count in map(msgspec.structs.astuple, findings.missing_hosts):
-        waiting = "1 sticky invocation is" if count == 1 else f"{count} sticky invocations are"
+    for host, example, count in map(
+        msgspec.structs.astuple, findings.missing_hosts[:_HOSTS_LISTED_MAX]
+    ):
+        waiting = "1 invocation is" if count == 1 else f"{count} invocations are"
         yield Problem(
             Severity.WARNING,
             f"{waiting} waiting on {name} for a worker on host {host}, for example {example}",
-            "start a worker on that host. If the host will not return, run: perdure invocations "
-            f"move --from {shlex.quote(host)}",
+            "check the name, or start a worker on that host. If the host will not return, run: "
+            f"perdure invocations move --from {shlex.quote(host)} --to HOST",
+        )
+    if others := [each.host for each in findings.missing_hosts[_HOSTS_LISTED_MAX:]]:
+        yield Problem(
+            Severity.WARNING,
+            f"invocations are also waiting on {name} for other hosts: {list_names(others)}",
+            "see the metric perdure_host_waiting_invocations",
         )
     for incompatibility in findings.incompatibilities:
         waits = (

@@ -23,7 +23,7 @@ FEATURES = {
         "reruns",
         "continue_as_new",
     ),
-    7: ("reruns of unfinished invocations", "reusable workflow keys"),
+    7: ("reruns of unfinished invocations", "reusable workflow keys", "calls to a named host"),
 }
 """What began with each apply version, as users know it."""
 

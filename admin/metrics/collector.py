@@ -262,15 +262,23 @@ HANDLERS: tuple[Row[NodeStatistics], ...] = (
     ),
 )
 
+_HOSTS_MAX = 100  # callers choose the names, so they could create any number of series
 _WORKERS: tuple[Row[NodeStatistics], ...] = (
     gauge(
         "perdure_worker_problems",
         "Workers that are `frozen`, are in a `crash_loop`, have `abandoned_steps`, or have "
         "`blocked_slots`: all slots of a limit are held by steps that wait for other invocations. "
-        "`missing_host` counts hosts without a worker that sticky invocations are waiting for. "
+        "`missing_host` counts hosts without a worker that invocations are waiting for. "
         "Several nodes can count the same worker or host.",
         lambda n: sorted(n.worker_problems.items()),
         "problem",
+    ),
+    gauge(
+        "perdure_host_waiting_invocations",
+        "Invocations on this node that are waiting for a host that has no worker for them. "
+        f"Reported for the {_HOSTS_MAX} hosts with the longest queues.",
+        lambda n: sorted([*n.host_waiting.items()][:_HOSTS_MAX]),
+        "host",
     ),
 )
 

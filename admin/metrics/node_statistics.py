@@ -54,3 +54,4 @@ class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     service_processes: Mapping[str, int] = {}
     service_waiting: Mapping[str, int] = {}
     worker_problems: Mapping[str, int] = {}
+    host_waiting: Mapping[str, int] = {}  # by missing host, longest queue first

@@ -31,6 +31,12 @@ class StartAttempt(msgspec.Struct, frozen=True):
     counters: tuple[int, int] = (0, 0)
 
 
+class QueueChanged(msgspec.Struct, frozen=True):
+    """The invocation is in another queue of the ``invoked`` index."""
+
+    id: InvocationId
+
+
 class AbortAttempt(msgspec.Struct, frozen=True):
     """The invocation doesn't run any longer: abort its attempt, and stop its steps.
 
@@ -179,6 +185,7 @@ class CallDecided(msgspec.Struct, frozen=True):
 
 Action = (
     StartAttempt
+    | QueueChanged
     | AbortAttempt
     | FinishAttempt
     | NotificationsAppended

@@ -96,6 +96,8 @@ TRIGGER_OPTIONS = 7
 """A schedule starts a queued run's deadline when it makes the call, and tracks unique keys."""
 WORKER_HEARTBEATS = 7
 """All nodes forward the heartbeats of workers whose event loop is blocked."""
+HOST_QUEUES = 7
+"""A call can name its host, and the ``invoked`` index has a queue for each host."""
 
 
 def version_of_release(release: str) -> int:

@@ -13,6 +13,7 @@ from perdure.engine.commands.apply_version import (
     COMPLETE_ERASURE,
     ERASURE,
     FLOW_CONTROL,
+    HOST_QUEUES,
     LABELS,
     LIFECYCLE,
     OPERATORS_COMPLETE_PROMISES,
@@ -76,6 +77,8 @@ _SINCE: dict[type[Command], int] = {
 def needed_version(command: Command) -> int:
     """Returns the first apply version that knows the command with all its fields."""
     for call in _calls_in(command):
+        if call.host:
+            return HOST_QUEUES
         if call.target.kind >= ReusableKind.START:
             return REUSABLE_WORKFLOWS
         if call.labels or call.deadline_ms:

@@ -61,6 +61,7 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
     coalescing: CoalescingOptions | None = None
     labels: Labels = ()
     deadline_ms: int = 0
+    host: str = ""
 
 
 class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):

@@ -7,7 +7,7 @@ from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
 from perdure.engine.apply_context import TIME_MS_MAX, ApplyContext
 from perdure.engine.commands.actions import Accepted, CallRejected, Existing, Rejected
-from perdure.engine.commands.apply_version import LABELS, SEEDS_BY_TIME, UNIQUE_KEYS
+from perdure.engine.commands.apply_version import HOST_QUEUES, LABELS, SEEDS_BY_TIME, UNIQUE_KEYS
 from perdure.engine.commands.commands import Attach, Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.invocation_streams import expect_end
@@ -75,6 +75,8 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
         spec = msgspec.structs.replace(spec, labels=command.labels, deadline_ms=command.deadline_ms)
         if spec.deadline_ms:
             context.set_timer(spec.deadline_ms, TimerKind.DEADLINE, command.id, context.lsn)
+    if command.host and context.store.apply_version >= HOST_QUEUES:
+        spec = msgspec.structs.replace(spec, host=command.host)
     entry = Entry(MessageType.INPUT_COMMAND, command.input, context.now_ms)
     context.store.journal.put(command.id, index_suffix(0), entry)
     if command.execute_at_ms:
@@ -231,7 +233,7 @@ def first_progress(spec: Spec, has_attachers: bool, now_ms: int) -> Progress:
         if prefix is None
         else (prefix.journal_length, prefix.command_count, prefix.pin)
     )
-    host = "" if prefix is None else prefix.host
+    host = spec.host or ("" if prefix is None else prefix.host)
     return Progress(length, commands, pin, now_ms, now_ms, 0, has_attachers, None, host)
 
 

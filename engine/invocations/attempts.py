@@ -36,6 +36,7 @@ from perdure.engine.invocations.child_workflows import identify_start
 from perdure.engine.invocations.children import unfinished_cancelled_calls
 from perdure.engine.invocations.continuation import continue_as_new
 from perdure.engine.invocations.ending import end
+from perdure.engine.invocations.host_queues import update_queue
 from perdure.engine.invocations.journal_commands import EFFECTS, CommandContext
 from perdure.engine.invocations.journal_writer import (
     JournalWriter,
@@ -110,6 +111,9 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 journal.steps = effect.steps
             case BindHost():
                 journal.host = journal.host or effect.host
+                update_queue(
+                    context, command.id, Invoked(row.spec, journal.progress(), row.session)
+                )
             case SetLabels():
                 labels = merge_labels(row.spec.labels, effect.changes)
                 spec = relabel(context.store, command.id, row.spec, labels)

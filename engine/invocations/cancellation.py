@@ -12,6 +12,7 @@ from perdure.engine.commands.actions import OperatorResult
 from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.engine.invocations import legacy, notifications, transitions
 from perdure.engine.invocations.ending import end, progress_of
+from perdure.engine.invocations.host_queues import has_begun, update_queue
 from perdure.engine.invocations.journal_writer import deliver_notification, start_session
 from perdure.engine.invocations.pools import retry_now
 from perdure.engine.invocations.transition_types import Removal
@@ -31,7 +32,7 @@ from perdure.engine.tables.invocations import (
     Started,
     Status,
 )
-from perdure.engine.tables.journal import EventKind, signal_suffix
+from perdure.engine.tables.journal import signal_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto.frames import MessageType
 
@@ -68,6 +69,8 @@ def cancel(
     store.invocations.put(target, row)
     if needs_signal:
         _deliver(context, target, row)
+    if isinstance(row, Invoked) and progress.host:
+        update_queue(context, target, row)
     return OperatorResult.ACCEPTED
 
 
@@ -94,14 +97,6 @@ def is_cancelling(store: PartitionStore, target: InvocationId) -> bool:
     if not isinstance(row, Started):
         return store.apply_version < LIFECYCLE and legacy.has_cancel_signal(store, target)
     return cancellation_of(store, target, row.spec, row.progress) is not None
-
-
-def has_begun(store: PartitionStore, target: InvocationId, row: Started) -> bool:
-    """Returns whether the handler has recorded a command, suspended, or continued as new."""
-    if row.progress.command_count > 1 or row.spec.run is not None:
-        return True
-    events = store.events.scan(target) if row.progress.event_count else ()
-    return any(event.kind == EventKind.SUSPENDED for _, event in events)
 
 
 def rejection_for(row: Completed | None) -> OperatorResult:

@@ -152,6 +152,7 @@ def make_child(
         _coalesce(caller, spec, call, message),
         labels=merge_labels(spec.labels, call.labels) if call.labels else spec.labels,
         deadline_ms=call.deadline_ms,
+        host=call.host,
     )
 
 

@@ -17,6 +17,7 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import NotificationsAppended, StartAttempt
 from perdure.engine.commands.apply_version import INVOKED_INDEX
 from perdure.engine.invocations.await_tree import Arrival, Lookup, evaluate_notification, node_count
+from perdure.engine.invocations.host_queues import update_queue
 from perdure.engine.pools.shared_pools import request_first_slot
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import (
@@ -257,6 +258,8 @@ def run_session(
     context.store.invocations.put(target, row)
     update_indexes(context.store, target, row.spec, before, Status.INVOKED, row.session)
     context.actions.append(StartAttempt(target, row.session, counters))
+    if row.progress.host:
+        update_queue(context, target, row)
 
 
 def update_indexes(

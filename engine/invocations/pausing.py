@@ -10,6 +10,7 @@ from perdure.engine.commands.actions import (
     StartAttempt,
 )
 from perdure.engine.invocations.cancellation import rejection_for
+from perdure.engine.invocations.host_queues import update_queue
 from perdure.engine.invocations.journal_writer import (
     JournalWriter,
     start_session,
@@ -100,15 +101,16 @@ def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) 
 def move(context: ApplyContext, target: InvocationId, host: str) -> OperatorResult:
     """Sets the host for an invocation's later attempts. A running attempt is left alone."""
     row = _find_started(context, target)
-    match row:
-        case OperatorResult():
-            return row
-        case _:
-            progress = msgspec.structs.replace(row.progress, host=host)
-            context.store.invocations.put(target, msgspec.structs.replace(row, progress=progress))
-            if isinstance(row, Invoked):  # it may be waiting for its former host
-                context.actions.append(StartAttempt(target, row.session))
-            return OperatorResult.DONE
+    if isinstance(row, OperatorResult):
+        return row
+    spec = msgspec.structs.replace(row.spec, host=host) if row.spec.host and host else row.spec
+    progress = msgspec.structs.replace(row.progress, host=spec.host or host)
+    row = msgspec.structs.replace(row, spec=spec, progress=progress)
+    context.store.invocations.put(target, row)
+    if isinstance(row, Invoked):  # it may be waiting for its former host
+        update_queue(context, target, row)
+        context.actions.append(StartAttempt(target, row.session))
+    return OperatorResult.DONE
 
 
 def _find_started(context: ApplyContext, target: InvocationId) -> Started | OperatorResult:

@@ -263,7 +263,7 @@ RESOURCES = (
         tables=(
             *(TableId.INVOCATIONS, TableId.RESULTS, TableId.EXPIRIES),
             *(TableId.STATUSES, TableId.OUTCOMES, TableId.TARGETS),
-            *(TableId.INVOKED_ORDER, TableId.INVOKED_COUNTS),
+            *(TableId.INVOKED_ORDER, TableId.INVOKED_COUNTS, TableId.INVOKED_HOSTS),
         ),
         on_continue="The invocation has no record until its last run ends.",
         on_rerun=records.supersede_record,

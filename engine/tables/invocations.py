@@ -209,7 +209,7 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Times are in milliseconds since the epoch, or 0 if unset. ``accepted_lsn`` identifies the
     invocation uniquely, whereas an ID that is derived from a key can be reused. ``random_seed`` is
     0 if the seed is derived from the ID alone, as it was before apply version 2. ``flow`` is None
-    outside of scopes. Only ``labels`` can change later, through ``relabel``.
+    outside of scopes. Only ``labels`` and ``host`` can change later, by ``relabel`` and ``move``.
     """
 
     accepted_lsn: int
@@ -228,6 +228,7 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     deadline_ms: int = 0
     run: Run | None = None  # None in the first run
     unique: bytes = b""  # its row in ``unique``, if it has a unique key
+    host: str = ""  # if the call named one
 
 
 class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):

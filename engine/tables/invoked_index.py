@@ -1,12 +1,13 @@
-"""Invoked invocations by handler, in the order in which they became ready to run.
+"""Invoked invocations by queue, in the order in which they became ready to run.
 
 | table | key | row |
 | --- | --- | --- |
-| ``invoked_order`` | handler, session, id | 0 |
-| ``invoked_counts`` | handler | number of its rows in ``invoked_order`` |
+| ``invoked_order`` | queue, session, id | 0 |
+| ``invoked_counts`` | queue | number of its rows in ``invoked_order`` |
+| ``invoked_hosts`` | id | the host of its queue, if that has one |
 
-The leader reads each handler's backlog from here, a few rows at a time. Both tables are empty
-before apply version ``INVOKED_INDEX``.
+Each handler has a queue, and from apply version ``HOST_QUEUES`` on another for each host. The
+leader reads them a few rows at a time. The tables are empty before ``INVOKED_INDEX``.
 
 Most invocations end before anything reads the index. So new ones are only noted in the memtable,
 and get their rows before the next read or flush.
@@ -25,20 +26,43 @@ _SESSION_BYTES = 8
 _PAGE_ROWS = 1024
 
 Position = tuple[int, InvocationId]
-"""A session and its invocation. Positions sort like the rows of a handler."""
+"""A session and its invocation. Positions sort like the rows of a queue."""
+
+CANCELLED_QUEUE = "*"
+"""Takes the place of the host once an invocation is cancelled before it has done anything.
+
+Such an invocation can end without its host, so it must not wait in that host's queue.
+"""
+
+
+def queue_name(handler: str, host: str) -> str:
+    return f"{handler}@{host}" if host else handler
+
+
+def split_queue(queue: str) -> tuple[str, str]:
+    """Returns the handler and the host, which may be empty."""
+    handler, _, host = queue.partition("@")
+    return handler, host
 
 
 class InvokedIndex:
-    """Handlers are named ``Service/handler``."""
+    """Queues are named ``Service/handler`` or ``Service/handler@host``."""
 
     def __init__(self, store: Layers, statuses: Rows[int]) -> None:
         self._store = store
         self._statuses = statuses
         self._order: Rows[int] = Rows(store, TableId.INVOKED_ORDER, int)
         self._counts: Rows[int] = Rows(store, TableId.INVOKED_COUNTS, int)
+        self._hosts: Rows[str] = Rows(store, TableId.INVOKED_HOSTS, str)
 
-    def add(self, spec: Spec, session: int, id: InvocationId) -> None:
-        self._store.active.unindexed[id] = spec, session
+    def add(self, spec: Spec, session: int, id: InvocationId, host: str = "") -> None:
+        self._store.active.unindexed[id] = spec, session, host
+
+    def host_of(self, id: InvocationId) -> str:
+        """Returns the host of the queue that an invocation is in, or an empty string."""
+        if (noted := self._store.active.unindexed.get(id)) is not None:
+            return noted[2]
+        return self._hosts.get(id) or ""
 
     def remove(self, spec: Spec, id: InvocationId) -> None:
         """Call this before the invocation's row in ``statuses`` changes."""
@@ -46,7 +70,9 @@ class InvokedIndex:
             return
         session = self._statuses.get(status_key(Status.INVOKED, spec.created_at_ms, id))
         assert session is not None, "each invocation has a status"
-        group = _group_of(spec.target.handler_name())
+        if host := self._hosts.get(id) or "":
+            self._hosts.delete(id)
+        group = _group_of(queue_name(spec.target.handler_name(), host))
         self._order.delete(group + session.to_bytes(_SESSION_BYTES) + id)
         self._set_count(group, (self._counts.get(group) or 0) - 1)
 
@@ -54,24 +80,26 @@ class InvokedIndex:
         """Writes the rows of the invocations that have only been noted so far."""
         unindexed = self._store.active.unindexed
         while unindexed:
-            id, (spec, session) = unindexed.popitem()
-            group = _group_of(spec.target.handler_name())
+            id, (spec, session, host) = unindexed.popitem()
+            if host:
+                self._hosts.put(id, host)
+            group = _group_of(queue_name(spec.target.handler_name(), host))
             self._order.put(group + session.to_bytes(_SESSION_BYTES) + id, 0)
             self._set_count(group, (self._counts.get(group) or 0) + 1)
 
-    def count(self, handler: str) -> int:
+    def count(self, queue: str) -> int:
         self.write_rows()
-        return self._counts.get(_group_of(handler)) or 0
+        return self._counts.get(_group_of(queue)) or 0
 
-    def read(self, handler: str, first: Position, limit: int) -> list[Position]:
-        """Returns up to ``limit`` of a handler's invocations, starting at ``first``."""
+    def read(self, queue: str, first: Position, limit: int) -> list[Position]:
+        """Returns up to ``limit`` of a queue's invocations, starting at ``first``."""
         self.write_rows()
-        group = _group_of(handler)
+        group = _group_of(queue)
         rows = self._order.scan(group + first[0].to_bytes(_SESSION_BYTES) + first[1], limit)
         return [_position_of(key) for key, _ in rows if key.startswith(group)]
 
     def oldest(self) -> list[Position]:
-        """Returns the first invocation of each handler."""
+        """Returns the first invocation of each queue."""
         self.write_rows()
         positions: list[Position] = []
         lower = b""
@@ -89,8 +117,8 @@ class InvokedIndex:
 
 
 @lru_cache(maxsize=_HANDLERS_CACHED)
-def _group_of(handler: str) -> bytes:
-    return object_group(handler, "")
+def _group_of(queue: str) -> bytes:
+    return object_group(queue, "")
 
 
 def _position_of(key: bytes) -> Position:

@@ -44,6 +44,7 @@ class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     flow: FlowControl | None = None
     labels: Labels = ()
     deadline_ms: int = 0
+    host: str = ""
 
     @property
     def own_child(self) -> InvocationId | None:

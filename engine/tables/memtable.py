@@ -31,7 +31,7 @@ class Memtable:
         self.rows: list[dict[bytes, object]] = [{} for _ in range(table_count)]
         self.groups: list[dict[bytes, Group]] = [{} for _ in range(table_count)]
         self.bytes = 0
-        self.unindexed: dict[InvocationId, tuple[Spec, int]] = {}  # see ``InvokedIndex``
+        self.unindexed: dict[InvocationId, tuple[Spec, int, str]] = {}  # see ``InvokedIndex``
         self._ordered: list[list[bytes]] = [[] for _ in range(table_count)]
 
     def sorted_keys_from(

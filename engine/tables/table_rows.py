@@ -72,6 +72,7 @@ class TableId(IntEnum):
     INITIAL_STATE = 54
     CALLS = 57
     WORKFLOW_USES = 58
+    INVOKED_HOSTS = 64
 
 
 # Tables whose keys or groups are invocation ids.
@@ -85,6 +86,7 @@ _OF_INVOCATIONS = frozenset(
         TableId.EVENTS,
         TableId.GATHERED,
         TableId.POOL_TICKETS,
+        TableId.INVOKED_HOSTS,
         TableId.JOINED,
         TableId.CALLS,
         TableId.CHUNK_ROOTS,

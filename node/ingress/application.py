@@ -32,7 +32,12 @@ from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import MESSAGE_BYTES_MAX
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import Outcome
-from perdure.engine.commands.apply_version import ACCOUNTED_CALLS, LABELS, REUSABLE_WORKFLOWS
+from perdure.engine.commands.apply_version import (
+    ACCOUNTED_CALLS,
+    HOST_QUEUES,
+    LABELS,
+    REUSABLE_WORKFLOWS,
+)
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Command, Invoke
 from perdure.engine.tables.invocations import Result, Target
@@ -403,6 +408,8 @@ class IngressApplication:
         pools = catalogue.pools_of(call.service, call.handler)
         if pools is not None:
             command = enter_pools(command, pools, combine(exchange.headers), exchange.body)
+        if command.host:
+            self._gateway.check_version(HOST_QUEUES, "calls to a named host")
         if has_options := bool(command.labels or command.deadline_ms):
             self._gateway.check_version(LABELS, "labels and deadlines")
         if command.coalescing is not None or command.flow is not None:

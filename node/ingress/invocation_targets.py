@@ -43,6 +43,7 @@ class ByUniqueKey(msgspec.Struct, tag_field="target", tag="uniqueInvocation", re
     unique_key: str
     key: str | None = None
     scope: str | None = None
+    host: str | None = None
 
 
 _DECODER = msgspec.json.Decoder(_ById | _ByWorkflow | _ByIdempotencyKey | ByUniqueKey)

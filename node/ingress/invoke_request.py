@@ -13,7 +13,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
 from perdure.core.hashing import service_bucket_partition_key
-from perdure.core.labels import DEADLINE_HEADER, LABELS_HEADER
+from perdure.core.host_names import HOST_HEADER
 from perdure.engine.commands.commands import Invoke
 from perdure.engine.pools.scopes import ScopeError, check_scope, parse_flow, parse_priority
 from perdure.engine.tables.invocations import (
@@ -29,6 +29,7 @@ from perdure.node.ingress.content_types import check_input
 from perdure.node.ingress.delays import parse_delay_ms
 from perdure.node.ingress.routes import Call, normalize
 from perdure.node.registry import calls, unique
+from perdure.node.registry.call_options import OPTION_HEADERS
 from perdure.node.registry.callee import find_long_key
 from perdure.node.registry.calls import HandlerCall
 from perdure.node.registry.catalogue import Route
@@ -43,7 +44,15 @@ PRIORITY_HEADER = "x-perdure-urgency"
 QUERY_HEADER = "x-perdure-query"
 """Marks a send as a query. The pytest fixture needs this, because it sends all of its calls."""
 _NOT_FORWARDED = frozenset(
-    {"connection", "host", "idempotency-key", "idempotency-expires", PRIORITY_HEADER, QUERY_HEADER}
+    {
+        "connection",
+        "host",
+        "idempotency-key",
+        "idempotency-expires",
+        PRIORITY_HEADER,
+        QUERY_HEADER,
+        HOST_HEADER,
+    }
 )
 _RESERVED_PREFIXES = ("x-restate-", "x-perdure-schedule", "x-perdure-planned-at")
 """Handlers trust these headers, so only the server may set them."""
@@ -117,7 +126,7 @@ def make_invoke(
         handler=call.handler,
         key=call.key,
         input=request.body,
-        headers=_forwarded(request.target, recorded.select(fields)) + _priority(fields),
+        headers=_forwarded(request.target, recorded.select(fields)) + _always_recorded(fields),
         idempotency_key=idempotency_key,
         execute_at_ms=0 if delay_ms is None else clock.now_ms() + delay_ms,
         flow=flow,
@@ -128,7 +137,7 @@ def make_invoke(
     )
     if unique.HEADER in fields or unique.METADATA in route.handler.metadata:
         made = unique.claim_key(made, route.handler, fields, request.body)
-    if route.call_options is not None or LABELS_HEADER in fields or DEADLINE_HEADER in fields:
+    if route.call_options is not None or not OPTION_HEADERS.isdisjoint(fields):
         return calls.add_options(made, route, fields, request.body, clock.now_ms())
     return made
 
@@ -161,10 +170,11 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
     return (PATH_HEADER, path), *(each for each in fields.items() if _is_forwarded(each[0]))
 
 
-def _priority(fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Returns the priority header, which is always recorded: worker slots and reruns need it."""
-    if PRIORITY_HEADER in fields:
-        return ((PRIORITY_HEADER, fields[PRIORITY_HEADER]),)
+def _always_recorded(fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+    """Returns the priority and host headers, which worker slots, reruns and batches need."""
+    if PRIORITY_HEADER in fields or HOST_HEADER in fields:
+        names = (PRIORITY_HEADER, HOST_HEADER)
+        return tuple((name, fields[name]) for name in names if name in fields)
     return ()
 
 

@@ -15,6 +15,7 @@ import msgspec
 
 from perdure.core.errors import BadRequest, MethodNotAllowed, NotFound
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
+from perdure.core.host_names import HOST_PATH_PREFIX
 from perdure.core.ids import IdError, InvocationId, parse_awakeable_id, parse_invocation_id
 from perdure.node.registry.model import ServiceType
 
@@ -27,6 +28,7 @@ RESERVED = "restate"
 READY = "/ready"
 """Can't be mistaken for a call, whose path has at least two segments."""
 INVOCATIONS = "/perdure/invocations/"
+_ON_HOST = f"{HOST_PATH_PREFIX}/"
 _SIGNAL_INDEX_MIN = 16
 """The lowest signal number of an awakeable; the protocol itself uses those below (1 cancels)."""
 
@@ -141,6 +143,8 @@ def parse_path(target: str, type_of: TypeOf) -> Request:
     path = normalize(target).partition("?")[0]
     if path == READY:
         return Readiness()
+    if path.startswith(_ON_HOST):
+        path = path.removeprefix(HOST_PATH_PREFIX)
     segments = _segments(path)
     first = segments[0]
     if first == RESERVED:

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from perdure.core.errors import BadRequest, NotFound, PerdureError
 from perdure.core.hashing import workflow_invocation_id
+from perdure.core.host_names import HOST_HEADER, host_parts
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.commands.apply_version import LIFECYCLE
 from perdure.node.access.authenticator import check_permission
@@ -60,8 +61,9 @@ def look_up(
         else:
             fetch(holder)
 
+    host = host_parts({HOST_HEADER: target.host} if target.host else {})
     partition_key, digest = locate_key(
-        target.service, target.handler, target.key, target.scope or "", (target.unique_key,)
+        target.service, target.handler, target.key, target.scope or "", (target.unique_key,), host
     )
     workflow = None
     if target.key is not None:  # for an object, this id refers to nothing

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from perdure.core.ids import InvocationId
 from perdure.engine.commands.apply_version import INVOKED_INDEX
 from perdure.engine.tables.invocations import Invoked, Status, split_status_key
-from perdure.engine.tables.invoked_index import Position
+from perdure.engine.tables.invoked_index import Position, queue_name
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.fair_queue import FairQueue
 
@@ -19,10 +19,13 @@ BACKLOG_WINDOW_COUNT = 128
 
 _SCAN_COUNT = 1024
 _BEFORE_ALL_IDS = InvocationId(b"")
+FIRST_POSITION: Position = (0, _BEFORE_ALL_IDS)
 
 
 class Backlog:
-    """A queue per handler. Handlers take turns.
+    """A queue per handler, and per handler and host. Queues take turns.
+
+    Below, ``handler`` is the name of such a queue in the ``invoked`` index.
 
     Invariant: a waiting invocation is in its handler's window, or in the index at or after the
     handler's horizon. A handler with a horizon has a window that isn't empty. Without the index,
@@ -48,7 +51,7 @@ class Backlog:
         store = self._store
         if store.apply_version >= INVOKED_INDEX:
             for position in sorted(store.invoked.oldest()):
-                self._refill(self._handler_of(position[1]), position)
+                self.reopen(self._handler_of(position[1]))
             return
         lower = b""
         while rows := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
@@ -60,6 +63,8 @@ class Backlog:
     def put(self, handler: str, session: int, id: InvocationId) -> None:
         """Queues an invocation that has just become ready."""
         if handler in self._horizons:
+            if (session, id) < self._horizons[handler]:  # it has been moved from another queue
+                self._horizons[handler] = session, id
             return
         is_full = len(self._windows.queues.get(handler, ())) >= BACKLOG_WINDOW_COUNT
         if is_full and self._store.apply_version >= INVOKED_INDEX:
@@ -67,6 +72,20 @@ class Backlog:
             self._horizons[handler] = session, _BEFORE_ALL_IDS
         else:
             self._windows.put(handler, (session, id))
+
+    def reopen(self, handler: str) -> None:
+        """Reads a queue from its start. The window is small, because its host may be missing."""
+        self.drop(handler)
+        self._refill(handler, FIRST_POSITION, 1)
+
+    def drop(self, handler: str) -> None:
+        """Forgets a queue until it is reopened."""
+        self._windows.queues.pop(handler, None)
+        self._horizons.pop(handler, None)
+
+    def queue_of(self, id: InvocationId, row: Invoked) -> str:
+        host = self._store.invoked.host_of(id) if row.progress.host else ""
+        return queue_name(row.spec.target.handler_name(), host)
 
     def take(self, can_start: Callable[[str], bool]) -> tuple[str, InvocationId, Invoked] | None:
         """Removes and returns the next invocation of a handler that can start one.
@@ -76,8 +95,9 @@ class Backlog:
         while taken := self._windows.take(can_start):
             handler, position = taken
             if handler not in self.handlers and handler in self._horizons:
-                self._refill(handler, self._horizons.pop(handler))
-            if (row := self._row_at(position)) is not None:
+                self._refill(handler, self._horizons.pop(handler), BACKLOG_WINDOW_COUNT)
+            row = self._row_at(position)
+            if row is not None and self.queue_of(position[1], row) == handler:
                 return handler, position[1], row
         return None
 
@@ -104,9 +124,9 @@ class Backlog:
         self._windows.clear()
         self._horizons.clear()
 
-    def _refill(self, handler: str, first: Position) -> None:
-        positions = self._store.invoked.read(handler, first, BACKLOG_WINDOW_COUNT + 1)
-        if len(positions) > BACKLOG_WINDOW_COUNT:
+    def _refill(self, handler: str, first: Position, count: int) -> None:
+        positions = self._store.invoked.read(handler, first, count + 1)
+        if len(positions) > count:
             self._horizons[handler] = positions.pop()
         for position in positions:
             self._windows.put(handler, position)
@@ -118,5 +138,5 @@ class Backlog:
 
     def _handler_of(self, id: InvocationId) -> str:
         row = self._store.invocations.get(id)
-        assert row is not None, "indexes have only existing invocations"
-        return row.spec.target.handler_name()
+        assert isinstance(row, Invoked), "the indexes agree with the rows"
+        return self.queue_of(id, row)

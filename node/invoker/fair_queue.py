@@ -11,6 +11,8 @@ from typing import Generic, TypeVar
 # Each handler may always use this fraction (1/n) of a partition's slots, even if that exceeds the
 # limit. Otherwise a handler that hangs could block all others, including those that it waits for.
 HANDLER_SHARE = 10
+# The same for the queue of a host, so that a frozen or busy host doesn't block the others.
+HOST_SHARE = 100
 
 
 T = TypeVar("T")
@@ -27,14 +29,15 @@ class SlotPool:
         self.count = count
         self.acquired = self.released = 0
         self._guaranteed = max(count // HANDLER_SHARE, 1)
+        self._guaranteed_to_host = max(count // HOST_SHARE, 1)
         self._held: dict[str, int] = {}
 
     def is_available(self, handler: str) -> bool:
         """Returns whether the handler may acquire another slot."""
-        return (
-            self.acquired - self.released < self.count
-            or self._held.get(handler, 0) < self._guaranteed
-        )
+        if self.acquired - self.released < self.count:
+            return True
+        guaranteed = self._guaranteed_to_host if "@" in handler else self._guaranteed
+        return self._held.get(handler, 0) < guaranteed
 
     def held_by(self, handler: str) -> int:
         return self._held.get(handler, 0)
@@ -46,6 +49,15 @@ class SlotPool:
     def release(self, handler: str) -> None:
         self.released += 1
         self._held[handler] -= 1
+        if not self._held[handler]:
+            del self._held[handler]
+
+    def transfer(self, source: str, target: str) -> None:
+        """Counts a slot for another queue."""
+        self.release(source)
+        self.acquire(target)
+        self.acquired -= 1
+        self.released -= 1
 
 
 class FairQueue(Generic[T]):

@@ -19,13 +19,15 @@ from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import Yield
 from perdure.engine.tables.invocations import Invocation, Invoked, RunningSteps
+from perdure.engine.tables.invoked_index import queue_name, split_queue
 from perdure.node.invoker.attempt_stats import AttemptStatistics
 from perdure.node.invoker.attempt_stream import AttemptStream
-from perdure.node.invoker.backlog import Backlog
+from perdure.node.invoker.backlog import FIRST_POSITION, Backlog
 from perdure.node.invoker.delayed_failures import DelayedFailures
 from perdure.node.invoker.fair_queue import FairQueue, SlotPool
 from perdure.node.invoker.interfaces import SessionPorts, Workers
 from perdure.node.invoker.invocation_session import NO_PIN, InvocationSession
+from perdure.node.invoker.missing_hosts import MissingHosts
 from perdure.node.invoker.retries import RetryState
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
@@ -92,6 +94,7 @@ class Invoker:
         self._loop = asyncio.get_running_loop()
         self._sessions: dict[InvocationId, InvocationSession] = {}
         self._backlog = Backlog(ports.store, self._session_slots.held_by)
+        self._missing = MissingHosts(ports.store.invoked, self._reopen)
         self._retry_queue: FairQueue[InvocationSession] = FairQueue()  # wait for a slot again
         self._reclaimer = SlotReclaimer(self._slots, self._sessions, self._count_contenders)
         self._closing: dict[InvocationId, AttemptStream] = {}
@@ -141,11 +144,50 @@ class Invoker:
         self._enqueued += 1
         row = self._ports.store.invocations.get(invocation)
         handler = row.spec.target.handler_name() if row is not None else ""
+        if isinstance(row, Invoked) and row.progress.host:
+            handler = self._backlog.queue_of(invocation, row)
+            if handler in self._missing.closed:
+                return
         if self._is_held or handler in self._backlog.handlers or not self._can_start(handler):
             self._backlog.put(handler, number, invocation)
             self._reclaimer.watch()
         else:
             self._run(handler, invocation, number, row)
+
+    def on_queue_changed(self, invocation: InvocationId) -> None:
+        """Follows an invocation to another queue of the ``invoked`` index."""
+        row = self._ports.store.invocations.get(invocation)
+        if self._is_stopped or not isinstance(row, Invoked):
+            return
+        queue, session = self._backlog.queue_of(invocation, row), self._sessions.get(invocation)
+        if session is None:
+            if queue not in self._missing.closed:
+                self._backlog.put(queue, row.session, invocation)
+                self._start_soon()
+            return
+        former = session.host_queue or session.handler
+        if queue != former:
+            session.host_queue = queue if queue != session.handler else ""
+            if session not in self._missing.parked:
+                self._session_slots.transfer(former, queue)
+            if session.has_slot:
+                self._slots.transfer(former, queue)
+            if session.missing_host:
+                session.retry_now()
+
+    def is_host_missing(self, invocation: InvocationId, row: Invoked) -> bool:
+        """Returns whether an invocation is in the queue of a host that has no worker for it."""
+        return self._backlog.queue_of(invocation, row) in self._missing.closed
+
+    def missing_hosts(self) -> Iterator[tuple[str, InvocationId, int]]:
+        """Yields hosts, each with an invocation and the number that wait. Hosts may repeat."""
+        index = self._ports.store.invoked
+        for queue, count in self._missing.counts():
+            yield split_queue(queue)[1], index.read(queue, FIRST_POSITION, 1)[0][1], count
+        for session in self._sessions.values():
+            is_counted = session.host_queue in self._missing.closed
+            if session.missing_host and not is_counted and not session.lacks_handler:
+                yield session.missing_host, session.id, 1
 
     def hold(self, is_held: bool) -> None:
         """Stops the start of sessions while the log accepts no records, or resumes it."""
@@ -254,6 +296,8 @@ class Invoker:
             is_unreached = failed is not None and not failed.is_reached
             if session.lacks_process or (session.is_backing_off and is_unreached):
                 session.retry_now()
+        if self._owners is not None:
+            self._missing.open_connected(self._owners.workers)
         if self._backlog.handlers:
             self._start_soon()
 
@@ -286,6 +330,7 @@ class Invoker:
         if self._owners is not None:
             self._owners.stop()
         self._backlog.clear()
+        self._missing.clear()
         self._retry_queue.clear()
         self._reclaimer.stop()
         for session in list(self._sessions.values()):
@@ -298,12 +343,13 @@ class Invoker:
 
     def _run(
         self,
-        handler: str,
+        queue: str,
         invocation: InvocationId,
         number: int,
         row: Invocation | None = None,
     ) -> None:
         """Runs a session now. ``row``: that of the invocation, if it was just read."""
+        handler = split_queue(queue)[0] if "@" in queue else queue
         session = InvocationSession(
             self._ports,
             handler,
@@ -311,15 +357,17 @@ class Invoker:
             number,
             self._on_session_end,
             self._on_attempt,
-            self._release_slot,
+            self._on_back_off,
             self._resume,
             self._owners,
         )
+        if queue != handler:
+            session.host_queue = queue
         if invocation in self._counters:
             session.retry_state = RetryState(*self._counters.pop(invocation))
             self.delayed_failures.discard(invocation)
         self._sessions[invocation] = session
-        self._session_slots.acquire(handler)
+        self._session_slots.acquire(queue)
         self._acquire_slot(session)
         closing = self._closing.get(invocation)
         if closing is not None:
@@ -327,8 +375,31 @@ class Invoker:
         else:
             session.start(row=row)
 
+    def _on_back_off(self, session: InvocationSession) -> None:
+        """Releases a waiting session's slot, and closes its queue if its host is missing."""
+        self._release_slot(session)
+        host, queue = session.missing_host, session.host_queue
+        if host and self._owners is not None and queue == queue_name(session.handler, host):
+            self._missing.close(queue, self._owners.workers)
+            self._backlog.drop(queue)
+            self._session_slots.release(queue)
+            if (surplus := self._missing.park(session)) is not None:
+                surplus.abort()
+                if surplus.host_queue not in self._missing.closed:
+                    self.on_queue_changed(surplus.id)
+
+    def _reopen(self, queue: str) -> None:
+        self._backlog.reopen(queue)
+        self._start_soon()
+
+    def _unpark(self, session: InvocationSession) -> None:
+        del self._missing.parked[session]
+        self._session_slots.acquire(session.host_queue or session.handler)
+
     def _on_session_end(self, session: InvocationSession) -> None:
-        self._session_slots.release(session.handler)
+        if session in self._missing.parked:
+            self._unpark(session)
+        self._session_slots.release(session.host_queue or session.handler)
         if self._sessions.get(session.id) is session:
             del self._sessions[session.id]
             if self._owners is not None:
@@ -354,10 +425,11 @@ class Invoker:
         The worker keeps their results only for a limited time, after which they would run again.
         """
         if not self._is_held and invocation not in self._sessions:
-            self._run(row.spec.target.handler_name(), invocation, row.session, row)
+            self._run(self._backlog.queue_of(invocation, row), invocation, row.session, row)
 
     def _count_queued(self) -> int:
-        return sum(count for _, count in self._backlog.counts())
+        closed = sum(count for _, count in self._missing.counts()) - len(self._missing.parked)
+        return sum(count for _, count in self._backlog.counts()) + max(closed, 0)
 
     def _can_start(self, handler: str) -> bool:
         """Returns whether the handler may get another session."""
@@ -368,7 +440,7 @@ class Invoker:
 
     def lacks_worker(self, handler: str) -> bool:
         """Returns whether new calls of a handler have to wait for a worker to connect."""
-        service, _, name = handler.partition("/")
+        service, _, name = split_queue(handler)[0].partition("/")
         catalogue = self._ports.catalogue()
         if (route := catalogue.latest(service, name)) is None:
             return catalogue.is_handler_missing(service, name)
@@ -376,7 +448,7 @@ class Invoker:
 
     def _acquire_slot(self, session: InvocationSession) -> None:
         session.has_slot = True
-        self._slots.acquire(session.handler)
+        self._slots.acquire(session.host_queue or session.handler)
 
     def _release_slot(self, session: InvocationSession) -> None:
         """Releases the session's slot, if it holds one, and starts what waits."""
@@ -386,17 +458,20 @@ class Invoker:
                 self._is_finished.set()
         if session.has_slot:
             session.has_slot = False
-            self._slots.release(session.handler)
+            self._slots.release(session.host_queue or session.handler)
         if not self._is_stopped and (self._backlog.handlers or self._retry_queue.queues):
             # Later, because a session that fails at once would call this method recursively.
             self._start_soon()
 
     def _resume(self, session: InvocationSession) -> None:
-        if self._slots.is_available(session.handler):
+        if session in self._missing.parked:
+            self._unpark(session)
+        queue = session.host_queue or session.handler
+        if self._slots.is_available(queue):
             self._acquire_slot(session)
             session.start()
         else:
-            self._retry_queue.put(session.handler, session)
+            self._retry_queue.put(queue, session)
             self._reclaimer.watch()
 
     def _count_contenders(self) -> int:

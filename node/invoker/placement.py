@@ -12,6 +12,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from perdure.core.errors import HandlerFailed, ServiceUnreachable
+from perdure.core.host_names import normalize_host
 from perdure.core.ids import format_invocation_id
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import Outcome
@@ -123,7 +124,8 @@ class Placement:
             return
         if self._deaths is not None and self._isolate(self._deaths, row, route, step_report):
             return
-        if route.is_sticky or (row.progress.host and is_remote):
+        is_bound = not route.is_embedded if row.spec.host else row.progress.host and is_remote
+        if route.is_sticky or is_bound:
             self._start_on_host(row, route, step_report, is_admitted, has_grant)
             return
         session.start_within_limits(row, route, version, step_report, is_admitted, has_grant)
@@ -272,7 +274,10 @@ class Placement:
                 session.wait = AwaitingIsolation(entry)
             return entry is not None
         isolated = self._permit.isolated
-        if isolated is None or host not in ("", isolated.worker.machine):
+        if isolated is None or normalize_host(host) not in (
+            "",
+            normalize_host(isolated.worker.machine),
+        ):
             return False
         return self._start_on_worker(row, isolated.worker, step_report)
 

@@ -174,6 +174,10 @@ class Gateway(Protocol):
         """Returns whether no worker is connected for the invocation's handler."""
         ...
 
+    def is_host_missing(self, invocation: InvocationId, row: Invoked) -> bool:
+        """Returns whether the invocation is queued for a host that has no worker for it."""
+        ...
+
 
 class LocalGateway:
     """The gateway of a single node, which leads every partition."""
@@ -247,6 +251,10 @@ class LocalGateway:
 
     def lacks_worker(self, invocation: InvocationId, handler: str) -> bool:
         return self._partition_of(partition_key_of(invocation)).leader.invoker.lacks_worker(handler)
+
+    def is_host_missing(self, invocation: InvocationId, row: Invoked) -> bool:
+        invoker = self._partition_of(partition_key_of(invocation)).leader.invoker
+        return invoker.is_host_missing(invocation, row)
 
     def _partition_of(self, partition_key: int) -> LocalPartition:
         partition: PartitionId = partition_of(partition_key, len(self._partitions))

@@ -27,6 +27,7 @@ from perdure.engine.commands.actions import (
     LeaderAnnounced,
     MessageApplied,
     NotificationsAppended,
+    QueueChanged,
     ScanLostCalls,
     ScanPools,
     SendMessage,
@@ -417,6 +418,8 @@ class Leader:
                     self._route_applied(
                         self._processor.partition, action.partition, action.sequence
                     )
+                case QueueChanged():
+                    self.invoker.on_queue_changed(action.id)
                 case AbortAttempt():
                     self.invoker.abort(action.id, action.steps, action.lock)
                 case ScanLostCalls():

@@ -4,11 +4,13 @@ A header takes precedence over the declaration. The engine adds the labels of th
 """
 
 from collections.abc import Iterable, Mapping
+from urllib.parse import unquote
 
 import msgspec
 
 from perdure.core.durations import exact_milliseconds
 from perdure.core.errors import BadRequest
+from perdure.core.host_names import HOST_HEADER, check_host
 from perdure.core.labels import (
     DEADLINE_HEADER,
     DEADLINE_METADATA,
@@ -32,7 +34,7 @@ from perdure.proto.input_values import (
     read_defaults,
 )
 
-OPTION_HEADERS = frozenset({LABELS_HEADER, DEADLINE_HEADER})
+OPTION_HEADERS = frozenset({LABELS_HEADER, DEADLINE_HEADER, HOST_HEADER})
 LABELS_NEED_UPGRADE = "labels and deadlines need all nodes to run release 0.6.0: upgrade them"
 
 
@@ -113,6 +115,23 @@ def resolve_options(
     if text is None:
         return changes, 0 if declared.deadline_ms is None else due_ms + declared.deadline_ms
     return changes, _time_ms(text) if is_absolute_deadline(text) else due_ms + _duration_ms(text)
+
+
+def resolve_host(values: TemplateValues, has_workers: bool) -> str:
+    """Returns the host that a call names, or an empty string.
+
+    Raises:
+        ValueError: The name is invalid, or the handler doesn't run on workers.
+    """
+    if (text := values.headers.get(HOST_HEADER)) is None:
+        return ""
+    host = check_host(unquote(text))
+    if not has_workers:
+        raise ValueError(
+            f"{values.service}/{values.handler} can't be called on host {host}, because it isn't "
+            "served by workers: run it with `perdure run --connect`"
+        )
+    return host
 
 
 def evaluate_label(

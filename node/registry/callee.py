@@ -20,6 +20,7 @@ from perdure.core.hashing import (
     service_bucket_partition_key,
     workflow_invocation_id,
 )
+from perdure.core.host_names import HOST_HEADER, HOSTS_NEED_UPGRADE
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.core.limits import KEY_BYTES_MAX
 from perdure.engine.apply_context import TIME_MS_MAX
@@ -27,6 +28,7 @@ from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     COALESCING,
     FLOW_CONTROL,
+    HOST_QUEUES,
     LABELS,
     REUSABLE_WORKFLOWS,
     SHARED_POOLS,
@@ -43,7 +45,12 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import CallInfo
 from perdure.node.registry import reusable, unique
-from perdure.node.registry.call_options import LABELS_NEED_UPGRADE, OPTION_HEADERS, resolve_options
+from perdure.node.registry.call_options import (
+    LABELS_NEED_UPGRADE,
+    OPTION_HEADERS,
+    resolve_host,
+    resolve_options,
+)
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import priority_of
@@ -159,6 +166,8 @@ class CatalogueResolver:
             return call
         if self._version() < LABELS:
             raise CommandPrecondition(LABELS_NEED_UPGRADE)
+        if HOST_HEADER in headers and self._version() < HOST_QUEUES:
+            raise CommandPrecondition(HOSTS_NEED_UPGRADE)
         values = TemplateValues(
             service=callee.service,
             handler=callee.handler,
@@ -170,10 +179,11 @@ class CatalogueResolver:
         due_ms = max(self._clock.now_ms(), callee.execute_at_ms)
         try:
             labels, deadline_ms = resolve_options(route.call_options, values, due_ms)
+            host = resolve_host(values, route.has_workers)
         except ValueError as error:
             raise CommandPrecondition(str(error)) from error
         return msgspec.structs.replace(
-            call, labels=labels, deadline_ms=min(deadline_ms, TIME_MS_MAX)
+            call, labels=labels, deadline_ms=min(deadline_ms, TIME_MS_MAX), host=host
         )
 
     def _claim_key(

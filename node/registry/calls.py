@@ -22,7 +22,7 @@ from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import CallerSink, FlowControl, HandlerKind, Source, Target
 from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.node.registry import unique
-from perdure.node.registry.call_options import OPTION_HEADERS, resolve_options
+from perdure.node.registry.call_options import OPTION_HEADERS, resolve_host, resolve_options
 from perdure.node.registry.callee import find_long_key, new_invocation_id
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
@@ -117,18 +117,19 @@ def resolve(
 def add_options(
     command: Invoke, route: Route, headers: Mapping[str, str], body: bytes, now_ms: int
 ) -> Invoke:
-    """Returns a call with its labels and its deadline. Names of ``headers`` are in lower case.
+    """Returns a call with its labels, deadline and host. Names of ``headers`` are in lower case.
 
     Raises:
-        BadRequest: A label or the deadline is invalid.
+        BadRequest: A label, the deadline or the host is invalid.
     """
     values, due_ms = _template_values(command, headers, body), max(now_ms, command.execute_at_ms)
     try:
         labels, deadline_ms = resolve_options(route.call_options, values, due_ms)
+        host = resolve_host(values, route.has_workers)
     except ValueError as error:
         raise BadRequest(str(error)) from error
     labels = merge_labels((), labels)
-    return msgspec.structs.replace(command, labels=labels, deadline_ms=deadline_ms)
+    return msgspec.structs.replace(command, labels=labels, deadline_ms=deadline_ms, host=host)
 
 
 def enter_pools(

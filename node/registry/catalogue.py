@@ -43,6 +43,7 @@ BUILTIN_ID = format_deployment_id(0)
 """The deployment that invocations of built-in services are pinned to."""
 ENGINE_ONLY = "perdure.engine-only"
 """In the metadata of built-in handlers that only the engine calls."""
+EMBEDDED_HOST = "embedded.invalid"
 STICKY = "perdure.sticky"
 """In the metadata of handlers whose invocations stay on one host."""
 _SDK = "perdure-sdk-"
@@ -138,6 +139,16 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
             if accepted_at_ms < declaration.until_ms:
                 return declaration.declared
         return None
+
+    @property
+    def is_embedded(self) -> bool:
+        """True if the handler runs in this process, which then stands in for every host."""
+        return self.origin.host == EMBEDDED_HOST
+
+    @property
+    def has_workers(self) -> bool:
+        """True if a call can name the host that runs it."""
+        return self.origin.is_connected or self.is_embedded
 
     @property
     def is_builtin(self) -> bool:

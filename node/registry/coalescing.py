@@ -7,6 +7,7 @@ import msgspec
 
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key
+from perdure.core.host_names import host_parts
 from perdure.core.limits import COALESCED_BYTES_MAX
 from perdure.engine.tables.coalescing import CoalescingOptions, CoalescingRow
 from perdure.engine.tables.invocations import FlowControl
@@ -53,7 +54,7 @@ class CoalescingRule:
         """Returns the partition key of a call's group, and how the call joins it.
 
         Calls in different scopes, or with different limit keys, count for different limits. So they
-        don't share an invocation.
+        don't share an invocation, and neither do calls to different hosts.
 
         Raises:
             BadRequest: the input can't be part of a batch.
@@ -74,7 +75,7 @@ class CoalescingRule:
         assert identity is not None
         kind = "last" if not self.is_batch else "lists" if settings.takes_lists else "batch"
         scope = ("", "") if flow is None else (flow.scope, flow.limit_key)
-        parts = (call.service, call.handler, kind, *scope, *identity)
+        parts = (call.service, call.handler, kind, *scope, *identity, *host_parts(call.headers))
         group = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()
         key = int.from_bytes(group[:8]) if flow is None else key_partition_key(flow.scope)
         return key, CoalescingOptions(

@@ -13,6 +13,7 @@ import msgspec
 
 from perdure.core.errors import BadRequest
 from perdure.core.hashing import key_partition_key
+from perdure.core.host_names import host_parts
 from perdure.core.ids import InvocationId, make_invocation_id
 from perdure.core.limits import UNIQUE_KEY_BYTES_MAX
 from perdure.engine.commands.commands import Invoke
@@ -88,17 +89,27 @@ def identify_call(
             f"the unique key of {target.handler_name()} has {size} bytes, and the limit is "
             f"{UNIQUE_KEY_BYTES_MAX}: use an ID or a hash instead"
         )
-    partition_key, group = locate_key(target.service, target.handler, target.key, scope, key)
+    partition_key, group = locate_key(
+        target.service, target.handler, target.key, scope, key, host_parts(headers)
+    )
     if not scope and target.key is None:
         id = make_invocation_id(partition_key, int.from_bytes(id[8:]))
     return id, CoalescingOptions(group, 0, 0, 0, on_conflict=on_conflict)
 
 
 def locate_key(
-    service: str, handler: str, object_key: str | None, scope: str, key: Identity
+    service: str,
+    handler: str,
+    object_key: str | None,
+    scope: str,
+    key: Identity,
+    host: tuple[str, ...] = (),
 ) -> tuple[int, bytes]:
-    """Returns the partition key and the digest under which a unique key is stored."""
-    parts = ("unique", service, handler, object_key, scope, *key)
+    """Returns the partition key and the digest under which a unique key is stored.
+
+    ``host`` is the result of ``host_parts``, because each named host has its own keys.
+    """
+    parts = ("unique", service, handler, object_key, scope, *key, *host)
     digest = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()
     owner = scope or object_key
     return int.from_bytes(digest[:8]) if owner is None else key_partition_key(owner), digest

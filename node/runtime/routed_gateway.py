@@ -37,7 +37,7 @@ from perdure.core.task_set import TaskSet
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.apply_version import VERSIONS
 from perdure.engine.commands.commands import Command, Invoke, encode_command
-from perdure.engine.tables.invocations import Result
+from perdure.engine.tables.invocations import Invoked, Result
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.partition.gateway import (
@@ -259,6 +259,9 @@ class RoutedGateway:
 
     def lacks_worker(self, invocation: InvocationId, handler: str) -> bool:
         return self._local.lacks_worker(invocation, handler)
+
+    def is_host_missing(self, invocation: InvocationId, row: Invoked) -> bool:
+        return self._local.is_host_missing(invocation, row)
 
     def on_leader_changed(self, partition: PartitionId) -> None:
         """Resends waiting requests to the partition's new leader at once.

@@ -12,12 +12,18 @@ from functools import partial
 from perdure.core.clock import Clock
 from perdure.core.errors import NotImplementedHere, PerdureError
 from perdure.core.hashing import key_partition_key
+from perdure.core.host_names import HOSTS_NEED_UPGRADE
 from perdure.core.ids import partition_of
 from perdure.core.limits import CLOCK_BACK_MS_MAX, SCHEDULE_BYTES_PER_RECORD
 from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
 from perdure.engine.commands.actions import Action, RunCounted, ScheduleChanged, ScheduleDue
-from perdure.engine.commands.apply_version import LABELS, REUSABLE_WORKFLOWS, UNIQUE_KEYS
+from perdure.engine.commands.apply_version import (
+    HOST_QUEUES,
+    LABELS,
+    REUSABLE_WORKFLOWS,
+    UNIQUE_KEYS,
+)
 from perdure.engine.commands.commands import (
     PauseSchedule,
     PlannedRun,
@@ -196,6 +202,8 @@ class Scheduler:
             call = self._calls.make(name, row, planned_ms)
             if (call.labels or call.deadline_ms) and self._store.apply_version < LABELS:
                 raise NotImplementedHere(LABELS_NEED_UPGRADE)
+            if call.host and self._store.apply_version < HOST_QUEUES:
+                raise NotImplementedHere(HOSTS_NEED_UPGRADE)
             if call.coalescing is not None and self._store.apply_version < UNIQUE_KEYS:
                 raise NotImplementedHere(unique.NEEDS_UPGRADE)  # runs of schedules never gather
             if (

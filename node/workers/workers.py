@@ -14,6 +14,7 @@ from uuid import uuid4
 import msgspec
 
 from perdure.core.clock import Clock
+from perdure.core.host_names import normalize_host
 from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
 from perdure.core.limits import (
     CLAIMS_WAIT_MS,
@@ -158,7 +159,7 @@ class Workers:
 
     def wait_for_host(self, host: str, start: Callable[[], None]) -> QueuedStart:
         if self.processes is None or not self.processes.is_any_full(host):
-            return self._waiting_for_host.add(start, host)
+            return self._waiting_for_host.add(start, normalize_host(host))
         # Its streams may end before the worker sees a reason to open another connection.
         queued = QueuedStart(start)
         asyncio.get_running_loop().call_later(WORKER_POLL_MS / 1000, queued.start)
@@ -188,7 +189,7 @@ class Workers:
         self._run(self._send_freeze_limit(id))
         self._track_slots(id)
         self._wake()
-        for host in (self.describe(id, "").machine, ""):
+        for host in (normalize_host(self.describe(id, "").machine), ""):
             self._waiting_for_host.release(host)
 
     def close(self) -> None:

@@ -6,6 +6,7 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
+from perdure.core.host_names import HOST_HEADER, HOSTS_NEED_UPGRADE, format_host
 from perdure.sdk import strict_mode
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
 from perdure.sdk.api.labels import LabelValues
@@ -188,12 +189,15 @@ class CallOptions(Generic[P, R]):
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
+        host: str | None = None,
     ) -> None:
         self._handler = handler
         self._key = key
         self._delay = check_delay(delay) if delay else 0
         if labels or deadline is not None or unique is not None:
             headers = add_option_headers(headers, labels, deadline, unique)
+        if host is not None:
+            headers = {**(headers or {}), HOST_HEADER: format_host(host)}
         self._headers = headers or {}
         self._idempotency_key = idempotency_key
         self._limits = scope, limit_key
@@ -248,6 +252,8 @@ class CallOptions(Generic[P, R]):
                 f"function, use `{handler.name}.function`"
             )
         invocation = current()
+        if HOST_HEADER in self._headers and not invocation.start.supports_hosts:
+            _refuse_host(invocation)
         if self._headers and invocation.start.labels is None and invocation.runs_steps:
             warn_of_call_options(handler, self._headers)
         argument, headers = handler.signature.encode(args, kwargs), self._headers
@@ -280,6 +286,13 @@ class CallOptions(Generic[P, R]):
                 "which can't start until this handler completes, so both would wait forever. Use "
                 f"`self.{handler.name}(...)` to call it as a method, or use `send`"
             )
+
+
+def _refuse_host(invocation: Invocation) -> None:
+    """Fails the attempt rather than record a call that the server would run on any host."""
+    if invocation.runs_steps and invocation.journal.peek() is None:
+        # A replay after the upgrade wouldn't raise this, so the handler must not catch it.
+        invocation.abort(RuntimeError(f"{find_user_code()} uses host=, but {HOSTS_NEED_UPGRADE}"))
 
 
 def target_of(called: Any) -> "tuple[Handler[..., Any], str | None]":

@@ -138,6 +138,7 @@ class Handler(Generic[P, R]):
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
+        host: str | None = None,
     ) -> CallOptions[P, R]:
         """Returns the handler with options applied, ready to be called or sent.
 
@@ -158,6 +159,8 @@ class Handler(Generic[P, R]):
                 after ``delay``. Defaults to the handler's own ``deadline``.
             unique: A ``Unique``, or a key, for which only one unfinished invocation may exist.
                 Defaults to the handler's own ``unique``.
+            host: The host that must run the invocation, which waits until a worker connects from
+                there. By default, any worker can run it.
         """
         return CallOptions(
             self,
@@ -170,6 +173,7 @@ class Handler(Generic[P, R]):
             labels=labels,
             deadline=deadline,
             unique=unique,
+            host=host,
         )
 
     def continue_as_new(self, *args: P.args, **kwargs: P.kwargs) -> NoReturn:
@@ -398,6 +402,7 @@ class BoundHandler(Generic[P, R]):
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
+        host: str | None = None,
     ) -> CallOptions[P, R]:
         """Returns the handler with options applied. See ``Handler.using``."""
         return CallOptions(
@@ -411,6 +416,7 @@ class BoundHandler(Generic[P, R]):
             labels=labels,
             deadline=deadline,
             unique=unique,
+            host=host,
         )
 
 

@@ -14,6 +14,7 @@ import msgspec
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
+from perdure.core.host_names import HOST_HEADER, HOST_PATH_PREFIX, HOSTS_NEED_UPGRADE, format_host
 from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import CLIENT_TIMEOUT_MS, KIB
 from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_key
@@ -155,6 +156,7 @@ class Client:
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
+        host: str | None = None,
     ) -> "ClientCall":
         """Applies options to a call. Follow it with ``call`` or ``send``.
 
@@ -177,6 +179,8 @@ class Client:
                 after ``delay``. By default, only the handler's own ``deadline`` applies.
             unique: A ``Unique``, or a key, for which only one unfinished invocation may exist.
                 Defaults to the handler's own ``unique``.
+            host: The host that must run the invocation, which waits until a worker connects from
+                there. By default, any worker can run it.
         """
         found = add_context(headers or {}, is_limited=True) if propagated else dict(headers or {})
         if labels or deadline is not None or unique is not None:
@@ -185,6 +189,8 @@ class Client:
             }
             found = add_option_headers(found, given, deadline, unique)
             check_unique_header(found)
+        if host is not None:
+            found[HOST_HEADER] = format_host(host)
         if limit_key is not None:
             found["x-restate-limit-key"] = limit_key
         return ClientCall(self, idempotency_key, found, delay, scope)
@@ -248,6 +254,7 @@ class Client:
         idempotency_key: str | None = None,
         unique: Unique | str | None = None,
         scope: str | None = None,
+        host: str | None = None,
     ) -> Started[R]:
         """Finds an invocation by its workflow key, idempotency key or unique key.
 
@@ -261,6 +268,7 @@ class Client:
                 except for a workflow's ``run``.
             unique: The unique key of an unfinished invocation, with any placeholders filled in.
             scope: The scope of the call, if it had one.
+            host: The host that the call with the unique key named, if any.
 
         Raises:
             TerminalError: The invocation doesn't exist (``code`` 404).
@@ -270,7 +278,7 @@ class Client:
         if unique is not None:
             if idempotency_key is not None:
                 raise TypeError("pass either idempotency_key= or unique=, not both")
-            return await self._lookup_unique(handler, unique, scope)
+            return await self._lookup_unique(handler, unique, scope, host)
         declared, key = target_of(handler)
         service = declared.service_name
         if declared.kind == "WORKFLOW":
@@ -452,7 +460,11 @@ class Client:
         raise AssertionError("the last try returns or raises")
 
     async def _lookup_unique(
-        self, handler: Handler[P, R] | BoundHandler[P, R], unique: Unique | str, scope: str | None
+        self,
+        handler: Handler[P, R] | BoundHandler[P, R],
+        unique: Unique | str,
+        scope: str | None,
+        host: str | None,
     ) -> Started[R]:
         declared, key = target_of(handler)
         target = {
@@ -462,6 +474,7 @@ class Client:
             "key": key,
             "uniqueKey": (unique if isinstance(unique, Unique) else Unique(unique)).key,
             "scope": scope,
+            **({} if host is None else {"host": format_host(host)}),
         }
         return self.invocation(handler, await self._lookup_id(target))
 
@@ -601,7 +614,14 @@ class ClientCall:
                 body, extended = encode_input(handler, self._client.payloads, body, headers)
                 headers = dict(extended)
         wait_s = 0 if is_send else None
-        response = await self._client.fetch("POST", path, body, headers, wait_s=wait_s)
+        if HOST_HEADER in headers:
+            path = HOST_PATH_PREFIX + path
+        try:
+            response = await self._client.fetch("POST", path, body, headers, wait_s=wait_s)
+        except TerminalError as error:
+            if error.code == 404 and HOST_PATH_PREFIX in error.message:
+                raise TerminalError(HOSTS_NEED_UPGRADE, code=501) from error
+            raise
         for name, value in response.headers:
             if name == BUCKETS_HEADER:
                 buckets[handler.service_name] = decode_buckets(value)

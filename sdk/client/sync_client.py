@@ -215,6 +215,7 @@ class SyncClient:
         labels: LabelValues | None = None,
         deadline: Duration | datetime | None = None,
         unique: Unique | str | None = None,
+        host: str | None = None,
     ) -> "SyncCall":
         """Applies options to a call. See ``Client.using``."""
         if tracing.API in sys.modules:  # the event loop has other context variables
@@ -228,6 +229,7 @@ class SyncClient:
             labels=labels,
             deadline=deadline,
             unique=unique,
+            host=host,
         )
         return SyncCall(options, self._runner)
 
@@ -257,10 +259,11 @@ class SyncClient:
         idempotency_key: str | None = None,
         unique: Unique | str | None = None,
         scope: str | None = None,
+        host: str | None = None,
     ) -> SyncStarted[R]:
         """Finds an invocation by its workflow, idempotency or unique key. See ``Client.lookup``."""
         found = self._client.lookup(
-            handler, idempotency_key=idempotency_key, unique=unique, scope=scope
+            handler, idempotency_key=idempotency_key, unique=unique, scope=scope, host=host
         )
         return _bind(self._runner.run(found), self._runner)
 

@@ -27,7 +27,7 @@ from perdure.engine.commands.actions import (
     Stale,
     StartAttempt,
 )
-from perdure.engine.commands.apply_version import INVOKED_INDEX
+from perdure.engine.commands.apply_version import HOST_QUEUES, INVOKED_INDEX
 from perdure.engine.commands.commands import (
     AdoptRules,
     Cancel,
@@ -72,6 +72,7 @@ from perdure.engine.tables.invocations import (
     status_key,
     target_key,
 )
+from perdure.engine.tables.invoked_index import CANCELLED_QUEUE, queue_name
 from perdure.engine.tables.journal import Entry, Event
 from perdure.engine.tables.keys import index_suffix, outbox_key, split_timer_key
 from perdure.engine.tables.labels import label_key
@@ -433,7 +434,12 @@ def check_indexes(store: PartitionStore) -> None:
         if isinstance(row, Completed) and row.outcome and not row.is_success:
             outcomes[outcome_key(row.outcome, created_at_ms, id)] = 0
         if isinstance(row, Invoked) and store.apply_version >= INVOKED_INDEX:
-            invoked.setdefault(row.spec.target.handler_name(), []).append((row.session, id))
+            host = store.invoked.host_of(id)
+            expected = row.progress.host if store.apply_version >= HOST_QUEUES else ""
+            assert host == expected or (host == CANCELLED_QUEUE and row.progress.cancellation)
+            invoked.setdefault(queue_name(row.spec.target.handler_name(), host), []).append(
+                (row.session, id)
+            )
     assert sorted(store.invoked.oldest()) == sorted(map(min, invoked.values()))
     for handler, positions in invoked.items():
         assert store.invoked.read(handler, (0, InvocationId(b"")), 100_000) == sorted(positions)

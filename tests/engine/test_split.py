@@ -34,7 +34,7 @@ from perdure.engine.commands.commands import (
     StartRuns,
     decode_command,
 )
-from perdure.engine.commands.effects import AttemptFailed, Effect, End, Suspend
+from perdure.engine.commands.effects import AttemptFailed, BindHost, Effect, End, Suspend
 from perdure.engine.commands.erasure_commands import ScheduleScrub
 from perdure.engine.commands.stream_commands import CreateStream, DeleteStream
 from perdure.engine.data_loss_recovery import partitions_to_query
@@ -173,6 +173,7 @@ class Program:
         caller, key = self.harness.invoke(id=self._id()), self._name()
         running, done = self.harness.invoke(id=self._id()), self.harness.invoke(id=self._id())
         self._effects(done, e.output(), End())
+        self._effects(running, BindHost("rack-3"))
         sends = [e.send(number, self._id(key), e.exclusive(key)) for number in (3, 4, 5)]
         attaches = e.attach(6, running), e.attach(7, done)
         self._effects(caller, e.call(2, self._id(), e.OTHER), *sends, *attaches)

@@ -6,9 +6,9 @@ from tests.engine.entries import SERVICE, sleep
 from tests.engine.test_running_steps import harness_at
 
 from perdure.engine.commands.actions import StartAttempt
-from perdure.engine.commands.apply_version import STICKY_HOSTS
+from perdure.engine.commands.apply_version import HOST_QUEUES, STICKY_HOSTS, VERSIONS
 from perdure.engine.commands.command_versions import needed_version
-from perdure.engine.commands.commands import Move, Resume
+from perdure.engine.commands.commands import Move, RaiseApplyVersion, Resume
 from perdure.engine.commands.effects import BindHost
 
 
@@ -46,4 +46,17 @@ def test_move_leaves_a_paused_invocation_paused(harness: EngineHarness) -> None:
     harness.pause(id)
     harness.propose(Move(id, "two"), harness.partitions[0])
     assert (harness.status(id), harness.started(id).progress.host) == ("paused", "two")
+    harness.check()
+
+
+def test_upgrade_moves_sticky_invocations_to_their_queues() -> None:
+    harness = harness_at(STICKY_HOSTS)
+    id, index = harness.invoke(SERVICE), harness.partitions[0].store.invoked
+    harness.effects(id, BindHost("one"))
+    assert index.count(SERVICE.handler_name()) == 1
+    harness.propose(RaiseApplyVersion(HOST_QUEUES, VERSIONS[HOST_QUEUES]), harness.partitions[0])
+    assert index.count(f"{SERVICE.handler_name()}@one") == 1
+    harness.check()
+    harness.propose(Move(id, "two"), harness.partitions[0])
+    assert index.host_of(id) == "two"
     harness.check()

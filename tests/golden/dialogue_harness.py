@@ -24,6 +24,7 @@ from perdure.engine.commands.actions import (
     InvocationEnded,
     NotificationsAppended,
     Outcome,
+    QueueChanged,
     SetTimer,
     StartAttempt,
 )
@@ -288,6 +289,8 @@ class DialogueHarness:
             case StartAttempt():
                 self.name_of(action.id)
                 self.invoker.start(action.id, action.session)
+            case QueueChanged():
+                self.invoker.on_queue_changed(action.id)
             case AbortAttempt():
                 self.invoker.abort(action.id)
             case FinishAttempt():

@@ -95,6 +95,7 @@ TABLES: dict[TableId, Treatment] = {
     TableId.PARKED: Searched(searches.find_parked_records),
     TableId.INVOKED_ORDER: _NO_USER_DATA,
     TableId.INVOKED_COUNTS: _NO_USER_DATA,
+    TableId.INVOKED_HOSTS: _WITH_INVOCATION,
     TableId.GATHERING: _NO_USER_DATA,
     TableId.GATHERED: Erased("deleted with its call, which the search of invocations finds"),
     TableId.JOINED: _NO_USER_DATA,

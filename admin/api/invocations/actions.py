@@ -24,6 +24,7 @@ from perdure.core.errors import (
     TooEarly,
     Unprocessable,
 )
+from perdure.core.host_names import check_host
 from perdure.core.ids import (
     InvocationId,
     format_invocation_id,
@@ -407,7 +408,15 @@ async def move_invocation(context: Context, request: Request) -> Response:
     row = context.gateway.store(partition_key_of(target)).invocations.get(target)
     if row is None:
         raise _rejection(target, "move", OperatorResult.NOT_FOUND)
-    if isinstance(row, Scheduled | Inboxed) or not row.progress.host:
+    if row.spec.host:
+        try:
+            host = check_host(host)
+        except ValueError as error:
+            raise BadRequest(
+                f"{format_invocation_id(target)} was called on host {row.spec.host}, so it can "
+                "only be moved to another named host: pass --to or ?host="
+            ) from error
+    elif isinstance(row, Scheduled | Inboxed) or not row.progress.host:
         text = format_invocation_id(target)
         raise Conflict(f"{text} has no host: its handler isn't sticky, or has yet to choose one")
     verdict = await _propose(context, target, Move(target, host))

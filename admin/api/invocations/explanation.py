@@ -78,7 +78,9 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     row = context.gateway.store(partition_key_of(target)).invocations.get(target)
     if row is None:
         raise NotFound(f"there is no invocation {request.parameters['id']}")
-    start = link_of(reader.summary(target, row))
+    summary = reader.summary(target, row)
+    lacks_host = summary.reason is not msgspec.UNSET and summary.reason.code == "host_missing"
+    start = link_of(summary)
     chain = Chain([start], [], False)
     if request.get(LINKS) > _ALONE:
         chain = await _walk_chain(context, reader, start)
@@ -90,7 +92,7 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     return Why(
         id=start.id,
         sentence=describe(chain),
-        actions=actions_on(row, reader.session(target, row)),
+        actions=actions_on(row, reader.session(target, row), lacks_host),
         chain=chain.links,
         circle=chain.circle or msgspec.UNSET,
         objects=objects or msgspec.UNSET,

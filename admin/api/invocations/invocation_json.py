@@ -90,7 +90,7 @@ class Invocation(msgspec.Struct, kw_only=True):
 
     `deadlocked_with` is the invocation that holds the object this invocation needs, while also
     waiting for this invocation. `failures_in_a_row` counts the failed attempts since the last
-    recorded step. `sticky_host` is the host that runs all attempts of a sticky handler.
+    recorded step. `sticky_host` is the host that runs all attempts, if there is one.
     `cancel_reason` is set while the invocation is being cancelled, and if it ended as cancelled.
     """
 
@@ -225,6 +225,7 @@ def summary(
         cancel_reason=cancel_reason_of(row) or UNSET,
         labels=dict(spec.labels) or UNSET,
         deadline_at=format_time(spec.deadline_ms) if spec.deadline_ms else UNSET,
+        sticky_host=spec.host or UNSET,
     )
     if not isinstance(row, Scheduled | Inboxed):
         _add_progress(invocation, row.progress)

@@ -193,6 +193,8 @@ class InvocationReader:
                 is_read_only=self._context.config.read_only,
                 lacks_worker=isinstance(row, Invoked)
                 and self._context.gateway.lacks_worker(id, row.spec.target.handler_name()),
+                lacks_host=isinstance(row, Invoked)
+                and self._context.gateway.is_host_missing(id, row),
                 lacks_handler=isinstance(row, Invoked)
                 and self._context.registry.catalogue.is_handler_missing(
                     row.spec.target.service, row.spec.target.handler

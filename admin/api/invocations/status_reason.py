@@ -156,6 +156,7 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     ``last_event``: the last failure, pause or suspension. ``shows_progress``: the caller may read
     the values that steps report. ``lacks_worker``: no worker is connected for its handler.
     ``lacks_handler``: workers of its program are connected, but their code lacks the handler.
+    ``lacks_host``: it is queued for a host that has no worker for it.
     ``predecessor``: the invocation that holds the unique key for which this one is waiting.
     ``waits_for_cleanup``: the handler has ended, but calls that it has cancelled haven't.
     """
@@ -174,6 +175,7 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
     shows_progress: bool = False
     lacks_worker: bool = False
     lacks_handler: bool = False
+    lacks_host: bool = False
     is_read_only: bool = False
 
 
@@ -185,7 +187,9 @@ def reason_of(facts: ReasonInputs) -> Reason:
     return reason
 
 
-def actions_on(row: Invocation, session: SessionStatistics | None) -> list[Action]:
+def actions_on(
+    row: Invocation, session: SessionStatistics | None, lacks_host: bool = False
+) -> list[Action]:
     """Returns what an operator can do with an invocation."""
     match row:
         case Scheduled():
@@ -195,7 +199,8 @@ def actions_on(row: Invocation, session: SessionStatistics | None) -> list[Actio
         case Invoked():
             if session is not None and (session.is_backing_off or session.is_incompatible):
                 return ["retry", "pause", "cancel", "kill"]
-            if session is not None and session.missing_host:
+            # This action chooses any host, which would be wrong for a call that named one.
+            if lacks_host and not row.spec.host:
                 return ["move", "pause", "cancel", "kill"]
             return ["pause", "cancel", "kill"]
         case Suspended():
@@ -347,6 +352,8 @@ def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
         if facts.is_read_only:
             text = "waiting until the node is restarted without `read-only`"
             return Reason(code="node_busy", short="node is read-only", sentence=text, since=since)
+        if facts.lacks_host if session is None else session.missing_host:
+            return _host_missing(row, since)
         if session is None and facts.lacks_worker:
             return _no_worker(since)
         if session is not None and session.lacks_process:
@@ -431,14 +438,6 @@ def _running_step(
 
 def _without_worker(session: SessionStatistics, since: str) -> Reason:
     """Returns the reason of an invocation whose program has no process that could continue it."""
-    if host := session.missing_host:
-        return Reason(
-            code="host_missing",
-            short=_clip(f"waiting for host {host}", _SHORT_CHARACTERS),
-            sentence=f"waiting for a worker on host {host}, because its handler is sticky; if that "
-            "host will not return, move the invocation",
-            since=since,
-        )
     failure = session.failure
     if failure is not None and session.is_incompatible:
         message = _one_line(failure.message)
@@ -449,6 +448,19 @@ def _without_worker(session: SessionStatistics, since: str) -> Reason:
             since=since,
         )
     return _no_worker(since)
+
+
+def _host_missing(row: Invoked, since: str) -> Reason:
+    host = row.progress.host
+    cause = "because its handler is sticky; if that host will not return, move the invocation"
+    if row.spec.host:
+        cause = "which its call named; check the name, and that a worker there has the handler"
+    return Reason(
+        code="host_missing",
+        short=_clip(f"waiting for host {host}", _SHORT_CHARACTERS),
+        sentence=f"waiting for a worker on host {host}, {cause}",
+        since=since,
+    )
 
 
 def _handler_missing(handler: str, since: str) -> Reason:

@@ -9,8 +9,8 @@ from tests.engine.engine_harness import check_indexes
 from tests.golden.playbook import Playbook
 
 from perdure.core.limits import UNSENT_BYTES_MAX
-from perdure.engine.commands.apply_version import INVOKED_INDEX, VERSIONS
-from perdure.engine.commands.commands import RaiseApplyVersion
+from perdure.engine.commands.apply_version import HOST_QUEUES, INVOKED_INDEX, VERSIONS
+from perdure.engine.commands.commands import Move, RaiseApplyVersion
 from perdure.engine.tables.invocations import Worker
 from perdure.engine.tables.table_rows import Rows
 from perdure.node.invoker.interfaces import Workers
@@ -209,3 +209,23 @@ def test_longest_wait_includes_attempts_that_a_busy_service_holds_back(book: Pla
     assert invoke(book, ["held"]) == []
     book.run("wait 2000", [])
     assert dict(book.harness.invoker.longest_waits()) == {"S/h": 2000}
+
+
+def test_queues_of_missing_hosts_use_no_memory_and_no_slots(book: Playbook) -> None:
+    harness, workers = book.harness, Mock()
+    book.run("deploy dp_2 W/h version=6 program=app", [])
+    invoke(book, names(0, 30), "W/h")
+    for number, name in enumerate(names(0, 30)):
+        harness.propose(Move(harness.names[name], f"host-{number % 3}"))
+    harness.propose(RaiseApplyVersion(HOST_QUEUES, VERSIONS[HOST_QUEUES]))
+    harness.wait(0)
+    workers.serve.side_effect = lambda route: route.origin.is_connected
+    workers.subscribe.side_effect = lambda _, done: done()
+    workers.slots_of.return_value, workers.suspects.culprits = None, {}
+    workers.deployments_on.return_value = set()
+    assert restart(book, workers) == []
+    invoker = harness.invoker
+    assert (invoker.load[0], invoker.statistics().queued) == (0, 30)
+    counts = {host: count for host, _, count in invoker.missing_hosts()}
+    assert counts == {"host-0": 10, "host-1": 10, "host-2": 10}
+    assert invoke(book, ["other"]) == ["other"]

@@ -34,6 +34,7 @@ NOT_GENERATED = {
     "declared.retry": "needs a handler that keeps failing; only steps fail here",
     "declared.sticky": "needs workers on several hosts",
     "declared.unique": "resolves to the same key as `using(unique=...)`, which is generated",
+    "call.host": "needs workers on several hosts: see tests/sdk/test_named_hosts.py",
     "step.final": _ONE_STEP,
     "step.name": _ONE_STEP,
     "step.retry": _ONE_STEP,

@@ -1,0 +1,47 @@
+"""Keeps an invoked invocation in the right queue of the ``invoked`` index when its host changes."""
+
+from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.actions import QueueChanged
+from perdure.engine.commands.apply_version import HOST_QUEUES
+from perdure.engine.tables.invocations import Invoked, Started, Status, split_status_key
+from perdure.engine.tables.invoked_index import CANCELLED_QUEUE
+from perdure.engine.tables.journal import EventKind
+from perdure.engine.tables.partition_store import PartitionStore
+
+_SCAN_COUNT = 1024
+
+
+def update_queue(context: ApplyContext, target: InvocationId, row: Invoked) -> None:
+    """Moves an invocation that has, or used to have, a host to the queue that it belongs in."""
+    store = context.store
+    if store.apply_version < HOST_QUEUES:
+        return
+    host = row.progress.host
+    if host and row.progress.cancellation is not None and not has_begun(store, target, row):
+        host = CANCELLED_QUEUE
+    if host != store.invoked.host_of(target):
+        store.invoked.remove(row.spec, target)
+        store.invoked.add(row.spec, row.session, target, host)
+        context.actions.append(QueueChanged(target))
+
+
+def build_host_queues(context: ApplyContext) -> None:
+    """Moves the sticky invocations of earlier apply versions to the queues of their hosts."""
+    store, lower = context.store, b""
+    while rows := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
+        for key, _ in rows:
+            id = split_status_key(key)[2]
+            row = store.invocations.get(id)
+            if isinstance(row, Invoked) and row.progress.host:
+                update_queue(context, id, row)
+        store.invoked.write_rows()
+        lower = rows[-1][0] + b"\0"
+
+
+def has_begun(store: PartitionStore, target: InvocationId, row: Started) -> bool:
+    """Returns whether the handler has recorded a command, suspended, or continued as new."""
+    if row.progress.command_count > 1 or row.spec.run is not None:
+        return True
+    events = store.events.scan(target) if row.progress.event_count else ()
+    return any(event.kind == EventKind.SUSPENDED for _, event in events)

@@ -1,0 +1,97 @@
+"""``using(host=...)``: a call waits for its host, and doesn't delay calls to other hosts."""
+
+import json
+from pathlib import Path
+from urllib.error import HTTPError
+
+import pytest
+from tests.admin.api.running_node import wait_for
+from tests.sdk.connected_processes import server
+from tests.sdk.test_sticky import worker
+
+from perdure import Cancelled, Service, SyncClient, TerminalError
+
+PROGRAM = """
+import os
+from perdure import Service, step
+
+machines = Service("Machines")
+
+@step
+async def hostname() -> str:
+    return os.environ["PERDURE_HOSTNAME"]
+
+@machines.handler
+async def where() -> str:
+    return await hostname()
+
+@machines.handler
+async def relay(host: str) -> str:
+    return await where.using(host=host, unique="same")()
+"""
+
+machines = Service("Machines", elsewhere=True)
+
+
+@machines.handler
+async def where() -> str: ...
+
+
+@pytest.mark.parametrize("host", ["", " ", "a, b", "*", "a\nb", "x" * 256])
+def test_invalid_name_is_rejected(host: str) -> None:
+    with pytest.raises(ValueError, match="host name"):
+        where.using(host=host)
+
+
+@pytest.mark.slow
+def test_calls_wait_for_their_own_host_only(tmp_path: Path) -> None:
+    program = tmp_path / "machines.py"
+    program.write_text(PROGRAM)
+    with (
+        server(tmp_path / "data") as node,
+        SyncClient(node.ingress_url, admin_url=node.admin_url) as client,
+        worker(program, node, "One"),
+    ):
+        late = client.using(host="two", unique="same").send(where)
+        cancelled, moved = (client.using(host="typo").send(where) for _ in range(2))
+        assert node.call("Machines/relay", " ONE.") == "One"
+        node.kill()
+        node.start()
+        assert client.using(host="one").call(where) == "One"
+        wait_for(
+            lambda: json.dumps(node.admin("GET", "perdure/cluster")["problems"]),
+            lambda problems: "2 invocations are" in problems and "host typo" in problems,
+        )
+        assert "host typo" in node.admin("GET", f"perdure/invocations/{moved.id}/why")["sentence"]
+
+        cancelled.cancel()
+        with pytest.raises(Cancelled):
+            cancelled.result()
+        with pytest.raises(TerminalError, match="deadline"):
+            client.using(host="typo", deadline=0.1).call(where)
+        with pytest.raises(HTTPError) as refused:
+            node.admin("PATCH", f"perdure/invocations/{moved.id}/move")
+        refused.value.close()
+        node.admin("PATCH", f"perdure/invocations/{moved.id}/move?host=one")
+        assert moved.result() == "One"
+
+        assert client.lookup(where, unique="same", host="two").id == late.id
+        with worker(program, node, "two"):
+            assert late.result() == "two"
+
+
+local = Service("LocalMachines")
+
+
+@local.handler
+def echo(text: str) -> str:
+    return text
+
+
+@local.handler
+def forward(text: str) -> str:
+    return echo.using(host="rack-3")(text)
+
+
+def test_fixture_stands_in_for_every_host(durable) -> None:
+    assert durable.run(forward, "hello").result == "hello"
