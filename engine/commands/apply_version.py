@@ -98,6 +98,8 @@ WORKER_HEARTBEATS = 7
 """All nodes forward the heartbeats of workers whose event loop is blocked."""
 HOST_QUEUES = 7
 """A call can name its host, and the ``invoked`` index has a queue for each host."""
+RATE_LIMITED_RETRIES = 7
+"""A retry after a failure counts towards the rate limits of the invocation's pools."""
 
 
 def version_of_release(release: str) -> int:

@@ -79,11 +79,15 @@ class BackOff(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
     """The attempt failed, and the invocation frees its places in scopes until ``retry_at_ms``.
 
     ``retries`` and ``failures``: the session's counters, which the next one continues.
+    ``needs_start``: the retry counts towards rate limits, unless a cancellation has arrived since
+    the ``known_entries`` that the attempt began with.
     """
 
     retry_at_ms: int
     retries: int
     failures: int
+    needs_start: bool = False
+    known_entries: int = 0
 
 
 class Attempted(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):

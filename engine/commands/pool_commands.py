@@ -21,7 +21,7 @@ class RefreshPools(msgspec.Struct, frozen=True, array_like=True, tag=25, gc=Fals
 class AcquireSlot(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
     """Message to the home of a shared pool: an invocation wants to run, and needs a place.
 
-    ``is_new``: it hasn't started, so that the pool's rate counts it. ``may_reject``: it needn't
+    ``is_new``: the rate counts it, as a first start or a retry. ``may_reject``: it needn't
     wait if the queue is full. ``is_held``: it has the place already, and reports it again after a
     loss of records.
     """

@@ -166,8 +166,7 @@ def _terminate(
         case Suspend():
             _suspend(context, target, row, journal, effect)
         case BackOff():
-            retry = (effect.retry_at_ms, effect.retries, effect.failures)
-            back_off(context, target, spec, journal.progress(), retry)
+            back_off(context, target, spec, journal.progress(), effect)
     return recorded
 
 

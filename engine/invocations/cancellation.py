@@ -14,7 +14,7 @@ from perdure.engine.invocations import legacy, notifications, transitions
 from perdure.engine.invocations.ending import end, progress_of
 from perdure.engine.invocations.host_queues import has_begun, update_queue
 from perdure.engine.invocations.journal_writer import deliver_notification, start_session
-from perdure.engine.invocations.pools import retry_now
+from perdure.engine.invocations.pools import resume_cancelled
 from perdure.engine.invocations.transition_types import Removal
 from perdure.engine.outcomes import CANCELED, ERASED, KILLED, cancellation_of
 from perdure.engine.tables.invocations import (
@@ -134,4 +134,4 @@ def _deliver(context: ApplyContext, target: InvocationId, row: Started) -> None:
     elif isinstance(row, Queued):
         queued = context.store.invocations.get(target)
         assert isinstance(queued, Queued)
-        retry_now(context, target, queued)
+        resume_cancelled(context, target, queued)

@@ -49,7 +49,7 @@ from perdure.engine.tables.journal import (
 from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.labels import label_key
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.pools import line_of, pools_of, queue_of
+from perdure.engine.tables.pools import pools_of, queue_and_line_of
 from perdure.proto.frames import COMMAND_FIRST, NOTIFICATION_FIRST
 
 _SCAN_COUNT = 1024
@@ -203,11 +203,12 @@ def start_session(
     row: Invoked,
     before: Status,
     counters: tuple[int, int] = (0, 0),
+    needs_start: bool = False,
 ) -> None:
     """Starts a new session of an invocation that has run before.
 
     In a scope, the invocation may have to wait for a slot. ``before`` is its previous status. See
-    ``StartAttempt`` for ``counters``.
+    ``StartAttempt`` for ``counters``, and ``Queued`` for ``needs_start``.
     """
     spec, store = row.spec, context.store
     flow = spec.flow
@@ -215,13 +216,14 @@ def start_session(
         run_session(context, target, row, before, counters)
         return
     if flow.scope:
-        tree, queue = context.pool_tree(), queue_of(flow, spec.target)
-        if not tree.take_slot(pools_of(flow), queue, is_new=False):
-            position = tree.enqueue(queue, line_of(flow, is_new=False), target)
-            store.invocations.put(target, Queued(spec, row.progress, position, 0, *counters))
+        queued = Queued(spec, row.progress, 0, 0, *counters, needs_start)
+        tree, (queue, line) = context.pool_tree(), queue_and_line_of(queued)
+        if not tree.take_slot(pools_of(flow), queue, is_new=needs_start):
+            position = tree.enqueue(queue, line, target)
+            store.invocations.put(target, msgspec.structs.replace(queued, sequence=position))
             update_indexes(store, target, spec, before, Status.QUEUED)
             return
-    enter_shared_pools(context, target, row, before, counters)
+    enter_shared_pools(context, target, row, before, counters, needs_start)
 
 
 def enter_shared_pools(
@@ -230,6 +232,7 @@ def enter_shared_pools(
     row: Invoked,
     before: Status,
     counters: tuple[int, int] = (0, 0),
+    needs_start: bool = False,
 ) -> None:
     """Starts the session of an invocation that already holds any slots it needs in its scope.
 
@@ -239,7 +242,8 @@ def enter_shared_pools(
     if flow is None or not flow.pools:
         run_session(context, target, row, before, counters)
         return
-    context.store.invocations.put(target, Queued(row.spec, row.progress, 0, 0, *counters))
+    queued = Queued(row.spec, row.progress, 0, 0, *counters, needs_start)
+    context.store.invocations.put(target, queued)
     update_indexes(context.store, target, row.spec, before, Status.QUEUED)
     request_first_slot(context, target, row.spec, is_new=False)
 

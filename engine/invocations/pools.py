@@ -4,21 +4,28 @@
 made room, after all changes of the record.
 """
 
+from msgspec.structs import replace
+
 from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
 from perdure.core.invariant import invariant
 from perdure.core.limits import POOL_STARTS_PER_RECORD_MAX, POOLS_PER_RECORD_MAX
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import ScanPools
+from perdure.engine.commands.apply_version import RATE_LIMITED_RETRIES
+from perdure.engine.commands.effects import BackOff
 from perdure.engine.commands.pool_commands import RefreshPools
 from perdure.engine.invocations.admission import run_first_session, start
 from perdure.engine.invocations.journal_writer import (
     enter_shared_pools,
+    notification_lookup,
     run_session,
     start_session,
     update_indexes,
 )
+from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.objects import apply_mutation
 from perdure.engine.pools.queue import FREE, PoolTree
+from perdure.engine.pools.rules import is_rate_limited
 from perdure.engine.pools.shared_pools import grant_next, request_next_slot
 from perdure.engine.tables.invocations import (
     HandlerKind,
@@ -32,7 +39,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import sequence_suffix, timer_key
 from perdure.engine.tables.objects import Lock, WaitingMutation, WaitingQueue
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.pools import PoolTicket, is_pool, is_shared, line_of, queue_of, root_of
+from perdure.engine.tables.pools import PoolTicket, is_pool, is_shared, queue_and_line_of, root_of
 from perdure.engine.tables.timers import POOLS_TO_SCAN, TimerKind
 
 _NO_INVOCATION = InvocationId(bytes(INVOCATION_ID_BYTES))
@@ -43,14 +50,17 @@ def back_off(
     target: InvocationId,
     spec: Spec,
     progress: Progress,
-    retry: tuple[int, int, int],
+    effect: BackOff,
 ) -> None:
-    """Frees the places of an invocation until its retry delay is over.
-
-    ``retry``: the end of the delay, and the counters of its session.
-    """
-    retry_at_ms, retries, failures = retry
-    context.store.invocations.put(target, Queued(spec, progress, 0, retry_at_ms, retries, failures))
+    """Frees the places of an invocation until its retry delay is over."""
+    store, retry_at_ms = context.store, effect.retry_at_ms
+    needs_start = (
+        effect.needs_start
+        and store.apply_version >= RATE_LIMITED_RETRIES
+        and notification_lookup(store, target, effect.known_entries).signal(CANCEL_SIGNAL) is None
+    )
+    row = Queued(spec, progress, 0, retry_at_ms, effect.retries, effect.failures, needs_start)
+    store.invocations.put(target, row)
     update_indexes(context.store, target, spec, Status.INVOKED, Status.QUEUED)
     context.set_timer(retry_at_ms, TimerKind.RETRY, target, spec.accepted_lsn)
     assert spec.flow is not None
@@ -71,6 +81,13 @@ def retry_now(context: ApplyContext, target: InvocationId, row: Queued) -> None:
         _join_queue(context, target, row)
 
 
+def resume_cancelled(context: ApplyContext, target: InvocationId, row: Queued) -> None:
+    """Lets a cancelled invocation skip its retry delay and rate limits. It still needs room."""
+    if row.retry_at_ms or row.needs_start:
+        leave_queue(context, target, row)
+        _join_queue(context, target, replace(row, needs_start=False))
+
+
 def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queued) -> bool:
     """Takes an invocation out of the queue of a pool, or ends its retry delay.
 
@@ -85,8 +102,7 @@ def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queu
     elif not flow.scope:
         return False
     else:
-        line = line_of(flow, is_new=isinstance(row, Inboxed))
-        context.pool_tree().dequeue(queue_of(flow, row.spec.target), line, row.sequence)
+        context.pool_tree().dequeue(*queue_and_line_of(row), row.sequence)
     return True
 
 
@@ -182,7 +198,7 @@ def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
         assert isinstance(row, Queued)
         running = Invoked(row.spec, row.progress, context.lsn)
         counters = (row.retries, row.failures)
-        enter_shared_pools(context, target, running, Status.QUEUED, counters)
+        enter_shared_pools(context, target, running, Status.QUEUED, counters, row.needs_start)
     scan_later(context)
     tree.open.clear()
 
@@ -206,7 +222,9 @@ def _pass_lock(context: ApplyContext, tree: PoolTree, group: bytes) -> None:
 
 def _join_queue(context: ApplyContext, target: InvocationId, row: Queued) -> None:
     running = Invoked(row.spec, row.progress, context.lsn)
-    start_session(context, target, running, Status.QUEUED, (row.retries, row.failures))
+    assert row.spec.flow is not None
+    needs_start = row.needs_start and is_rate_limited(context.store.ruleset, row.spec.flow)
+    start_session(context, target, running, Status.QUEUED, (row.retries, row.failures), needs_start)
 
 
 def _delete_timer(context: ApplyContext, target: InvocationId, row: Queued) -> None:

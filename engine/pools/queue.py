@@ -180,7 +180,7 @@ class PoolTree:
         while (candidate := self._walk(root)) is not None:
             path, line = candidate
             queue = path[-1]
-            is_new = line.number & 1 == 1  # odd lines hold invocations that have not run yet
+            is_new = line.number & 1 == 1  # odd lines count towards rate limits
             if is_new and not _is_free(store, lock_of_queue(queue)):
                 self._park(queue)
                 continue

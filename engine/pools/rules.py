@@ -9,6 +9,8 @@ pool, such as ``@openai``, is always spelled out.
 from collections.abc import Mapping
 from itertools import product
 
+from perdure.engine.tables.invocations import FlowControl
+from perdure.engine.tables.pools import path_of, pools_of
 from perdure.engine.tables.rule_table import RuleTable
 from perdure.engine.tables.ruleset import Rule
 
@@ -31,6 +33,14 @@ def limit_of(ruleset: RuleTable, pool: bytes) -> int | None:
     """Returns how many invocations may run in a pool, or None if any number may."""
     matched = rule_of(ruleset, pool)
     return matched[1].concurrency if matched is not None else None
+
+
+def is_rate_limited(ruleset: RuleTable, flow: FlowControl) -> bool:
+    """Returns whether any pool of an invocation has a rate limit."""
+    pools = list(pools_of(flow)) if flow.scope else []
+    pools += (pool for name in flow.pools for pool in path_of(name))
+    matches = (rule_of(ruleset, pool) for pool in pools)
+    return any(matched is not None and matched[1].rate is not None for matched in matches)
 
 
 def find_rule(rules: Mapping[str, Rule], pool: str) -> tuple[str, Rule] | None:

@@ -24,9 +24,10 @@ from perdure.engine.commands.pool_commands import AcquireSlot, HoldPool, Release
 from perdure.engine.invocations.workflow_uses import begin_if_pending
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.pools.rules import rule_of
-from perdure.engine.tables.invocations import SourceKind, Spec
+from perdure.engine.tables.invocations import Queued, SourceKind, Spec
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import (
+    RETRIES_SUFFIX,
     PoolMember,
     PoolTicket,
     home_key,
@@ -139,6 +140,9 @@ def request_slot(
     assert flow is not None
     context.store.pool_tickets.put(target, ticket)
     pool, service = ticket.pools(flow)[ticket.granted], spec.target.service
+    row = None if is_new else context.store.invocations.get(target)
+    if isinstance(row, Queued) and row.needs_start:
+        service, is_new = service + RETRIES_SUFFIX, True
     request = AcquireSlot(
         target, ticket.number, pool, service, flow.priority, is_new, ticket.may_reject
     )

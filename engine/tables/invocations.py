@@ -394,7 +394,7 @@ class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
 
     ``sequence`` is its position in the queue. If ``retry_at_ms`` isn't 0, the invocation is backing
     off, and joins the queue only at that time. ``retries`` and ``failures`` carry over to its next
-    session.
+    session. ``needs_start`` means that it is a retry which counts towards rate limits.
     """
 
     spec: Spec
@@ -403,6 +403,7 @@ class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
     retry_at_ms: int = 0
     retries: int = 0
     failures: int = 0
+    needs_start: bool = False
 
 
 Started = Invoked | Suspended | Paused | Queued

@@ -18,7 +18,8 @@ Scope and limit key name up to three pools, one within the other: ``acme``, ``ac
 ``acme/growth/alice``. An invocation that waits is in a queue below the last of them. There is one
 queue for each service, and for exclusive calls one for each object. These queues are below a branch
 of their own, ``acme/growth/``, beside the pools within ``acme/growth``. So each key of a pool has
-one turn, however many services it calls.
+one turn, however many services it calls. Retries that wait for a rate limit have a separate queue
+for each service, so they take turns with new calls.
 """
 
 from functools import lru_cache
@@ -30,6 +31,8 @@ from perdure.engine.tables.invocations import (
     PRIORITY_LOWEST,
     FlowControl,
     HandlerKind,
+    Inboxed,
+    Queued,
     Target,
     filed_service,
 )
@@ -38,6 +41,9 @@ from perdure.engine.tables.keys import object_group
 STARTED = PRIORITY_LOWEST + 1
 """Branches have a line for each urgency, which is its number. With this added, it is the line for
 invocations that ran before. These need no start of a rate."""
+
+RETRIES_SUFFIX = "/retries"
+"""Follows a service's name in the key of the queue for its rate-limited retries."""
 
 _QUEUE_MARK = b"//"  # no pool's name has it, because no part is empty
 
@@ -163,6 +169,16 @@ def queue_of(flow: FlowControl, target: Target) -> bytes:
 def line_of(flow: FlowControl, is_new: bool) -> int:
     """Returns the number of the queue's line for an invocation. ``is_new``: it hasn't started."""
     return 2 * flow.priority + is_new
+
+
+def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
+    """Returns the queue and the line in which an invocation waits in its scope."""
+    flow, target = row.spec.flow, row.spec.target
+    assert flow is not None
+    if isinstance(row, Queued) and row.needs_start:
+        name = (target.service + RETRIES_SUFFIX).encode()
+        return pools_of(flow)[-1] + _QUEUE_MARK + name, line_of(flow, is_new=True)
+    return queue_of(flow, target), line_of(flow, is_new=isinstance(row, Inboxed))
 
 
 def branch_line(line: int) -> int:

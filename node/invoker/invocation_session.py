@@ -29,6 +29,7 @@ from perdure.engine.commands.effects import (
     Append,
     Attempted,
     AttemptFailed,
+    BackOff,
     CompleteRun,
     Effect,
     End,
@@ -713,8 +714,7 @@ class InvocationSession:
             self.ports.store, self.attempt_count, self.retry_state, failed.failure
         )
         recorded = [*effects, *decision.effects, *retrying]
-        row = self.ports.store.invocations.get(self.id)
-        long_back_off = back_off(row, decision, self.retry_state, self.ports.clock.now_ms())
+        long_back_off = self._back_off(failed, decision)
         if long_back_off is not None:  # frees the pool slots of the invocation during the delay
             self._record_end(AttemptEnd.RETRIED, [*recorded, long_back_off], None)
             return
@@ -723,6 +723,14 @@ class InvocationSession:
         else:
             self._count_end(AttemptEnd.RETRIED)
             self._retry_when_settled(decision.delay_ms)
+
+    def _back_off(self, failed: Failed, retry: Retry) -> BackOff | None:
+        store, now_ms = self.ports.store, self.ports.clock.now_ms()
+        row = store.invocations.get(self.id)
+        if row is None or (flow := row.spec.flow) is None:
+            return None
+        known_entries = self._attempt.protocol.known_entries if self._attempt is not None else 0
+        return back_off(store, flow, failed, retry, self.retry_state, now_ms, known_entries)
 
     def _stalled_ms(self, effects: list[Effect]) -> int:
         """Returns the time since the last progress. It is stored, so a new leader knows it too."""

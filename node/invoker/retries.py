@@ -11,11 +11,15 @@ Hooks and metrics use ``failures_in_a_row``, which counts failures regardless of
 import msgspec
 
 from perdure.core.entropy import Entropy
+from perdure.core.errors import AbortTimeout, HandlerFailed
 from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.core.retry import with_jitter
+from perdure.engine.commands.apply_version import RATE_LIMITED_RETRIES
 from perdure.engine.commands.effects import AttemptFailed, BackOff, Effect, Fail, PauseAttempt
-from perdure.engine.tables.invocations import Failure, Invocation
+from perdure.engine.pools.rules import is_rate_limited
+from perdure.engine.tables.invocations import Failure, FlowControl
 from perdure.engine.tables.journal import AttemptFailure
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.attempt_protocol import Behavior, Failed
 from perdure.node.registry.model import InvocationRetryPolicy, OnMaxAttempts
 
@@ -28,6 +32,8 @@ RETRY_DELAY_MS_MAX = 100 * 365 * 24 * 3600 * 1000
 # Servers close connections as they like. So many losses in a row are retried at once, uncounted.
 _SILENT_RETRIES_MAX = 3
 _RETRY_AFTER_DIGITS_MAX = 12
+# Only failures of the handler's code count towards rate limits, not those of the connection.
+_HANDLER_FAILURES = (HandlerFailed.code, AbortTimeout.code)
 
 
 class Retry(msgspec.Struct, frozen=True):
@@ -107,15 +113,32 @@ class RetryState:
 
 
 def back_off(
-    row: Invocation | None, retry: Retry, state: RetryState, now_ms: int
+    store: PartitionStore,
+    flow: FlowControl,
+    failed: Failed,
+    retry: Retry,
+    state: RetryState,
+    now_ms: int,
+    known_entries: int,
 ) -> BackOff | None:
     """Returns the effect by which an invocation in a scope leaves its places to others.
 
-    It does so during long retry delays only.
+    It does so during long retry delays, and whenever the retry has to queue for a rate limit.
     """
-    if retry.delay_ms < RETRY_DELAY_KEEPS_SLOTS_MS or row is None or row.spec.flow is None:
+    needs_start = (
+        failed.failure.error_code in _HANDLER_FAILURES
+        and store.apply_version >= RATE_LIMITED_RETRIES
+    )
+    is_short = retry.delay_ms < RETRY_DELAY_KEEPS_SLOTS_MS
+    if is_short and not (needs_start and is_rate_limited(store.ruleset, flow)):
         return None
-    return BackOff(now_ms + int(retry.delay_ms), state.retries, state.failures_since_command)
+    return BackOff(
+        now_ms + int(retry.delay_ms),
+        state.retries,
+        state.failures_since_command,
+        needs_start,
+        known_entries if needs_start else 0,
+    )
 
 
 def _fail_invocation(failure: AttemptFailure) -> Fail:

@@ -12,12 +12,11 @@ from perdure.engine.tables.objects import Lock
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import (
     Pool,
-    line_of,
     lock_of_queue,
     member_key,
     path_of,
     pools_of,
-    queue_of,
+    queue_and_line_of,
     turn_key,
 )
 from perdure.engine.tables.ruleset import Rule
@@ -64,11 +63,11 @@ def pool_wait_of(
 
     ``remote_wait``: the answer of another node that leads its shared pool.
     """
-    flow, target = row.spec.flow, row.spec.target
+    flow = row.spec.flow
     if flow is None or (isinstance(row, Queued) and row.retry_at_ms):
         return None
-    # What has run before needs no start of a rate.
-    start_ms = now_ms if isinstance(row, Inboxed) else _END_OF_TIME_MS
+    # Rate limits apply only to first starts and retries.
+    start_ms = now_ms if isinstance(row, Inboxed) or row.needs_start else _END_OF_TIME_MS
     ticket = store.pool_tickets.get(id)
     if ticket is not None and (pool := ticket.current_pool(flow)) is not None:
         home = home_of(pool)
@@ -78,8 +77,7 @@ def pool_wait_of(
         return msgspec.structs.replace(shared_wait, since_ms=ticket.requested_at_ms)
     if not flow.scope:
         return None
-    queue = queue_of(flow, target)
-    line = line_of(flow, is_new=isinstance(row, Inboxed))
+    queue, line = queue_and_line_of(row)
     position, length = _queue_position(store, queue, line, row.sequence)
     if not length:
         return None
