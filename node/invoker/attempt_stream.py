@@ -37,7 +37,7 @@ from perdure.node.invoker.effect_batches import batches, can_wait, is_lone_sleep
 from perdure.node.invoker.interfaces import CLOSED_STREAM, Session, Stream, StreamWriters
 from perdure.node.invoker.publications import ReceivedPublication, confirm
 from perdure.node.invoker.retries import retry_after_ms
-from perdure.node.invoker.start_message import start_frame
+from perdure.node.invoker.start_message import rate_limit_frame, start_frame
 from perdure.node.registry.catalogue import Route
 from perdure.proto import service_pb2 as pb
 from perdure.proto import stream_frames
@@ -207,7 +207,10 @@ class AttemptStream:
         )
         version = self.protocol.version
         id = self.session.id
-        self.pump(start_frame(id, row, version, self.route, ports.store, retry, step_report))
+        opening = start_frame(id, row, version, self.route, ports.store, retry, step_report)
+        if row.spec.flow is not None:
+            opening += rate_limit_frame(row.spec.flow, self.route, ports.store)
+        self.pump(opening)
 
     @property
     def is_unsent(self) -> bool:

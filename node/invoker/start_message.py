@@ -3,17 +3,26 @@
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import format_labels
-from perdure.engine.commands.apply_version import HOST_QUEUES, POOL_HOLDS, RUNS
+from perdure.engine.commands.apply_version import HOST_QUEUES, POOL_HOLDS, RATE_LIMITED_RETRIES, RUNS
 from perdure.engine.invocations.workflow_uses import NO_OBJECT, is_superseded
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.outcomes import cancellation_of, is_expired
-from perdure.engine.tables.invocations import Completed, HandlerKind, Spec, Started, object_of
+from perdure.engine.pools.rules import is_rate_limited
+from perdure.engine.tables.invocations import (
+    Completed,
+    FlowControl,
+    HandlerKind,
+    Spec,
+    Started,
+    object_of,
+)
 from perdure.engine.tables.objects import StateEntry
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.registry.catalogue import Effective, Route
 from perdure.proto import runs
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, encode_frame
+from perdure.proto.rate_limits import RATE_LIMITED
 
 _FIRST_VERSION_WITH_SCOPES = 7  # and with the idempotency key
 
@@ -74,6 +83,14 @@ def start_frame(
             if row.spec.flow.limit_key:
                 start.limit_key = row.spec.flow.limit_key
     return encode_frame(MessageType.START, start.SerializeToString())
+
+
+def rate_limit_frame(flow: FlowControl, route: Route, store: PartitionStore) -> bytes:
+    """Returns the frame that announces a rate limit to perdure's SDK, if there is one."""
+    is_supported = route.takes_stream_frames and store.apply_version >= RATE_LIMITED_RETRIES
+    if is_supported and is_rate_limited(store.ruleset, flow):
+        return encode_frame(RATE_LIMITED, b"")
+    return b""
 
 
 def _will_expire(store: PartitionStore, id: InvocationId, row: Started | Completed) -> bool:

@@ -425,6 +425,7 @@ class StepExecution:
                 if is_last:
                     return self._give_up(tries, name_error(fault))
                 is_for_server = delay_s * 1000 > STEP_WAIT_MS or isinstance(fault, PauseForPeople)
+                is_for_server = is_for_server or self._invocation.journal.is_rate_limited
                 if is_for_server and self._invocation.steps.is_single:
                     self._fail_attempt(error, wait_s)
                     return None

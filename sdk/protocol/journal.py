@@ -14,6 +14,7 @@ import msgspec
 
 from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
+from perdure.proto.rate_limits import RATE_LIMITED
 from perdure.proto.stream_frames import STORED
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import wire
@@ -82,6 +83,7 @@ class Notification(NamedTuple):
 class Journal:
     """Reads the server's messages and collects those to send."""
 
+    is_rate_limited = False  # retries count towards the rate limit of a pool
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
@@ -140,6 +142,8 @@ class Journal:
                 self._recorded.append(Command(kind, payload))
             elif kind == STORED:
                 self.on_stored(payload)
+            elif kind == RATE_LIMITED:
+                self.is_rate_limited = True
         if self._reader.oversize is not None:
             raise InvalidMessage("the server sent a message above the limit")
 
