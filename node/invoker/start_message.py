@@ -3,7 +3,12 @@
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.labels import format_labels
-from perdure.engine.commands.apply_version import HOST_QUEUES, POOL_HOLDS, RATE_LIMITED_RETRIES, RUNS
+from perdure.engine.commands.apply_version import (
+    HOST_QUEUES,
+    POOL_HOLDS,
+    RATE_LIMITED_RETRIES,
+    RUNS,
+)
 from perdure.engine.invocations.workflow_uses import NO_OBJECT, is_superseded
 from perdure.engine.objects import first_state_entries, get_state
 from perdure.engine.outcomes import cancellation_of, is_expired

@@ -86,7 +86,7 @@ def _spawn(url: str, link: socket.socket) -> "subprocess.Popen[bytes]":
     # In its own session, it keeps running if the terminal suspends the worker.
     return subprocess.Popen(
         [sys.executable, "-P", "-c", _MAIN, str(heartbeat_child.BLOCKED_S)],
-        stdin=link,
+        stdin=link.fileno(),
         env={**os.environ, heartbeat_child.URL_VARIABLE: url},
         start_new_session=True,
     )
