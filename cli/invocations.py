@@ -288,7 +288,7 @@ def _text(value: object) -> object:
     code = failure.get("error_code") or failure.get("code")
     where = " ".join(
         str(failure[name])
-        for name in ("command_type", "command_name", "command_index")
+        for name in ("location", "command_type", "command_name", "command_index")
         if failure.get(name) is not None
     )
     return f"[{code}] {failure['message']}" + (f" (at {where})" if where else "")

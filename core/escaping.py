@@ -4,15 +4,6 @@ from traceback import TracebackException
 from types import TracebackType
 
 
-class QuotedTraceback(Exception):
-    """The cause of an exception from another process. Its message keeps its line breaks.
-
-    The message comes from ``format_traceback``. ``origin`` is the user's line that raised, if any.
-    """
-
-    origin = ""
-
-
 def escape(text: str) -> str:
     """Replaces line breaks and other unprintable characters with escape sequences."""
     if text.isprintable():
@@ -26,7 +17,7 @@ def format_traceback(error: BaseException, trace: TracebackType | None) -> str:
     pending: list[tuple[TracebackException | None, BaseException | None]] = [(root, error)]
     while pending:
         summary, raised = pending.pop()
-        if summary is None or raised is None or isinstance(raised, QuotedTraceback):
+        if summary is None or raised is None:
             continue
         fields = vars(summary)  # the message has no public attribute
         for name in ("_str", "msg"):

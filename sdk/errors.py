@@ -110,12 +110,58 @@ class TerminalError(Exception):
         return {name: getattr(self, name) for name in slots if hasattr(self, name)} | vars(self)
 
 
+class OriginalError(NamedTuple):
+    """The recorded description of the exception that made a step fail."""
+
+    classes: tuple[str, ...] = ()  # its class and the bases: see ``identify_class``
+    message: str = ""
+    location: str = ""
+    traceback: str = ""
+
+
 class StepFailed(TerminalError):
     """Raised in a handler when one of its steps has failed permanently.
 
     This happens when the step runs out of attempts, or raises an exception listed in ``final``. You
     can catch it like any other exception. If you don't, it fails the invocation.
+
+        try:
+            await charge(card, cents)
+        except StepFailed as error:
+            if error.caused_by(CardDeclined):
+                return error.exception_message
+            raise
+
+    The original exception isn't available, because a replay doesn't run the step. The properties
+    describe it instead. They are empty if the step crashed its worker, or failed under release
+    0.6.0 or earlier.
     """
+
+    _original = OriginalError()
+
+    def caused_by(self, *classes: type[BaseException]) -> bool:
+        """Returns whether the original exception was an instance of any of these classes."""
+        return any(identify_class(kind) in self._original.classes for kind in classes)
+
+    @property
+    def exception_type(self) -> str:
+        """The name of the original exception's class, such as ``"KeyError"``."""
+        return self._original.classes[0].partition(":")[2] if self._original.classes else ""
+
+    @property
+    def exception_message(self) -> str:
+        """The original exception's message, shortened to about 8,000 characters."""
+        return self._original.message
+
+    @property
+    def exception_location(self) -> str:
+        """The last line of your code in the traceback, such as ``"shop.py:41 in charge"``."""
+        return self._original.location
+
+    @property
+    def exception_traceback(self) -> str:
+        """The original traceback as text, shortened to about 8,000 characters."""
+        return self._original.traceback
 
 
 class AlreadyRunning(TerminalError, code=409):
@@ -255,6 +301,11 @@ class JournalMismatch(BaseException):
 
 class AttemptOver(BaseException):
     """Unwinds a task that was still waiting when its attempt ended."""
+
+
+def identify_class(kind: type[BaseException]) -> str:
+    """Returns ``module:qualname``, which identifies a class without having to import it."""
+    return f"{kind.__module__}:{kind.__qualname__}".replace(" ", "_")
 
 
 def text_of(error: BaseException) -> str:

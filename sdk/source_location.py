@@ -9,8 +9,6 @@ from pathlib import Path
 from types import CodeType, FrameType, TracebackType
 from typing import Any, cast
 
-from perdure.core.escaping import QuotedTraceback
-
 _OURS = str(Path(sys._getframe().f_code.co_filename).parent.parent)  # as in tracebacks
 _STANDARD = str(Path(asyncio.__file__).parent.parent)
 _TURNS = ("run_until_idle", "_run")  # of the durable loop, and of an invocation
@@ -37,8 +35,6 @@ def describe_line(frame: FrameType) -> str:
 
 def find_raising_line(error: BaseException) -> str:
     """Returns the last line of user code in an error's traceback, or an empty string."""
-    if isinstance(error.__cause__, QuotedTraceback) and error.__cause__.origin:
-        return error.__cause__.origin
     found = ""
     trace = error.__traceback__
     while trace is not None:

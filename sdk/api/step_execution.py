@@ -55,6 +55,7 @@ from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.runtime.live_steps import KeptResult, LiveSteps
 from perdure.sdk.runtime.loop import DurableFuture, HandlerExecutor
 from perdure.sdk.runtime.slots import Limit
+from perdure.sdk.runtime.step_errors import encode_step_error
 from perdure.sdk.runtime.stream_address import StepPieces, step_pieces
 from perdure.sdk.runtime.threads import are_computing
 from perdure.sdk.serialization.codec_interface import ONE_TYPE, Ambiguous, Codec
@@ -413,7 +414,7 @@ class StepExecution:
                 cause = self._pause_if_in_doubt(caught, is_last)
                 result = find_result(cause, options.final, is_replayed=False)
                 if result is not None:
-                    return self._invocation.payloads.encode_error(result)
+                    return encode_step_error(result, self._invocation.payloads)
                 error = without_results(cause, options.final, is_replayed=False)
                 fault = find_fault(error)
                 if retry.is_mistake(fault) and (is_last or tries >= TRIES_OF_MISTAKES):
@@ -423,7 +424,7 @@ class StepExecution:
                 log_fault(subject, error, is_passing=tries == 1 and not is_last, is_last=is_last)
                 self._invocation.on_step_error(fault)
                 if is_last:
-                    return self._give_up(tries, name_error(fault))
+                    return self._give_up(tries, name_error(fault), fault)
                 is_for_server = delay_s * 1000 > STEP_WAIT_MS or isinstance(fault, PauseForPeople)
                 is_for_server = is_for_server or self._invocation.journal.is_rate_limited
                 if is_for_server and self._invocation.steps.is_single:
@@ -472,9 +473,10 @@ class StepExecution:
         is_late = 0 < self.give_up_at_ms < self._invocation.clock.now_ms() + wait_s * 1000
         return delay_s, wait_s, is_late or (retry.tries is not None and tries >= retry.tries)
 
-    def _give_up(self, tries: int, reason: str) -> Failure:
-        text = f"step {self.name} failed {tries} times: {reason}"
-        return self._invocation.payloads.encode_error(StepFailed(text))
+    def _give_up(self, tries: int, reason: str, cause: BaseException | None = None) -> Failure:
+        error = StepFailed(f"step {self.name} failed {tries} times: {reason}")
+        error.__cause__ = cause
+        return encode_step_error(error, self._invocation.payloads)
 
     def _pause_if_in_doubt(self, error: BaseException, is_last: bool) -> BaseException:
         """Replaces an error that would fail a ``once`` step, if the step may have committed."""

@@ -21,7 +21,6 @@ from perdure.sdk import strict_mode
 from perdure.sdk.api.once.transactions import in_transaction
 from perdure.sdk.api.step_execution import StepExecution, StepResult
 from perdure.sdk.errors import (
-    StepFailed,
     TerminalError,
 )
 from perdure.sdk.options import Duration, check_duration, make_options, to_exceptions, to_seconds
@@ -31,9 +30,15 @@ from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.coroutines import mark_as_coroutine_function
-from perdure.sdk.runtime.invocation import Invocation, current_if_any, is_in_handler
+from perdure.sdk.runtime.invocation import (
+    Invocation,
+    current_if_any,
+    is_in_handler,
+    running_invocation,
+)
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.results import read_declared
+from perdure.sdk.runtime.step_errors import restore_step_error
 from perdure.sdk.serialization.closures import find_scope
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
@@ -224,9 +229,7 @@ class Step(Generic[P, R]):
         try:
             return read_declared(result, self, self._codec, notification)
         except TerminalError as error:
-            if type(error) is TerminalError:  # no subclass could be restored
-                raise StepFailed(error.message, code=error.code) from None
-            raise
+            raise restore_step_error(error, running_invocation().payloads) from error.__cause__
 
 
 class _Decorator(Protocol):

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from opcode import opmap
 from typing import Any
 
-from perdure.core.escaping import QuotedTraceback
 from perdure.sdk import errors
 from perdure.sdk.errors import OutsideStep, PauseForPeople, RetryLater, TerminalError, text_of
 from perdure.sdk.serialization.responses import is_about_recorded
@@ -87,7 +86,7 @@ def find_root(error: BaseException) -> BaseException:
         found = find_fault(earlier)
         if isinstance(found, OutsideStep):
             return found
-        if is_cause and not isinstance(found, CancelledError | QuotedTraceback):
+        if is_cause and not isinstance(found, CancelledError):
             root = found
         is_cause = is_cause and found.__cause__ is not None
         earlier = found.__cause__ or (None if found.__suppress_context__ else found.__context__)

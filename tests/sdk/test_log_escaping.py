@@ -6,7 +6,6 @@ import logging
 import pytest
 
 from perdure.core import structured_logging
-from perdure.core.escaping import QuotedTraceback, format_traceback
 from perdure.sdk.own_log import log
 from perdure.sdk.runtime.failures import log_fault
 
@@ -59,9 +58,3 @@ def test_event_of_a_node_is_escaped(
     output = capsys.readouterr().err
     assert "test.failed" in output
     _assert_escaped(output)
-
-
-def test_traceback_of_another_process_keeps_its_lines() -> None:
-    error = ValueError("a")
-    error.__cause__ = QuotedTraceback("first\nsecond")
-    assert "first\nsecond" in format_traceback(error, None)

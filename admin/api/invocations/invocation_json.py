@@ -32,6 +32,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.journal import AttemptFailure, Entry, Event, EventKind
 from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.proto import service_pb2 as pb
+from perdure.proto import step_errors
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import COMMANDS, decode_entry, type_name
 
@@ -66,10 +67,13 @@ class AwaitedResult(msgspec.Struct, kw_only=True):
 
 
 class TerminalFailure(msgspec.Struct):
-    """The terminal error of a handler or step."""
+    """The terminal error of a handler or step. A Python step also describes its exception."""
 
     code: Count
     message: str
+    exception_type: Given[str] = UNSET
+    location: Given[str] = UNSET
+    stacktrace: Given[str] = UNSET
 
 
 class Outcome(msgspec.Struct, kw_only=True):
@@ -390,7 +394,7 @@ def _add_notification(document: JournalEntry, message: pb.NotificationMessage) -
         case _:
             pass
     if message.WhichOneof("result") == "failure":
-        document.failure = TerminalFailure(message.failure.code, message.failure.message)
+        document.failure = _terminal_failure(message.failure)
 
 
 def _add_subject(document: JournalEntry, message: Any) -> None:
@@ -409,5 +413,15 @@ def _add_subject(document: JournalEntry, message: Any) -> None:
         document.signal_index = message.idx or UNSET
     for name in ("failure", "completion_failure"):
         if name in fields and message.HasField(name):
-            failure = getattr(message, name)
-            document.failure = TerminalFailure(failure.code, failure.message)
+            document.failure = _terminal_failure(getattr(message, name))
+
+
+def _terminal_failure(failure: pb.Failure) -> TerminalFailure:
+    metadata = {entry.key: entry.value for entry in failure.metadata}
+    return TerminalFailure(
+        failure.code,
+        failure.message,
+        exception_type=step_errors.class_name(metadata.get(step_errors.CLASSES, "")) or UNSET,
+        location=metadata.get(step_errors.LOCATION) or UNSET,
+        stacktrace=metadata.get(step_errors.TRACEBACK) or UNSET,
+    )

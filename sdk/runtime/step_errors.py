@@ -1,0 +1,61 @@
+"""Records the exception behind a step's final failure, and restores it for the handler."""
+
+import traceback
+
+from perdure.proto.step_errors import CLASSES, LOCATION, MESSAGE, TRACEBACK
+from perdure.sdk.errors import (
+    Failure,
+    OriginalError,
+    StepFailed,
+    TerminalError,
+    identify_class,
+    text_of,
+)
+from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.source_location import find_raising_line, skip_to_users
+
+# The message and the traceback are each shortened to this, so that failures stay small.
+STEP_ERROR_CHARACTERS_MAX = 8_000
+
+
+def encode_step_error(error: TerminalError, payloads: Payloads) -> Failure:
+    """Returns the failure to record for a step that ends with this error.
+
+    An error that the SDK has created, and never raised, stands for its cause. As for failed
+    attempts, a codec leaves the exception's class and line readable.
+    """
+    failure = payloads.encode_error(error)
+    exception = error if error.__traceback__ is not None else error.__cause__
+    if exception is None:  # the step crashed its worker
+        return failure
+    frames = skip_to_users(exception.__traceback__)
+    trace = "".join(traceback.format_exception(type(exception), exception, frames))
+    bases = (kind for kind in type(exception).__mro__ if issubclass(kind, BaseException))
+    details = {
+        CLASSES: " ".join(map(identify_class, bases)),
+        LOCATION: _shorten(find_raising_line(exception)),
+        MESSAGE: payloads.encode_text(_shorten(text_of(exception)), "message", None),
+        TRACEBACK: payloads.encode_text(_shorten(trace), "stack trace", None),
+    }
+    return failure._replace(metadata=failure.metadata | details)
+
+
+def restore_step_error(error: TerminalError, payloads: Payloads) -> TerminalError:
+    """Returns the error that a handler receives for the recorded failure of a step."""
+    classes, location, message, trace = (
+        error.metadata.pop(key, "") for key in (CLASSES, LOCATION, MESSAGE, TRACEBACK)
+    )
+    if type(error) is not TerminalError:  # the step raised a subclass, which has been restored
+        return error
+    failed = StepFailed(error.message, code=error.code)
+    message, trace = payloads.decode_text(message), payloads.decode_text(trace)
+    failed._original = OriginalError(tuple(classes.split()), message, location, trace)
+    return failed
+
+
+def _shorten(text: str) -> str:
+    """Cuts out the middle of a long text, and escapes what isn't valid Unicode."""
+    if len(text) > STEP_ERROR_CHARACTERS_MAX:
+        half = STEP_ERROR_CHARACTERS_MAX // 2
+        text = f"{text[:half]} … {text[-half:]}"
+    return text.encode(errors="backslashreplace").decode()
