@@ -1,7 +1,10 @@
 """How a worker tells the server about the steps that it is running.
 
 This extends the service protocol. The server offers it by setting ``step_report`` in the Start
-message, and only to workers. Payloads are MessagePack; new fields are appended with a default.
+message, and only to workers. If it sets ``attempts_report``, it also stores the failed attempts of
+steps, which are all that a service at an address reports.
+
+Payloads are MessagePack; new fields are appended with a default.
 """
 
 import msgspec
@@ -32,10 +35,18 @@ class StepFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
     message: str
 
 
+class FailedAttempts(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """How many attempts of an unfinished step have failed. ``completion`` identifies the step."""
+
+    completion: int
+    name: str
+    count: int
+
+
 class StepCrash(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A step whose isolated worker has died. ``cause`` is a phrase such as "died with SIGSEGV".
 
-    ``attempts``: how many of the step's attempts the retry count of the Start message leaves out.
+    ``attempts``: how many attempts the step has used, including the one that crashed.
     """
 
     completion: int
@@ -57,6 +68,8 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
         crash: The last crash of an unfinished step. Only the server sets this.
         awaited_limit: The limit that ``step`` is waiting for a slot of, if no step is running.
         has_waiting_steps: Whether any step is waiting for a slot, even if others are running.
+        failed_attempts: The counts of the steps that have failed and have no recorded result yet.
+        attempt: The number of the running or next attempt of ``step``. 0 if it is unknown.
     """
 
     step: str = ""
@@ -68,6 +81,8 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     crash: StepCrash | None = None
     awaited_limit: str = ""
     has_waiting_steps: bool = False
+    failed_attempts: tuple[FailedAttempts, ...] = ()
+    attempt: int = 0
 
 
 NO_STEPS = StepReport()

@@ -33,10 +33,11 @@ from perdure.core.errors import (
 from perdure.core.labels import Labels, check_label_count, merge_labels, parse_labels
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX, FRAME_BYTES_MAX, FUTURE_DEPTH_MAX
 from perdure.engine.commands.actions import Recorded
-from perdure.engine.commands.effects import Append, CompleteRun, Effect, SetLabels
+from perdure.engine.commands.effects import Append, CompleteRun, Effect, ReportSteps, SetLabels
 from perdure.engine.invocations.await_tree import depth, is_empty
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.tables.futures import Combinator, Future
+from perdure.engine.tables.invocations import RunningSteps
 from perdure.engine.tables.journal import AttemptFailure, Entry
 from perdure.node.invoker.command_validation import check_command
 from perdure.node.invoker.effect_batches import count_commands
@@ -58,7 +59,7 @@ from perdure.proto.frames import (
 )
 from perdure.proto.journal_commands import COMMANDS, type_name
 from perdure.proto.pool_holds import HOLD, Hold, decode_hold
-from perdure.proto.step_reports import REPORT, StepReport, decode_report
+from perdure.proto.step_reports import REPORT, StepReport, decode_report, encode_report
 from perdure.proto.stream_frames import PUBLICATION
 from perdure.proto.worker_slots import RECALLED
 
@@ -140,6 +141,7 @@ class Attempt:
     """
 
     takes_reports = False  # the service is a worker
+    takes_attempt_counts = False  # the service may report failed attempts, even at an address
     report: StepReport | None = None  # the latest one, until it is taken
     labels: Labels | None = ()  # after the effects so far; None until all nodes are upgraded
     holds: tuple[Hold, ...] = ()  # until they are taken
@@ -296,7 +298,7 @@ class Attempt:
             self._commands_recorded += count_commands(effects)[0]
             return
         stored = (
-            each for each in zip(effects, flags, strict=True) if type(each[0]) is not SetLabels
+            each for each in zip(effects, flags, strict=True) if type(each[0]) not in _NO_ENTRY
         )
         entries = zip(stored, outcome.indices, outcome.completions, strict=True)
         for (effect, wants_ack), index, completions in entries:
@@ -422,8 +424,8 @@ class Attempt:
             if type_code == PUBLICATION and self.takes_publications:
                 self.publications.append(parse_publication(frame))
                 return None
-            if type_code == REPORT and self.takes_reports:
-                self.report = decode_report(payload)
+            if type_code == REPORT and (self.takes_reports or self.takes_attempt_counts):
+                self._on_report(decode_report(payload), effects, flags)
                 return None
             if type_code == SET_LABELS:
                 self._on_labels(payload, effects, flags)
@@ -441,6 +443,15 @@ class Attempt:
             raise AttemptError(f"{type_name(type_code)} can't be decoded") from error
         what = "custom entry" if type_code >= CUSTOM_FIRST else type_name(type_code)
         raise AttemptError(f"unexpected message from the service: {what}")
+
+    def _on_report(self, report: StepReport, effects: list[Effect], flags: list[bool]) -> None:
+        if self.takes_reports:
+            self.report = report
+            return
+        # A service at an address never owns a step, so only its counts are stored.
+        counts = encode_report(StepReport(failed_attempts=report.failed_attempts))
+        effects.append(ReportSteps(RunningSteps(None, counts) if report.failed_attempts else None))
+        flags.append(False)
 
     def _on_labels(self, payload: bytes, effects: list[Effect], flags: list[bool]) -> None:
         try:
@@ -631,4 +642,5 @@ def _status_text(status: int) -> str:
 _ERROR_KINDS: dict[int, type[AttemptError]] = {570: JournalMismatch, 571: AttemptError}
 _BEHAVIORS = {pb.RETRY: Behavior.RETRY, pb.PAUSE: Behavior.PAUSE, pb.FAIL: Behavior.FAIL}
 _USUALLY_AWAITED = frozenset(type_code for type_code, each in COMMANDS.items() if each.is_awaited)
+_NO_ENTRY = (SetLabels, ReportSteps)  # effects that add nothing to the journal
 _COMBINATORS = frozenset(int(combinator) for combinator in Combinator)

@@ -25,7 +25,7 @@ from perdure.core.limits import (
     POOL_HOLD_MS_MAX,
 )
 from perdure.engine.commands.actions import Outcome, Recorded, Stale
-from perdure.engine.commands.apply_version import LABELS, POOL_HOLDS, STREAM_WRITERS
+from perdure.engine.commands.apply_version import LABELS, POOL_HOLDS, STEP_OWNERS, STREAM_WRITERS
 from perdure.engine.commands.effects import Append, AttemptFailed, Effect, HoldBack
 from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Invoked, Target
@@ -183,6 +183,8 @@ class AttemptStream:
             self.protocol.takes_reports = True
         row = self._row
         ports = self.session.ports
+        if self.route.takes_stream_frames and ports.store.apply_version >= STEP_OWNERS:
+            self.protocol.takes_attempt_counts = True
         target = row.spec.target
         headers = _protocol_headers(self.session.id, target.key, self.protocol.version)
         if self.trace is not None:

@@ -8,6 +8,7 @@ from perdure.engine.commands.apply_version import (
     POOL_HOLDS,
     RATE_LIMITED_RETRIES,
     RUNS,
+    STEP_OWNERS,
 )
 from perdure.engine.invocations.workflow_uses import NO_OBJECT, is_superseded
 from perdure.engine.objects import first_state_entries, get_state
@@ -71,6 +72,9 @@ def start_frame(
         start.declared_input = declared
     if step_report is not None:
         start.step_report = step_report
+    if route.takes_stream_frames and store.apply_version >= STEP_OWNERS:
+        steps = row.progress.steps if step_report is None else None
+        start.attempts_report = b"" if steps is None else steps.report
     if route.takes_stream_frames:
         start.labels = format_labels(row.spec.labels) if row.spec.labels else ""
         start.supports_hosts = store.apply_version >= HOST_QUEUES

@@ -65,6 +65,7 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     holdable_pools: bytes = b""
     is_unique: bool = False
     supports_hosts: bool = False
+    attempts_report: bytes | None = None  # None: the server doesn't store the attempts of steps
 
 
 class Notification(NamedTuple):
@@ -178,6 +179,11 @@ class Journal:
     def last_command(self) -> int:
         """The number of the last command. The input of the handler is number 0."""
         return self._commands
+
+    @property
+    def commands_to_replay(self) -> int:
+        """The number of recorded commands that the code hasn't reached yet."""
+        return len(self._recorded)
 
     def next_signal(self) -> int:
         """Returns the number of a new awakeable."""
@@ -408,6 +414,7 @@ def _read_start(payload: bytes) -> Start:
         holdable_pools=found.get(1030, b""),
         is_unique=1031 in found,
         supports_hosts=1038 in found,
+        attempts_report=found.get(1032),
     )
 
 
