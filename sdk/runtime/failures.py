@@ -87,7 +87,12 @@ def encode_description(
 
 
 def log_fault(
-    subject: str, error: BaseException, *, is_passing: bool = False, is_last: bool = False
+    subject: str,
+    error: BaseException,
+    *,
+    is_passing: bool = False,
+    is_last: bool = False,
+    attempt: int = 0,
 ) -> None:
     """Logs that a handler or step failed, and whether it will be retried.
 
@@ -109,6 +114,8 @@ def log_fault(
     is_new = times == 1 and not is_planned
     trace = (type(error), error, skip_to_users(error.__traceback__)) if is_new else None
     level = logging.ERROR if is_new else logging.WARNING
+    if attempt:
+        subject += f" (attempt {attempt})"
     _log.log(level, "%s %s: %s", subject, outcome, describe_error(error), exc_info=trace)
 
 
