@@ -10,7 +10,17 @@ from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import AbstractContextManager
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    overload,
+)
 
 from perdure.sdk.api import context, mappings, promises, sagas, steps
 from perdure.sdk.api.calls import CallOptions, Sent
@@ -28,6 +38,7 @@ from perdure.sdk.runtime.invocation import is_in_handler
 from perdure.sdk.runtime.threads import wait
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
 R = TypeVar("R")
 S = TypeVar("S", bound=Object)
 T = TypeVar("T")
@@ -306,6 +317,16 @@ class SyncStep(steps.Step[P, R]):
             kwargs: The step's keyword arguments.
         """
         return Pending(super().__call__(*args, **kwargs))
+
+    if TYPE_CHECKING:  # a method stays synchronous when it is bound
+
+        @overload
+        def __get__(self, instance: None, owner: type[Any]) -> "SyncStep[P, R]": ...
+        @overload
+        def __get__(
+            self: "SyncStep[Concatenate[T, Q], R]", instance: T, owner: type[Any]
+        ) -> "SyncStep[Q, R]": ...
+        def __get__(self, instance: Any, owner: type[Any]) -> Any: ...
 
 
 class _StepDecorator(Protocol):
