@@ -235,6 +235,9 @@ def _fact(name: str, value: object) -> tuple[str, object]:
     if name == "step_progress":
         reported = cast(list[Document], value)
         return words, "; ".join(f"{each['step']}: {each['value']}" for each in reported)
+    if name == "step_attempts":
+        counts = cast(list[Document], value)
+        return words, "; ".join(f"{each['step']}: {each['failed']} failed" for each in counts)
     return words, _text(value)
 
 

@@ -10,6 +10,8 @@ from perdure.admin.api.invocations.cancel_reasons import CancelReasonName, cance
 from perdure.admin.api.invocations.running_steps import (
     ReportedProgress,
     RunningStep,
+    StepAttempts,
+    attempts_of,
     progress_of,
     report_of,
     running_step,
@@ -181,7 +183,8 @@ class InvocationDetail(Invocation, kw_only=True):
 
     `step_progress` requires the `read` permission. `run_number` is 2 or more if the invocation has
     continued as new or is a rerun, in which case the journal belongs to the latest run. `rerun_as`
-    is its latest rerun or retry.
+    is its latest rerun or retry. `attempt_count` counts the attempts of the invocation, and
+    `step_attempts` the failed attempts of each unfinished step.
     """
 
     completion_retention_ms: Count
@@ -198,6 +201,7 @@ class InvocationDetail(Invocation, kw_only=True):
     last_attempt_server: Given[str] = UNSET
     running_step: Given[RunningStep] = UNSET
     step_progress: Given[list[ReportedProgress]] = UNSET
+    step_attempts: Given[list[StepAttempts]] = UNSET
     run_number: Given[Count] = UNSET
     rerun_as: Given[str] = UNSET
 
@@ -286,9 +290,11 @@ def detail(
             invocation.awaiting = _awaited(session.awaiting_on)
         is_responsive = not session.is_worker_unresponsive
         invocation.running_step = running_step(session.steps, is_responsive=is_responsive)
-    if shows_progress and not isinstance(row, Scheduled | Inboxed | Completed):
-        steps = session.steps if session is not None else row.progress.steps
-        invocation.step_progress = progress_of(report_of(steps)) or UNSET
+    if not isinstance(row, Scheduled | Inboxed | Completed):
+        report = report_of(session.steps if session is not None else row.progress.steps)
+        invocation.step_attempts = attempts_of(report) or UNSET
+        if shows_progress:
+            invocation.step_progress = progress_of(report) or UNSET
     return invocation
 
 

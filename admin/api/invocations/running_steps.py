@@ -40,6 +40,13 @@ class ReportedProgress(msgspec.Struct, kw_only=True):
     value: str
 
 
+class StepAttempts(msgspec.Struct, kw_only=True):
+    """How many attempts of an unfinished step have failed."""
+
+    step: str
+    failed: Count
+
+
 def report_of(steps: RunningSteps | None) -> StepReport:
     """Returns the worker's last report, which is empty if it hasn't sent one."""
     return decode_report(steps.report) if steps is not None and steps.report else NO_STEPS
@@ -70,6 +77,17 @@ def progress_of(report: StepReport) -> list[ReportedProgress]:
         ReportedProgress(step=progress.name, value=progress.value.decode(errors="replace"))
         for progress in report.progress
     ]
+
+
+def attempts_of(report: StepReport) -> list[StepAttempts]:
+    """Returns the count of each unfinished step that has failed."""
+    return [StepAttempts(step=each.name, failed=each.count) for each in report.failed_attempts]
+
+
+def count_failures(steps: RunningSteps | None, name: str | None) -> int:
+    """Returns how often the unfinished step with this name has failed, or 0 if that is unknown."""
+    counts = report_of(steps).failed_attempts
+    return next((each.count for each in reversed(counts) if each.name == name), 0)
 
 
 def worker_name(worker: Worker) -> str:

@@ -18,7 +18,12 @@ from perdure.admin.api.invocations.cancel_reasons import (
     cancel_reason_of,
 )
 from perdure.admin.api.invocations.pool_wait import PoolWait
-from perdure.admin.api.invocations.running_steps import progress_of, report_of, worker_name
+from perdure.admin.api.invocations.running_steps import (
+    count_failures,
+    progress_of,
+    report_of,
+    worker_name,
+)
 from perdure.core.errors import JournalMismatch
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.engine.outcomes import OUTCOME_NAMES, outcome_of
@@ -412,8 +417,10 @@ def _running_step(
     text = f"{step} has been running{position} for {elapsed}"
     if limit := _clip(report.awaited_limit, _SHORT_CHARACTERS):
         text = f"{step} has been waiting{position} for {elapsed}: all slots of {limit} are in use"
-    elif report.has_waiting_steps:
-        text += ", and other steps are waiting for a slot of the same worker"
+    if report.attempt > 1:
+        text += f", and is on attempt {report.attempt}"
+    if report.has_waiting_steps and not limit:
+        text += "; other steps are waiting for a slot of the same worker"
     if (failure := report.failure) is not None:
         name, message = (_clip(each, _SHORT_CHARACTERS) for each in (failure.name, failure.message))
         text += f" ({name!r} has failed at least {failure.count} times: {message})"
@@ -432,7 +439,7 @@ def _running_step(
     values = [each.value for each in progress_of(report) if each.step == report.step]
     if values and facts.shows_progress:
         text += f"; progress: {_clip(values[0], _SHORT_CHARACTERS)}"
-    short = _clip(f"attempt {session.attempts}, {step}", _SHORT_CHARACTERS)
+    short = _clip(f"attempt {report.attempt or session.attempts}, {step}", _SHORT_CHARACTERS)
     return Reason(code="working", short=short, sentence=text, since=since)
 
 
@@ -482,10 +489,18 @@ def _no_worker(since: str) -> Reason:
 def _working(session: SessionStatistics, changed_at_ms: int, facts: ReasonInputs) -> Reason:
     started = format_time(session.last_start_at_ms)
     step = next((f", step {each.name!r}" for each in facts.waiting.awaited), "")
-    attempt = f"attempt {session.attempts} has been running since {started}{step}"
+    name = next((each.name or None for each in facts.waiting.awaited), None)
+    failures = count_failures(session.steps, name)
+    label = f"attempt {session.attempts}"
+    if step and session.attempts > 1:
+        label += " of the handler"  # the step has its own count
+    attempt = f"{label} has been running since {started}{step}"
+    if failures:
+        label = f"attempt {failures + 1}"
+        attempt += f" ({label})"
     active_at_ms = max(changed_at_ms, session.last_start_at_ms)
     if facts.now_ms - active_at_ms < SILENT_MS:
-        short = f"attempt {session.attempts}{step}"
+        short = f"{label}{step}"
         return Reason(code="working", short=short, sentence=attempt, since=started)
     since = format_time(active_at_ms)
     return Reason(
@@ -512,11 +527,12 @@ def _failing(session: SessionStatistics, changed_at_ms: int) -> Reason:
             since=since,
             next_at=at,
         )
+    attempt = count_failures(session.steps, failure.command_name) or session.attempts
     return Reason(
         code="failing",
-        short=_clip(f"attempt {session.attempts}: {message}", _SHORT_CHARACTERS),
+        short=_clip(f"attempt {attempt}: {message}", _SHORT_CHARACTERS),
         sentence=(
-            f"attempt {session.attempts} failed{_where(failure)}: {_clip(message)}; the next "
+            f"attempt {attempt} failed{_where(failure)}: {_clip(message)}; the next "
             f"attempt starts at {at}"
         ),
         since=since,

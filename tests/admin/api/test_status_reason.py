@@ -133,7 +133,7 @@ def facts(row: Invocation, **changes: object) -> ReasonInputs:
                 waiting=Waiting((AwaitedStep(kind="step", name="charge"),), 1),
             ),
             "working",
-            f"attempt 7 has been running since {format_time(2_500)}, step 'charge'",
+            f"attempt 7 of the handler has been running since {format_time(2_500)}, step 'charge'",
         ),
         (
             ReasonInputs(row=INVOKED, now_ms=2_500 + SILENT_MS, session=session()),
