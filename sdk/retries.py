@@ -2,7 +2,6 @@
 
 import msgspec
 
-from perdure.core.limits import STEP_WAIT_MS
 from perdure.sdk.errors import PauseForPeople, RetryLater
 from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seconds
 
@@ -70,17 +69,3 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 UNTIL_IT_WORKS = Retry()
-
-
-def tries_before(retry: Retry, attempts: int) -> int:
-    """Returns how often a step was attempted, given the invocation's number of earlier attempts.
-
-    The server only counts attempts of the invocation. The first of those retries the step for as
-    long as the delays are short, and each later one runs the step once.
-    """
-    if attempts == 0:
-        return 0
-    tries = 1
-    while retry.delay(tries) * 1000 <= STEP_WAIT_MS and retry.delay(tries + 1) > retry.delay(tries):
-        tries += 1
-    return tries + attempts - 1

@@ -18,7 +18,7 @@ from perdure.core.limits import (
 )
 from perdure.core.supervisor_link import request_replacement
 from perdure.proto.frames import MessageType
-from perdure.proto.step_reports import StepFailure
+from perdure.proto.step_reports import StepCrash, StepFailure
 from perdure.proto.supervision import RunningStep
 from perdure.sdk import strict_mode
 from perdure.sdk.api.current_step import running_step
@@ -40,7 +40,7 @@ from perdure.sdk.options import to_seconds
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.sizes import check_size
-from perdure.sdk.retries import TRIES_OF_MISTAKES, tries_before
+from perdure.sdk.retries import TRIES_OF_MISTAKES
 from perdure.sdk.runtime import shutdown, tracing
 from perdure.sdk.runtime.causes import (
     drop_failure,
@@ -52,7 +52,7 @@ from perdure.sdk.runtime.causes import (
 )
 from perdure.sdk.runtime.failures import CommandPlace, describe_error, encode_description, log_fault
 from perdure.sdk.runtime.invocation import Invocation
-from perdure.sdk.runtime.live_steps import KeptResult, LiveSteps
+from perdure.sdk.runtime.live_steps import KeptResult, LiveStep, LiveSteps
 from perdure.sdk.runtime.loop import DurableFuture, HandlerExecutor
 from perdure.sdk.runtime.slots import Limit
 from perdure.sdk.runtime.step_errors import encode_step_error
@@ -114,6 +114,7 @@ class StepExecution:
 
     # Class-level defaults, which most executions never change.
     started_at_ms = slot_taken_at_ms = 0
+    failed_attempts = 0  # including those in other processes
     give_up_at_ms = 0  # if its retry has a total time
     awaited_limit: Limit | None = None
     progress: bytes | None = None
@@ -195,8 +196,12 @@ class StepExecution:
     def start(self, invocation: Invocation) -> None:
         loop, live = asyncio.get_running_loop(), invocation.hold_live_steps()
         earlier = live.steps.get(self.completion)
-        if earlier is not None:
+        steps = invocation.steps
+        if earlier or steps.failed_attempts or steps.crash or steps.retried_commands:
+            self._inherit_failed_attempts(earlier)
+        if earlier is not None and (earlier.is_running or earlier.outcome is not None):
             if earlier.outcome is None:
+                earlier.failed_attempts = self.failed_attempts
                 cast("StepExecution", earlier)._adopt(invocation)
             else:
                 loop.call_soon(invocation.end_step, self.completion, earlier.outcome)
@@ -218,6 +223,32 @@ class StepExecution:
         if not is_quick or not self._context.run(self._end_at_once):
             self.started_at_ms = invocation.clock.now_ms()
             self._task = loop.create_task(self._run(), context=self._context)
+
+    def _inherit_failed_attempts(self, earlier: LiveStep | None) -> None:
+        """Continues the highest count that the server or this process has for the step."""
+        steps, counts = self._invocation.steps, [0]
+        stored = steps.failed_attempts.get(self.completion)
+        if stored is not None and stored.name == self.name:
+            self.failed_attempts = stored.count
+        if earlier is not None and earlier.name == self.name:
+            counts.append(earlier.failed_attempts)
+        if (crash := self._find_crash()) is not None:
+            counts.append(crash.attempts)
+        if self._number <= steps.retried_commands:
+            counts.append(self._start.retries)
+        if max(counts) > self.failed_attempts:
+            self._count_failure(max(counts))
+
+    def _find_crash(self) -> StepCrash | None:
+        crash = self._invocation.steps.crash
+        if crash is not None and (crash.completion, crash.name) == (self.completion, self.name):
+            return crash
+        return None
+
+    def _count_failure(self, attempt: int) -> None:
+        """Uses up the step's attempts up to this number."""
+        self.failed_attempts = max(self.failed_attempts, attempt)
+        self._invocation.on_failed_attempts(self)
 
     def _adopt(self, invocation: Invocation) -> None:
         """Hands this running execution over to a later attempt."""
@@ -311,7 +342,7 @@ class StepExecution:
         elif (live := self._live) is not None:
             # After an adoption, this object stands in for the one that ran.
             step = live.steps.get(self.completion)
-            if isinstance(step, StepExecution) and not step.is_running:
+            if isinstance(step, StepExecution) and (step is self or not step.is_running):
                 live.steps[self.completion] = KeptResult(step, live, loop)
 
     def forget(self) -> None:
@@ -327,7 +358,7 @@ class StepExecution:
         Returns False if the function failed or its result can't be serialized. A task then finishes
         handling this attempt.
         """
-        self._begin_try(tries_before(self._step.options.retry, self._start.retries) + 1)
+        self._begin_try(self.failed_attempts + 1)
         try:
             value = self._given()
         except KeyboardInterrupt:
@@ -378,24 +409,21 @@ class StepExecution:
         if self._is_cancelled:
             return
         self.outcome = outcome
-        if outcome is None:
-            self.forget()
-        elif self._invocation.is_over:
+        if self._invocation.is_over and (outcome is not None or self.failed_attempts):
             self.keep()
+        elif outcome is None:
+            self.forget()
         else:
             self._invocation.end_step(self.completion, outcome)
 
     async def _try_until_done(self) -> bytes | Failure | None:
         """Returns the result, or None if any further retry is left to the server."""
         options, retry = self._step.options, self._step.options.retry
-        tries = tries_before(retry, self._start.retries)
-        crash = self._invocation.steps.crash
-        if crash is not None and (crash.completion, crash.name) == (self.completion, self.name):
-            tries += crash.attempts
-            if self._fails_by_crashing and retry.tries is not None and tries >= retry.tries:
-                return self._give_up(tries, f"its process {crash.cause}")
+        crash = self._find_crash() if self.failed_attempts else None
+        if crash and self._fails_by_crashing and retry.tries and crash.attempts >= retry.tries:
+            return self._give_up(crash.attempts, f"its process {crash.cause}")
         while True:
-            tries += 1
+            tries = self.failed_attempts + 1
             raised: BaseException | None = None
             earlier_signals = shutdown.signal_count
             if self._early is None:
@@ -421,12 +449,13 @@ class StepExecution:
                     error = fault = self._ask_for_correction(error, tries)
                 is_last = is_last and not isinstance(fault, PauseForPeople | TasksUnsent)
                 subject = f"step {self.name} of {self._invocation.description}"
-                log_fault(subject, error, is_passing=tries == 1 and not is_last, is_last=is_last)
+                is_passing = tries == 1 and not is_last
+                log_fault(subject, error, is_passing=is_passing, is_last=is_last, attempt=tries)
                 self._invocation.on_step_error(fault)
                 if is_last:
                     return self._give_up(tries, name_error(fault), fault)
-                is_for_server = delay_s * 1000 > STEP_WAIT_MS or isinstance(fault, PauseForPeople)
-                is_for_server = is_for_server or self._invocation.journal.is_rate_limited
+                self._count_failure(tries)
+                is_for_server = isinstance(fault, PauseForPeople) or self._is_for_server(delay_s)
                 if is_for_server and self._invocation.steps.is_single:
                     self._fail_attempt(error, wait_s)
                     return None
@@ -456,6 +485,20 @@ class StepExecution:
         self.forget()
         self._invocation.stop()
         return True
+
+    def _is_for_server(self, delay_s: float) -> bool:
+        """Returns whether the server should schedule the retry that follows this delay."""
+        if self._invocation.journal.is_rate_limited:
+            return True
+        retry = self._step.options.retry
+        if self._start.attempts_report is None and retry.tries is not None:
+            # This server only counts the invocation's failures since its last new command.
+            steps, journal = self._invocation.steps, self._invocation.journal
+            if self.failed_attempts > 1 and 0 < steps.retried_commands < journal.last_command:
+                return False  # that count has just been reset
+            # If it will schedule any retry, it has to see all of them.
+            delay_s = max(delay_s, retry.delay(retry.tries - 1))
+        return delay_s * 1000 > STEP_WAIT_MS
 
     async def _wait_if_expired(self, error: BaseException) -> None:
         """Holds back a retry after the deadline, even if the server is slow to cancel the step."""
@@ -506,7 +549,7 @@ class StepExecution:
             invocation=self._start.name,
             completion=self.completion,
             name=self.name,
-            attempts=attempt.attempt - tries_before(retry, self._start.retries),
+            attempts=attempt.attempt,
             has_limit=self._fails_by_crashing,
             retry_ms=0 if attempt.is_last_attempt else round(retry.delay(attempt.attempt) * 1000),
         )

@@ -10,11 +10,13 @@ from typing import (
     Generic,
     ParamSpec,
     Protocol,
+    Self,
     TypeVar,
     overload,
 )
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from perdure.core.limits import STOP_GRACE_MS, STOP_GRACE_MS_MAX
 from perdure.sdk import strict_mode
@@ -120,6 +122,7 @@ class Step(Generic[P, R]):
     """
 
     is_awaited = True
+    _original: "Step[P, R] | None" = None  # of a step that ``using`` has returned
 
     def __init__(self, function: Callable[P, Any], options: StepOptions) -> None:
         self.options = options
@@ -145,16 +148,44 @@ class Step(Generic[P, R]):
     @property
     def function(self) -> Callable[P, Any]:
         """The underlying function."""
-        return self._function
+        return self._function if self._original is None else self._original.function
 
     @function.setter
     def function(self, function: Callable[P, Any]) -> None:
+        if self._original is not None:
+            self._original.function = function
+        self._set_function(function)
+
+    def _set_function(self, function: Callable[P, Any]) -> None:
         self._function = function
         self.is_coroutine_function = inspect.iscoroutinefunction(function)
         is_plain = not self.is_coroutine_function and not self.options.thread
         limits = self.options.timeout, self.options.stall_timeout, self.options.retry.total
         self.is_quick = is_plain and limits == (None, None, None) and self.options.once is None
         self.has_values = self.scope is not None or has_values(function)
+
+    def using(
+        self, *, retry: Retry | UnsetType = UNSET, timeout: Duration | UnsetType | None = UNSET
+    ) -> Self:
+        """Returns the step with different options, without affecting other calls of it.
+
+            await charge.using(retry=Retry(tries=2), timeout=5)(card, 990)
+
+        Args:
+            retry: Replaces the step's whole retry policy. Unchanged by default.
+            timeout: Replaces the timeout of each attempt. None removes it. Unchanged by default.
+        """
+        options = msgspec.structs.asdict(self.options)
+        if retry is not UNSET:
+            options["retry"] = retry
+        if timeout is not UNSET:
+            options["timeout"] = timeout
+        variant = object.__new__(type(self))
+        vars(variant).update(vars(self))
+        variant.options = StepOptions(**options)
+        variant._original = self._original or self
+        variant._set_function(self.function)
+        return variant
 
     def __repr__(self) -> str:
         return f"<step {self.name}>"
@@ -177,6 +208,7 @@ class Step(Generic[P, R]):
             return self
         bound = object.__new__(type(self))
         vars(bound).update(vars(self))
+        bound._original = None
         bound.function = vars(bound)["__wrapped__"] = self.function.__get__(instance, owner)
         if self.function is self.process_function:
             bound.process_function = bound.function
@@ -186,6 +218,8 @@ class Step(Generic[P, R]):
     def _record(
         self, invocation: Invocation, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> DurableFuture[R]:
+        if self._original is not None:
+            self._set_function(self._original.function)  # a test may have replaced it
         has_copies = self.has_values or bool(kwargs) or not ATOMS.issuperset(map(type, args))
         if has_copies:
             args = read_iterators(args, kwargs)

@@ -20,19 +20,27 @@ from perdure.proto.frames import MessageType, encode_frame
 from perdure.proto.step_reports import (
     NO_STEPS,
     REPORT,
+    FailedAttempts,
     StepProgress,
     StepReport,
     decode_report,
     encode_report,
 )
 from perdure.proto.worker_slots import RECALLED
-from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch, OutsideHandler, TerminalError
+from perdure.sdk.errors import (
+    AttemptOver,
+    Failure,
+    JournalMismatch,
+    OutsideHandler,
+    PauseForPeople,
+    TerminalError,
+)
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
 from perdure.sdk.protocol.journal import Journal, Notification, Start
 from perdure.sdk.protocol.output import ClosedOutput, Output
 from perdure.sdk.runtime.awaited import warn_of_unawaited
-from perdure.sdk.runtime.causes import drop_tracebacks
+from perdure.sdk.runtime.causes import drop_tracebacks, find_fault
 from perdure.sdk.runtime.failures import (
     FAILED,
     MISMATCH,
@@ -57,6 +65,10 @@ from perdure.sdk.source_location import find_raising_line
 LONG_TIMER_MS = 60_000
 # A handler that has waited for so long pauses, and frees its thread.
 THREAD_WAIT_MS = 1_000
+# Each report of failed attempts is a record in the log. After a burst of this many, an attempt of
+# the invocation sends one per interval.
+COUNT_REPORTS_BURST = 10
+COUNT_REPORT_INTERVAL_MS = 1_000
 
 
 Read = Callable[[Notification], Any]
@@ -77,6 +89,8 @@ class Invocation:
     _report_timer: asyncio.Handle | None = None
     _report_due_at = inf  # uvloop's handles for delays below 1 ms have no `when`
     _progress_sent_at = -inf
+    _counts_due_at = -inf  # of the latest report of failed attempts, if there were no bursts
+    _is_count_due = False
     _long_timer = -1  # the completion id of the latest one
     part_seed: int | None = None  # overrides the random seed in the Start message
     part_id = b""  # overrides the invocation's id in awakeables
@@ -223,7 +237,9 @@ class Invocation:
             return
         if not self.steps.end(completion, result):
             return
-        if self._reported is not NO_STEPS:
+        if self.steps.failed_attempts and self.steps.are_running:
+            self._report_counts()  # in a large gather, the report lists many steps
+        elif self._reported is not NO_STEPS:
             self._add_report()
         if self._is_driving:
             return
@@ -245,6 +261,8 @@ class Invocation:
             self._postponed.append(partial(self.fail_step, completion, error, delay_s, command))
             return
         if self.steps.fail(completion):
+            if isinstance(find_fault(error), PauseForPeople):  # the corrected step starts over
+                self.steps.failed_attempts.pop(completion, None)
             self._fail(encode_error(error, self.payloads, delay_s, command))
             self._flush()
 
@@ -301,10 +319,15 @@ class Invocation:
         """Tells the server which steps are running here, if it accepts reports and that changed."""
         steps, start = self.steps, self.journal.start
         is_open = not self.is_over or steps.are_stopping
-        if start is None or start.step_report is None or not is_open or not self.runs_steps:
+        if start is None or not is_open or not self.runs_steps:
             return
-        now_ms = self.clock.now_ms()
-        report = make_report(steps.live, steps.progress, now_ms, is_failing)
+        now_ms, counts = self.clock.now_ms(), tuple(steps.failed_attempts.values())
+        if start.step_report is not None:
+            report = make_report(steps.live, steps.progress, counts, now_ms, is_failing)
+        elif start.attempts_report is not None:
+            report = StepReport(failed_attempts=counts)
+        else:
+            return
         if report.step and not report.is_lasting:
             self._report_later((report.since_ms + STEP_LASTING_MS - now_ms) / 1000)
         is_held = steps.are_stopping or self.loop.is_paused  # the journal's output is held back
@@ -324,6 +347,13 @@ class Invocation:
         if now >= self._progress_sent_at:  # or a report is due already
             self._progress_sent_at = max(now, self._progress_sent_at + STEP_PROGRESS_MS / 1000)
             self._report_later(self._progress_sent_at - now)
+
+    def on_failed_attempts(self, step: LiveStep) -> None:
+        """Notes how many attempts of a step have failed, which the next report carries."""
+        if self.start.attempts_report is not None and not self.is_over:
+            count = FailedAttempts(step.completion, step.name, step.failed_attempts)
+            self.steps.failed_attempts[step.completion] = count
+            self._report_counts()
 
     def on_steps_stopped(self) -> None:
         """Releases everything that was held back while cancelled steps were ending."""
@@ -569,11 +599,25 @@ class Invocation:
             for step in [*self.hold_live_steps().steps.values()]:
                 if step.history[0] != start.seed:  # it belongs to an earlier run
                     step.cancel()
-        if start.step_report:
-            recorded = decode_report(start.step_report)
+        if start.retries and start.attempts_report is None:
+            self.steps.retried_commands = self.journal.commands_to_replay
+        if report := start.step_report or start.attempts_report:
+            recorded = decode_report(report)
+            self.steps.failed_attempts = {
+                each.completion: each for each in recorded.failed_attempts
+            }
             self.steps.progress = {each.completion: each for each in recorded.progress}
             self.steps.crash = recorded.crash
             self._reported = _OUTDATED
+
+    def _report_counts(self) -> None:
+        """Schedules a report of the failed attempts, within the rate limit for such reports."""
+        now, interval = self.clock.monotonic(), COUNT_REPORT_INTERVAL_MS / 1000
+        if not self._is_count_due:
+            earliest = now - (COUNT_REPORTS_BURST - 1) * interval
+            self._counts_due_at = max(self._counts_due_at + interval, earliest)
+            self._is_count_due = True
+            self._report_later(max(self._counts_due_at - now, 0))
 
     def _report_later(self, seconds: float) -> None:
         loop, timer = self.loop.outer, self._report_timer
@@ -585,7 +629,7 @@ class Invocation:
         self._report_timer = loop.call_later(seconds, self._on_report_due)
 
     def _on_report_due(self) -> None:
-        self._report_timer = None
+        self._report_timer, self._is_count_due = None, False
         self.report_steps()
 
     def _detach(self) -> None:
@@ -660,6 +704,9 @@ class Invocation:
         self._completions_before = self.journal.last_completion
         if completion is not None:
             found = self.steps.complete(completion, notification)
+            if completion in self.steps.failed_attempts:
+                del self.steps.failed_attempts[completion]
+                self._report_counts()
             receive = self._results.pop(completion, None)
             if receive is not None:
                 self.add_to_history(completion, found.content)

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Protocol
 
 from perdure.core.limits import STEP_LASTING_MS
-from perdure.proto.step_reports import StepFailure, StepProgress, StepReport
+from perdure.proto.step_reports import FailedAttempts, StepFailure, StepProgress, StepReport
 from perdure.sdk.errors import Failure
 from perdure.sdk.runtime.slots import Limit
 
@@ -24,6 +24,7 @@ class LiveStep(Protocol):
     slot_taken_at_ms: int  # 0 unless it had to wait for its slot
     awaited_limit: Limit | None
     failure: StepFailure | None
+    failed_attempts: int
     history: tuple[int, int]  # what the handler had received when it called the step
     outcome: bytes | Failure | None
 
@@ -143,7 +144,8 @@ class LiveSteps:
 class KeptResult:
     """Replaces a finished step until a later attempt records its result, for a limited time.
 
-    Unlike the step, it refers neither to the arguments nor to the attempt that has ended.
+    Unlike the step, it refers neither to the arguments nor to the attempt that has ended. Without
+    an outcome, it only holds the count of failed attempts, which the server may have missed.
     """
 
     is_running = is_queued = False
@@ -154,7 +156,7 @@ class KeptResult:
     def __init__(self, step: LiveStep, live: LiveSteps, loop: asyncio.AbstractEventLoop) -> None:
         self.completion, self.name, self.history = step.completion, step.name, step.history
         self.invocation_id, self.started_at_ms = step.invocation_id, step.started_at_ms
-        self.outcome = step.outcome
+        self.outcome, self.failed_attempts = step.outcome, step.failed_attempts
         self.blocked_limits: list[Limit] = []
         self._live = live
         loop.call_later(STEP_RESULT_KEPT_MS / 1000, _expire, weakref.ref(self))
@@ -166,7 +168,11 @@ class KeptResult:
 
 
 def make_report(
-    live: LiveSteps | None, progress: dict[int, StepProgress], now_ms: int, is_failing: bool
+    live: LiveSteps | None,
+    progress: dict[int, StepProgress],
+    counts: tuple[FailedAttempts, ...],
+    now_ms: int,
+    is_failing: bool,
 ) -> StepReport:
     """Returns the report for the server.
 
@@ -178,11 +184,13 @@ def make_report(
         running = [*live.stopping, *(step for step in steps if step.is_running)]
     values = tuple(progress.values())
     if live is None or not running:
-        return StepReport(is_lasting=bool(values), progress=values)
+        return StepReport(
+            is_lasting=bool(values or counts), progress=values, failed_attempts=counts
+        )
     oldest = min(running, key=lambda step: (step.awaited_limit is not None, step.started_at_ms))
     is_stopping = bool(live.stopping)
     is_old = now_ms - min(step.started_at_ms for step in running) >= STEP_LASTING_MS
-    is_lasting = is_old or is_stopping or is_failing or bool(values)
+    is_lasting = is_old or is_stopping or is_failing or bool(values or counts)
     failure = next((step.failure for step in running if step.failure is not None), None)
     since_ms, awaited = oldest.slot_taken_at_ms or oldest.started_at_ms, oldest.awaited_limit
     return StepReport(
@@ -194,6 +202,8 @@ def make_report(
         failure,
         awaited_limit=str(awaited or ""),
         has_waiting_steps=any(step.awaited_limit is not None for step in running),
+        failed_attempts=counts,
+        attempt=oldest.failed_attempts + 1,
     )
 
 

@@ -5,7 +5,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
 
 from perdure.core.limits import STEPS_AT_ONCE_MAX
-from perdure.proto.step_reports import StepCrash, StepProgress
+from perdure.proto.step_reports import FailedAttempts, StepCrash, StepProgress
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.journal import Journal, Notification
@@ -49,11 +49,16 @@ class StepTable:
     """Steps by their completion id."""
 
     crash: StepCrash | None = None  # in an earlier attempt
+    # If the server doesn't store failed attempts, its retry count stands in for them. It applies
+    # to the steps among this many recorded commands, because every new command resets it.
+    retried_commands = 0
 
     def __init__(self, journal: Journal) -> None:
         self.streams = AttemptStreams()
         self.live: LiveSteps | None = None  # from the first step on, or inherited
         self.progress: dict[int, StepProgress] = {}  # of unfinished steps
+        # A count outlasts its step until the result is recorded, because that result can be lost.
+        self.failed_attempts: dict[int, FailedAttempts] = {}
         self._journal = journal
         self._new: dict[int, Step] = {}
         self._held: dict[int, Step] = {}  # by the completion id of their announcement
@@ -135,6 +140,7 @@ class StepTable:
         if self._journal.is_ended:
             return  # a step outlives its attempt
         self.progress.pop(completion, None)
+        self.failed_attempts.pop(completion, None)
         self._new.pop(completion, None)
         self._held.pop(completion - 1, None)
         self._running.pop(completion, None)

@@ -37,9 +37,7 @@ NOT_GENERATED = {
     "call.host": "needs workers on several hosts: see tests/sdk/test_named_hosts.py",
     "step.final": _ONE_STEP,
     "step.name": _ONE_STEP,
-    "step.retry": _ONE_STEP,
     "step.stall_timeout": _ONE_STEP,
-    "step.timeout": _ONE_STEP,
     "step.once": _REAL_TIME,
     "step.process": _REAL_TIME,
     "step.thread": _REAL_TIME,
@@ -83,7 +81,10 @@ def generated() -> set[str]:
         declared=[
             name for options in (*by_handler, program.workflow_options(setup)) for name in options
         ],
-        step=[name for name, value in step_options.items() if value != defaults[name]],
+        step=[
+            *(name for name, value in step_options.items() if value != defaults[name]),
+            *program.step_options(s.Exhaust(1)),
+        ],
         call=call_options,
         client=["codec"],
         erase=["labels", "objects"],  # Erase

@@ -31,6 +31,7 @@ FEATURES = {
     "call": Feature(0.2),
     "send": Feature(),
     "gate": Feature(0.25),
+    "exhaust": Feature(),
     "saga": Feature(0.25),
     "timeout": Feature(),
     "continue": Feature(0.4),
@@ -193,6 +194,7 @@ class _Generator:
             (0.3, lambda: s.Sleep(dice.choice(_SECONDS))),
             (has("catch"), lambda: s.Sleep(8, catches_cancellation=True)),
             (has("gate"), lambda: s.Gate(token())),
+            (1.5 * has("exhaust"), self._exhaust),
             (has("awakeable"), lambda: s.Ask(token())),
             (has("signal") / 2, lambda: s.Receive(token())),
             (has("stream"), lambda: s.Publish(token())),
@@ -207,6 +209,12 @@ class _Generator:
 
     def _saga(self, block: _Position) -> s.Compensated:
         return s.Compensated(self._token(), self._body(block, 2), self._dice.random() < 0.5)
+
+    def _exhaust(self) -> s.Exhaust:
+        dice = self._dice
+        return s.Exhaust(
+            self._token(), dice.randint(1, 4), dice.choice((0.2, 2)), dice.randint(1, 2)
+        )
 
     def _work(self) -> s.Work:
         return s.Work(

@@ -4,7 +4,7 @@ An invariant yields a verdict for each case to which its sentence applies, and s
 the manual excuses. The number of verdicts shows how often a run really put it to the test.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from itertools import combinations, takewhile
 from math import inf
@@ -169,6 +169,26 @@ def steps_run_once(history: History) -> Verdicts:
     for (token, key), count in counts.items():
         if not history.is_deleted(history.site_of(token)):
             yield count == 1, (token, key)
+
+
+@invariant(
+    "A step that keeps failing gets all its attempts, whatever other steps do. Without faults, it "
+    "gets no more than that, and they are numbered consecutively."
+)
+def steps_count_their_attempts(history: History) -> Verdicts:
+    for token, operation in history.tree.operations.items():
+        if not isinstance(operation, s.Exhaust):
+            continue
+        by_step = defaultdict[str, list[int]](list)
+        for event in history.find(Kind.ATTEMPTED, token=token):
+            by_step[event.detail[0]].append(event.detail[1])
+        expected = [*range(1, operation.tries + 1)]
+        if history.find(Kind.EXHAUSTED, token=token):
+            complete = sum(set(numbers) == set(expected) for numbers in by_step.values())
+            yield complete >= operation.steps, (operation, dict(by_step))
+        if not history.has_faults and not history.is_deleted(history.site_of(token)):
+            for numbers in by_step.values():
+                yield numbers == expected[: len(numbers)], (operation, numbers)
 
 
 @invariant(

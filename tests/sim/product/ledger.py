@@ -20,6 +20,7 @@ class Kind(StrEnum):
     RETURNED = auto()  # the stream messages that the invocation has published
     RAISED = auto()  # the message of the terminal error
     SENT = auto()  # (the invocation is the one that was started)
+    EXHAUSTED = auto()  # (all steps of the operation have run out of attempts)
     SAGA_BEGAN = auto()
     SAGA_ENDED = auto()  # (it succeeded, or ran all compensations)
     AWAITS_SIGNAL = auto()
@@ -28,6 +29,7 @@ class Kind(StrEnum):
 
     # Steps record these.
     ASKED = auto()  # the id of an awakeable
+    ATTEMPTED = auto()  # the step's idempotency key, and its attempt number
     GATE_FAILED = auto()  # the step's idempotency key
     GATE_PASSED = auto()  # the step's idempotency key
     NOTIFIED = auto()  # (the invocation is the one that a hook reported as failed)

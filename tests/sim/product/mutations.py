@@ -199,6 +199,12 @@ _STEPS = [
         _scenario(_handler(s.Work(2), s.Sleep(10), s.Work(3, seconds=1))),
     ),
     Mutation(
+        "steps-count-their-attempts",
+        "failed attempts are reported to the server",
+        patch.object(Invocation, "on_failed_attempts", _nothing),
+        _scenario(_handler(s.Exhaust(2, 2, 0.2), s.Exhaust(3, 3, 2), s.Exhaust(4, 3, 2, steps=2))),
+    ),
+    Mutation(
         "steps-stop-with-their-invocation",
         "a kill stops running steps",
         _without_cell("on_end", "running steps"),

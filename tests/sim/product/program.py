@@ -118,6 +118,19 @@ async def work(operation: s.Work, secret: str) -> str:
 
 
 @step
+async def fail(token: int, secret: str) -> None:
+    id, key = _identify_step()
+    _worlds[-1].ledger.record(Kind.ATTEMPTED, token, id, (key, perdure.current_step().attempt))
+    raise OSError(secret)
+
+
+def step_options(operation: s.Exhaust) -> dict[str, Any]:
+    """Returns the options for ``using``."""
+    retry = perdure.Retry(tries=operation.tries, first=operation.delay, factor=1)
+    return {"retry": retry, "timeout": 60}
+
+
+@step
 async def gate(token: int, tenant: str, secret: str) -> None:
     world = _worlds[-1]
     is_fixed = tenant in world.fixed_tenants
@@ -193,6 +206,8 @@ class _Interpreter:
                 await asyncio.sleep(1)  # so that the step starts
             case s.Work():
                 await self._work(operation)
+            case s.Exhaust():
+                await self._exhaust(operation)
             case s.Gate(token):
                 await gate(token, job.tenant, job.secret)
             case s.Sleep(seconds, catches_cancellation):
@@ -226,6 +241,12 @@ class _Interpreter:
 
     async def _work(self, operation: s.Work) -> None:
         await work(operation, self._job.secret)
+
+    async def _exhaust(self, operation: s.Exhaust) -> None:
+        limited = fail.using(**step_options(operation))
+        calls = [limited(operation.token, self._job.secret) for _ in range(operation.steps)]
+        await asyncio.gather(*calls, return_exceptions=True)
+        _record(Kind.EXHAUSTED, operation.token)
 
     async def _await_approval(self, token: int) -> None:
         if self._job.is_approved:

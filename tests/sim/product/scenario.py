@@ -29,6 +29,15 @@ class Work(Value):
     in_background: bool = False  # the handler doesn't await it
 
 
+class Exhaust(Value):
+    """Runs concurrent steps that fail on each of their ``tries`` attempts, and carries on."""
+
+    token: int
+    tries: int = 2
+    delay: float = 0  # before each retry. The server schedules those that exceed a second
+    steps: int = 1
+
+
 class Gate(Value):
     """Runs a step that fails with a terminal error until the operator has fixed its bug."""
 
@@ -123,7 +132,7 @@ class Call(Value):
 
 Operation = (
     Work | Gate | Sleep | Ask | Receive | Approval | Store | Publish | Continue | Timeout
-    | Compensated | Call
+    | Compensated | Call | Exhaust
 )  # fmt: skip
 Operations = tuple[Operation, ...]
 
