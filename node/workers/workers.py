@@ -168,7 +168,11 @@ class Workers:
     def stop_steps(
         self, worker: Worker, invocation: InvocationId, done: Callable[[], None]
     ) -> None:
-        self._run(self._stop_steps(worker, invocation), done)
+        # A worker that has just begun to drain is about to reconnect. Until then it will seem to
+        # have left, because aborting the attempt may close its last connection.
+        is_absent = self.state_of(worker, CONNECTED_RETURN_MS) is WorkerState.ABSENT
+        returns_by = self._clock.monotonic() + (CLAIMS_WAIT_MS / 1000 if is_absent else 0)
+        self._run(self._stop_steps(worker, invocation, returns_by), done)
 
     def subscribe(self, on_claims: OnClaims, done: Callable[[], None]) -> None:
         self._subscribers.append(on_claims)
@@ -342,12 +346,14 @@ class Workers:
         for on_claims in [*subscribers]:
             on_claims(worker, claims)
 
-    async def _stop_steps(self, worker: Worker, invocation: InvocationId) -> None:
+    async def _stop_steps(
+        self, worker: Worker, invocation: InvocationId, returns_by: float
+    ) -> None:
         """Returns once the steps have ended, or the worker is gone or frozen."""
         deadline = self._clock.monotonic() + (STOP_GRACE_MS_MAX + CONNECTED_RETURN_MS) / 1000
         while self._clock.monotonic() < deadline:
             state = self.state_of(worker, CONNECTED_RETURN_MS)
-            if state is WorkerState.GONE:
+            if state is WorkerState.GONE and self._clock.monotonic() >= returns_by:
                 return
             if state is WorkerState.PRESENT and await self._request_stop(worker, invocation):
                 return

@@ -140,7 +140,7 @@ class Connector:
         """
         self._is_draining = True
         self._connections = {}
-        if is_draining and self._endpoint.has_running_steps:
+        if is_draining:
             self._wake_tasks()
         else:
             self._set_nodes([])
@@ -162,6 +162,9 @@ class Connector:
             is_changed.clear()
             if node in self._nodes_with_capacity():
                 await is_changed.wait()
+                continue
+            if self._is_draining and not self._endpoint.has_running_steps:
+                await asyncio.sleep(_DELAY_MIN_S)  # an attempt in transit may still start one
                 continue
             try:
                 await self._connect(node)

@@ -125,19 +125,17 @@ class Endpoint:
         """
         self._is_stopping = True
         server: HttpServer | None = vars(self).get("server")
-        drained: list[ServerConnection] = []
-        if server is not None:
-            drained += server.connections
-            server.drain()
+        drained = self._drain(server)
         self._offers.answer_all()
         for attempt in [*self._attempts]:
             attempt.invocation.end_input()
-        if self.on_drain is not None:
-            self.on_drain(True)
         with suppress(TimeoutError):
             async with asyncio.timeout(None if grace_s == inf else grace_s):
                 await self._wait_for_attempts_in_transit(drained)
-                await self._wait_until_idle()
+                while self._is_busy:
+                    await self._wait_until_idle()
+                    # A worker has reconnected in the meantime, and may get more attempts.
+                    await self._wait_for_attempts_in_transit(self._drain(server))
         # Cancel while still connected, or the server would assume that the steps have already
         # stopped.
         if self.is_worker:
@@ -160,6 +158,20 @@ class Endpoint:
         """True if there is no attempt, and no step or result that a later one could adopt."""
         return not self._attempts and not self._app.live_steps
 
+    @property
+    def _is_busy(self) -> bool:
+        return bool(self._attempts) or (self.is_worker and self.has_running_steps)
+
+    def _drain(self, server: "HttpServer | None") -> "list[ServerConnection]":
+        """Stops accepting requests on the current connections, and returns them."""
+        drained: list[ServerConnection] = []
+        if server is not None:
+            drained += server.connections
+            server.drain()
+        if self.on_drain is not None:
+            self.on_drain(True)
+        return drained
+
     async def _wait_for_attempts_in_transit(self, drained: "list[ServerConnection]") -> None:
         """Waits for attempts that the server sent before it learned of the shutdown."""
         with suppress(TimeoutError):
@@ -168,7 +180,7 @@ class Endpoint:
                     await asyncio.sleep(_CLOSE_POLL_S)
 
     async def _wait_until_idle(self) -> None:
-        while self._attempts or (self.is_worker and self.has_running_steps):
+        while self._is_busy:
             if self._attempts:
                 self._is_idle.clear()
                 await self._is_idle.wait()
