@@ -242,6 +242,8 @@ class StepOwners:
             is_gone = self.workers.state_of(steps.worker, CONNECTED_RETURN_MS) is WorkerState.GONE
             owner = None if is_gone else steps.worker.id
         if owner is None and isinstance(row, Invoked):
+            if row.session > self._takeover_lsn and self.is_waiting_for_stop(invocation, row):
+                return  # the steps are those of an interrupted run, so its rerun may go anywhere
             claimed = RunningSteps(worker, steps.report if steps is not None else b"")
             self._owners[invocation] = _Owner(
                 claimed, is_recorded=self._is_recorded(invocation, row)
