@@ -463,6 +463,8 @@ class InvocationSession:
             self.waiting_steps = WaitingSteps(self, self._attempt, self._owners.workers)
         if self.waiting_steps is not None:
             self.waiting_steps.on_report(report)
+        if self._is_winding_down:
+            self._loop.call_soon(self._restart_if_cancelled)
 
     def _on_step_failure(self, step_failure: StepFailure | None) -> None:
         self._step_failure, self._step_failed_at_ms = step_failure, self.ports.clock.now_ms()
@@ -552,7 +554,9 @@ class InvocationSession:
         """
         if self._attempt is not None:
             self._attempt.journal_grew(journal_length)
-            if self._attempt.is_request_closed_mid_step and not self._is_winding_down:
+            if self._is_winding_down:
+                self._restart_if_cancelled()
+            elif self._attempt.is_request_closed_mid_step:
                 # The next attempt adopts the step and gets the entry.
                 self.abort_attempt(retry_ms=0.0)
         elif self._has_missed_entries(journal_length) and self.lacks_worker_slot:
@@ -564,6 +568,15 @@ class InvocationSession:
                 self._wait_until(0.0)
             else:
                 self.retry_now()
+
+    def _restart_if_cancelled(self) -> None:
+        """Replaces an attempt that is winding down, if its step would miss a cancellation."""
+        attempt = self._attempt
+        if attempt is None or not attempt.is_request_closed_mid_step or self._is_pausing():
+            return
+        signal_index = cancelled_at(self.ports.store, self.id)
+        if signal_index is not None and signal_index >= attempt.protocol.cursor:
+            self.abort_attempt(retry_ms=0.0)
 
     def can_send(self) -> bool:
         """Returns whether the attempt may send to the service now.
