@@ -279,6 +279,12 @@ class StepExecution:
         task.cancel()
         live.remove(self)
 
+    def when_ended(self, callback: Callable[[], None]) -> None:
+        if self._task is None:
+            callback()
+        else:
+            self._task.add_done_callback(lambda _: callback())
+
     def _interrupt(self, live: LiveSteps, task: "asyncio.Task[None]") -> None:
         task.add_done_callback(partial(self._on_stopped, live))
         if self._attempt is None or not self._attempt.stop(asyncio.CancelledError()):

@@ -50,6 +50,8 @@ class LiveStep(Protocol):
 
     def cancel(self) -> None: ...
 
+    def when_ended(self, callback: Callable[[], None]) -> None: ...
+
 
 class Attempt(Protocol):
     """The attempt that an invocation's steps currently belong to."""
@@ -73,11 +75,13 @@ Registry = dict[bytes, "LiveSteps"]
 class LiveSteps:
     """The live steps of one invocation. It stays in its registry while anything may need them."""
 
-    __slots__ = ("_id", "_on_stopped", "_registry", "attempt", "steps", "stopping")
+    __slots__ = ("_id", "_on_stopped", "_registry", "attempt", "steps", "stopping", "unattended")
 
     def __init__(self, registry: Registry, id: bytes) -> None:
         self.steps: dict[int, LiveStep] = {}  # by completion id
         self.stopping: list[LiveStep] = []  # cancelled, but their functions haven't ended
+        # These run on after the handler has ended. A kill can still overtake its result.
+        self.unattended: dict[LiveStep, None] = {}
         self.attempt: Attempt | None = None
         self._on_stopped: list[Callable[[], None]] = []
         self._registry, self._id = registry, id
@@ -97,13 +101,15 @@ class LiveSteps:
         """Called when an attempt is over. ``is_finished``: no other attempt will follow."""
         if self.attempt is attempt:
             self.attempt = None
-            if is_finished:
-                self.steps.clear()  # steps that the handler never awaited run on unattended
+            while is_finished and self.steps:
+                _, step = self.steps.popitem()
+                self.unattended[step] = None
+                step.when_ended(partial(self._on_unattended_end, step))
             self._leave_if_empty()
 
     def stop_all(self, done: Callable[[], None]) -> None:
         """Cancels all steps, and calls back once they have ended or been abandoned."""
-        for step in [*self.steps.values()]:
+        for step in [*self.steps.values(), *self.unattended]:
             step.cancel()
         if self.attempt is not None:
             self.attempt.stop()
@@ -136,8 +142,14 @@ class LiveSteps:
         else:
             self._leave_if_empty()
 
+    def _on_unattended_end(self, step: LiveStep) -> None:
+        del self.unattended[step]
+        if self.attempt is None:
+            self._leave_if_empty()
+
     def _leave_if_empty(self) -> None:
-        if not self.steps and not self.stopping and self._registry.get(self._id) is self:
+        is_empty = not (self.steps or self.stopping or self.unattended)
+        if is_empty and self._registry.get(self._id) is self:
             del self._registry[self._id]
 
 
@@ -165,6 +177,9 @@ class KeptResult:
         self._live.remove(self)
 
     withdraw = cancel
+
+    def when_ended(self, callback: Callable[[], None]) -> None:
+        callback()
 
 
 def make_report(

@@ -113,3 +113,38 @@ def test_running_step_is_taken_over() -> None:
 
     asyncio.run(run())
     assert done == [1]
+
+
+@pytest.mark.parametrize("is_killed", [True, False])
+def test_step_that_outlives_its_handler_can_be_stopped_until_it_ends(is_killed: bool) -> None:
+    began, may_end, finished = asyncio.Event(), asyncio.Event(), list[bool]()
+
+    @step
+    async def linger() -> None:
+        began.set()
+        await may_end.wait()
+        finished.append(True)
+
+    @Service("Background", elsewhere=True).handler
+    async def main() -> None:
+        linger()
+        await asyncio.sleep(1)
+
+    async def run() -> None:
+        registry = dict[Any, Any]()
+        invocation = Invocation(main.run, 7, Sink(), SystemClock(), live_steps=registry)
+        start = wire.data(1, bytes(24)) + wire.text(2, "inv_1") + wire.number(3, 1)
+        entries = encode_frame(MessageType.START, start) + encode_frame(0x400, wire.value(14, b""))
+        loop = asyncio.get_running_loop()
+        loop.call_soon(invocation.feed, entries)
+        await began.wait()
+        timer = wire.number(1, 2) + wire.data(4, b"")
+        loop.call_soon(invocation.feed, encode_frame(MessageType.SLEEP_COMPLETION, timer))
+        await wait_until(lambda: invocation.has_ended)
+        if is_killed:
+            registry[bytes(24)].stop_all(lambda: None)
+        may_end.set()
+        await wait_until(lambda: not registry)
+
+    asyncio.run(run())
+    assert finished == ([] if is_killed else [True])
