@@ -190,6 +190,8 @@ class Monitor:
             durable_lsn = self._durable.get((life.machine.name, number), 0)
             if led.processor.store.durable_lsn < durable_lsn:
                 self._report(f"I-26: {life.machine.name} lost durable records up to {durable_lsn}")
+            # The previous process may have died after a flush, but before reporting it.
+            self.on_durable(life, led.processor)
 
     def on_forgotten(self, life: "ClusterLife", partition: int) -> None:
         """A partition's tables are about to be replaced."""

@@ -6,6 +6,7 @@ failures. ``SEED=17 make sim`` runs a single one.
 
 from collections import Counter
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from tests.sim import cluster_run
@@ -126,6 +127,16 @@ def test_monitor_ignores_real_nodes_of_other_tests() -> None:
             stored = ReplicaCore(member).store(Store(2, 0, 1, incarnation, 0, 0, (b"a",)))
             assert isinstance(stored, Frame)
     monitor.raise_violation()
+
+
+def test_monitor_counts_a_flush_that_a_crash_left_unreported() -> None:
+    monitor, life, processor = Monitor(), Mock(), Mock(partition=0)
+    life.host.partitions = [Mock(processor=processor)]
+    processor.store.durable_lsn = 4
+    monitor.on_durable(life, processor)
+    processor.store.durable_lsn = 5
+    monitor.on_boot(life)
+    assert monitor._durable == {(life.machine.name, 0): 5}
 
 
 @pytest.mark.slow
