@@ -214,8 +214,9 @@ class _Interpreter:
                 with suppress(*[asyncio.CancelledError] * catches_cancellation):
                     await asyncio.sleep(seconds)
             case s.Ask(token):
-                self._awakeables.append(perdure.awakeable(str))
-                await ask(token, self._awakeables[-1].id)
+                awakeable = perdure.awakeable(str)
+                await ask(token, awakeable.id)
+                self._awakeables.append(awakeable)  # If the step times out, nobody will answer.
             case s.Receive(token):
                 _record(Kind.AWAITS_SIGNAL, token)
                 await perdure.signal(signal_name(token), str)
