@@ -16,9 +16,10 @@ from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import commands
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.protocol.wire import FAILURE
-from perdure.sdk.runtime.awaited import watch_value
+from perdure.sdk.runtime.awaited import guard_future, watch_value
 from perdure.sdk.runtime.invocation import Invocation, current
 from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.results import read_result, read_signal
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
@@ -98,6 +99,7 @@ def awakeable(kind: type[T]) -> Awakeable[T]:
     made.id = f"sign_1{urlsafe_b64encode(raw).decode().rstrip('=')}"
     read = partial(read_signal, codec_for(kind, Use.SIGNAL), f"awakeable {made.id}")
     invocation.expect_signal_into(made, read)
+    guard_future(made, "an awakeable")
     return made
 
 
@@ -162,6 +164,7 @@ def signal(name: str, kind: type[T]) -> "DurableFuture[T]":
     return made
 
 
+@guarded
 async def stream(*messages: Any, name: str = "") -> None:
     """Publishes messages to the invocation's stream from a handler.
 
@@ -209,6 +212,7 @@ def now() -> datetime:
     return datetime.fromtimestamp(int(recorded) / 1000, UTC)
 
 
+@guarded
 async def sleep_until(moment: datetime) -> None:
     """Sleeps until a given time, using a durable timer that survives restarts.
 

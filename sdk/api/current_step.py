@@ -4,10 +4,11 @@ import asyncio
 import json
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 from uuid import uuid4
+from weakref import WeakKeyDictionary, ref
 
 from perdure.core.limits import STEP_PROGRESS_BYTES_MAX
 from perdure.sdk.errors import OutsideStep
@@ -35,6 +36,7 @@ class CurrentStep:
     attempt = 1
     is_last_attempt = False
     is_cancelled = False
+    _is_over = False
     _awaited_invocations = 0
     _key = ""
     _last_progress: bytes | None = None
@@ -98,6 +100,12 @@ class CurrentStep:
 
 
 running_step: ContextVar[CurrentStep | None] = ContextVar("running_step", default=None)
+stand_in: ContextVar[CurrentStep | None] = ContextVar("stand_in", default=None)
+"""What ``current_step()`` returns in a step that was called directly."""
+starters: "WeakKeyDictionary[threading.Thread, ref[CurrentStep]]" = WeakKeyDictionary()
+"""The step that started each thread. See ``step_threads``."""
+executing = set[Any]()
+"""The steps whose functions are running in this process."""
 
 
 def current_step() -> CurrentStep:
@@ -114,12 +122,48 @@ def current_step() -> CurrentStep:
     If you call the step outside a handler, for example in a unit test, it is never cancelled and
     its progress is discarded.
 
+    It also works in jobs that the step submits to a ``ThreadPoolExecutor``. For any other thread,
+    call it in the step and pass the result to the thread.
+
     Raises:
-        OutsideStep: It was called from a handler rather than from a step.
+        OutsideStep: It was called from a handler, or from a thread whose step is unknown.
     """
     if is_in_handler():
         raise OutsideStep("current_step() works only inside a step, not in the handler itself")
-    return running_step.get() or CurrentStep()
+    if (step := running_step.get()) is not None:
+        return step
+    starter = find_starter()
+    if starter is None or type(starter) is CurrentStep:  # no real step has started this thread
+        if (step := stand_in.get() or starter) is not None:
+            return step
+        if not executing or threading.current_thread() is threading.main_thread():
+            return CurrentStep()
+    raise OutsideStep(
+        "current_step() can't tell which step this thread works for. Call `this = current_step()` "
+        "in the step and pass `this` to the thread, or run the thread's function with "
+        "`contextvars.copy_context().run`"
+    )
+
+
+def find_starter() -> CurrentStep | None:
+    """Returns the step that started this thread, unless it has finished in the meantime."""
+    reference = starters.get(threading.current_thread())
+    step = reference() if reference is not None else None
+    return step if step is not None and (step.is_cancelled or not step._is_over) else None
+
+
+class DirectCall:
+    """Provides the stand-in while a step runs without a handler.
+
+    This is a class because ``contextmanager`` fails on frozen exceptions.
+    """
+
+    def __enter__(self) -> None:
+        self._token = stand_in.set(stand_in.get() or CurrentStep())
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(ValueError):  # the garbage collector closes coroutines in any context
+            stand_in.reset(self._token)
 
 
 @contextmanager

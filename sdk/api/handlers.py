@@ -37,10 +37,12 @@ from perdure.sdk.api.unique import Unique
 from perdure.sdk.options import Duration, make_options, to_exceptions
 from perdure.sdk.own_log import warn_unsupported
 from perdure.sdk.runtime import tracing
+from perdure.sdk.runtime.awaited import check_unawaited
 from perdure.sdk.runtime.causes import find_result, without_results
 from perdure.sdk.runtime.invocation import Invocation, current
 from perdure.sdk.runtime.labels import LabelState, current_labels
 from perdure.sdk.runtime.logs import invocation_id
+from perdure.sdk.runtime.pending import guard_coroutine
 from perdure.sdk.runtime.runs import find_continuation
 from perdure.sdk.runtime.threads import HandlerThread
 from perdure.sdk.serialization.copies import copy_value
@@ -209,6 +211,8 @@ class Handler(Generic[P, R]):
         target = await self.service.instance_for(invocation, self)
         try:
             result = await self.run_plainly(invocation, *target, **arguments)
+            if invocation.loop.unawaited:
+                await check_unawaited(invocation)
             await check_completed(invocation.completed_promises)
         except BaseException as error:  # bulkhead: it may be a terminal error
             if (continuation := find_continuation(error)) is not None:
@@ -377,9 +381,10 @@ class BoundHandler(Generic[P, R]):
         if self._instance._states is not None:
             handler = self._handler
             if handler.is_async:
-                return cast("Call[R]", handler.function(self._instance, *args, **kwargs))
-            call = handler.run_plainly(current(), self._instance, *args, **kwargs)
-            return cast("Call[R]", call)
+                call = handler.function(self._instance, *args, **kwargs)
+            else:
+                call = handler.run_plainly(current(), self._instance, *args, **kwargs)
+            return cast("Call[R]", guard_coroutine(call, handler.name))
         return self.using()(*args, **kwargs)
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:

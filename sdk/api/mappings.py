@@ -13,6 +13,7 @@ from perdure.sdk.api.states import (
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 
@@ -37,6 +38,7 @@ class Entries(Generic[T]):
         self._codec = codec
         self._is_writable = is_writable
 
+    @guarded
     async def get(self, key: str) -> T | None:
         """Fetches an entry from the server, and returns None if it doesn't exist.
 
@@ -55,6 +57,7 @@ class Entries(Generic[T]):
         found: T = decode_state(self._codec, self._prefix + key, stored)
         return found
 
+    @guarded
     async def keys(self) -> list[str]:
         """Returns the keys of all entries."""
         journal = self._invocation.journal

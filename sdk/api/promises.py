@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from perdure.sdk.errors import OutsideHandler, TerminalError
 from perdure.sdk.protocol import commands
-from perdure.sdk.runtime.awaited import watch_value
+from perdure.sdk.runtime.awaited import guard_future, watch_value
 from perdure.sdk.runtime.invocation import current
 from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.runtime.pending import PendingResult
 from perdure.sdk.runtime.results import read_result
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import codec_for
@@ -23,8 +24,10 @@ T = TypeVar("T")
 _NOTHING = codec_for(None)
 
 
-class Promise(Generic[T]):
+class Promise(PendingResult, Generic[T]):
     """A ``promise`` field, as a handler sees it through ``self``. Await it to get its value."""
+
+    _subject = "a promise"
 
     def __init__(self, name: str, codec: Codec) -> None:
         self._name = name
@@ -41,6 +44,7 @@ class Promise(Generic[T]):
 
     def __bool__(self) -> bool:
         """Warns about a missing ``await``, because the promise object itself is always true."""
+        self._refuse()
         warnings.warn(
             f"{find_user_code()} tests promise {self._name} without `await`, so the condition is "
             f"always true. Use `await self.{self._name}` or `await self.{self._name}.peek()`",
@@ -86,6 +90,7 @@ class Promise(Generic[T]):
 
     def _complete(self, result: Any) -> "DurableFuture[None]":
         completed = self._ask(partial(_complete, result), _NOTHING)
+        guard_future(completed, f"promise {self._name}")
         current().completed_promises.append(completed)
         return completed
 

@@ -12,6 +12,7 @@ from perdure.sdk.errors import TerminalError
 from perdure.sdk.runtime.causes import find_result
 from perdure.sdk.runtime.invocation import current, is_in_handler, running_invocation
 from perdure.sdk.runtime.runs import find_continuation
+from perdure.sdk.runtime.threads import HandlerThread
 
 P = ParamSpec("P")
 
@@ -35,7 +36,7 @@ class Saga:
     """
 
     def __init__(self) -> None:
-        self._undo: list[Callable[[], Any]] = []
+        self._undo: list[partial[Any]] = []
         self._first_command = (
             running_invocation().journal.last_command + 1 if is_in_handler() else 0
         )
@@ -64,12 +65,15 @@ class Saga:
     ) -> None:
         with self._compensating(error) as compensations:
             for undo in compensations:
-                result = undo()
+                if is_in_handler() and _is_blocking(undo.func):
+                    result = await HandlerThread(current(), undo).run()
+                else:
+                    result = undo()
                 if inspect.isawaitable(result):
                     await result
 
     @contextmanager
-    def _compensating(self, error: BaseException | None) -> Iterator[Iterator[Callable[[], Any]]]:
+    def _compensating(self, error: BaseException | None) -> Iterator[Iterator[partial[Any]]]:
         """Provides the compensations to run after an error, and shields them from cancellation."""
         if error is None or not self._undo or find_continuation(error):
             yield iter(())
@@ -84,7 +88,7 @@ class Saga:
             current().cancel()
             raise asyncio.CancelledError from error
 
-    def _pop_compensations(self) -> Iterator[Callable[[], Any]]:
+    def _pop_compensations(self) -> Iterator[partial[Any]]:
         while self._undo:
             yield self._undo.pop()
 
@@ -102,6 +106,12 @@ def _shielded(first_command: int) -> Iterator[None]:
         yield
     finally:
         invocation.lower_shield()
+
+
+def _is_blocking(function: Callable[..., Any]) -> bool:
+    """Returns whether a function is, or decorates, a step or handler from ``perdure.sync``."""
+    inner = inspect.unwrap(function, stop=lambda each: hasattr(type(each), "_is_blocking"))
+    return hasattr(type(inner), "_is_blocking")
 
 
 def _is_final(error: BaseException) -> bool:

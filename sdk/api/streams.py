@@ -83,7 +83,7 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
     if not found:
         raise OutsideHandler(
             "there is no running invocation to publish to. Call streams.open() in a step, with "
-            "perdure 0.3 or later as the server"
+            "perdure 0.3 or later as the server. In a step's thread, use `copy_context().run`"
         )
     writer = Writer(writer_id, name, piece, tries)
     if ctx is not None or pieces is None:

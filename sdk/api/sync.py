@@ -6,6 +6,7 @@ corresponding operation of the async API completes.
 
 import asyncio
 import inspect
+import warnings
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import AbstractContextManager
 from datetime import datetime
@@ -24,6 +25,7 @@ from typing import (
 
 from perdure.sdk.api import context, mappings, promises, sagas, steps
 from perdure.sdk.api.calls import CallOptions, Sent
+from perdure.sdk.api.current_step import DirectCall
 from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.handlers import Service as AsyncService
@@ -35,7 +37,9 @@ from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.awaited import note_waiting
 from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.pending import PendingResult, is_in_sync_handler
 from perdure.sdk.runtime.threads import wait
+from perdure.sdk.source_location import find_user_code
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -44,7 +48,7 @@ S = TypeVar("S", bound=Object)
 T = TypeVar("T")
 
 
-class Pending(Generic[R]):
+class Pending(PendingResult, Generic[R]):
     """A call or step that is in progress, as returned by ``start``.
 
         calls = [Stock(item).reserve.start(1) for item in items]  # run concurrently
@@ -52,6 +56,8 @@ class Pending(Generic[R]):
 
     In an async handler, you can await it instead of calling ``result``.
     """
+
+    _advice = "Call its `result()` method, or test whether there is one with `is not None`"
 
     def __init__(self, future: Awaitable[R]) -> None:
         self._future = future
@@ -106,6 +112,8 @@ class SyncCallOptions(Generic[P, R]):
     Call it with the handler's arguments to wait for the result, or use ``start`` or ``send``.
     """
 
+    _is_blocking = True
+
     def __init__(self, options: CallOptions[P, R]) -> None:
         self._options = options
 
@@ -124,6 +132,8 @@ class SyncCallOptions(Generic[P, R]):
 
 class SyncHandler(Handler[P, R]):
     """A handler declared with ``sync.Service``. Calling it blocks and returns its result."""
+
+    _is_blocking = True
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
         """Calls the handler, and returns its result."""
@@ -175,6 +185,8 @@ class SyncBoundHandler(BoundHandler[P, R]):
 
     A call through ``self`` runs as an ordinary method within the current invocation.
     """
+
+    _is_blocking = True
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
         """Calls the handler, and returns its result."""
@@ -301,12 +313,14 @@ class SyncStep(steps.Step[P, R]):
     """A step created by ``sync.step``. Calling it blocks and returns its result. See ``Step``."""
 
     is_awaited = False
+    _is_blocking = True
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
         """Runs the step and returns its result. Outside a handler, calls the function directly."""
         if is_in_handler():
             return wait(super().__call__(*args, **kwargs))
-        result: R = self.function(*args, **kwargs)
+        with DirectCall():
+            result: R = self.function(*args, **kwargs)
         return result
 
     def start(self, *args: P.args, **kwargs: P.kwargs) -> Pending[R]:
@@ -423,6 +437,8 @@ class Awakeable(Pending[T]):
         id: The ID to pass to whoever will complete the awakeable.
     """
 
+    _subject = "an awakeable"
+
     def __init__(self, hook: context.Awakeable[T]) -> None:
         super().__init__(hook)
         self.id = hook.id
@@ -482,8 +498,11 @@ def mapping(kind: type[T], *, prefix: str | None = None) -> MappingField[T]:
     return MappingField(kind, prefix)
 
 
-class Promise(Generic[T]):
+class Promise(PendingResult, Generic[T]):
     """A ``sync.promise`` field, as a handler sees it through ``self``."""
+
+    _subject = "a promise"
+    _advice = "Call its `result()` or `peek()` method"
 
     def __init__(self, promise: promises.Promise[T]) -> None:
         self._promise = promise
@@ -532,6 +551,13 @@ class Saga(sagas.Saga):
     """
 
     def __enter__(self) -> Self:
+        if is_in_handler() and not is_in_sync_handler():
+            warnings.warn(
+                f"{find_user_code()} uses `with Saga()` in an async handler, where it can't wait "
+                "for its compensations. Use `async with`",
+                RuntimeWarning,
+                stacklevel=2,
+            )
         return self
 
     def __exit__(

@@ -1,6 +1,7 @@
 """Warns about steps, calls and tasks that are never awaited, in development and in tests.
 
-Such code appears to work, but silently loses results and errors.
+Such code appears to work, but silently loses results and errors. The futures of a synchronous
+handler are watched in production too, and the handler fails with the errors that it never saw.
 """
 
 import asyncio
@@ -12,8 +13,14 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from perdure.sdk import strict_mode
+from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
+from perdure.sdk.runtime.pending import PendingResult
 from perdure.sdk.source_location import find_user_code, is_users
+
+# How long a synchronous handler that has returned waits for the steps and calls that it ignored.
+# The wait is bounded, because a call may never end, or may need the key that the handler holds.
+UNAWAITED_WAIT_MS = 10_000
 
 _OURS = DurableLoop.create_task.__code__.co_filename  # wraps steps and calls for ``create_task``
 
@@ -56,6 +63,15 @@ class _Watched(_AwaitTracker, DurableFuture[Any]):
         return super().done()
 
 
+class _Guarded(PendingResult, _Watched):
+    """A future that a synchronous handler has created."""
+
+    is_work = False  # a step or call, rather than a value such as a signal
+
+    def _is_unawaited(self) -> bool:
+        return hash(self) in self.durable_loop.unawaited
+
+
 class WatchedTask(_AwaitTracker, DurableTask[Any]):
     """A task that records when the handler awaits or cancels it."""
 
@@ -76,12 +92,20 @@ class WatchedTask(_AwaitTracker, DurableTask[Any]):
 
 
 @cache
-def _watched(kind: type[DurableFuture[Any]]) -> type[DurableFuture[Any]]:
-    return type(kind.__name__, (_Watched, kind), {})
+def _watched(kind: type[DurableFuture[Any]], mixin: type = _Watched) -> type[DurableFuture[Any]]:
+    return type(kind.__name__, (mixin, kind), {})
 
 
 def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = False) -> None:
     """Watches the future of a step or call, which the handler is expected to await."""
+    if future.durable_loop.is_paused:
+        advice = f"Write `sync.wait({name}(...))`, or declare {name} with `perdure.sync`"
+        text = f"{future.place} calls {name} without waiting for it. {advice}"
+        if can_be_sent:
+            text += f". To start it in the background, write `{name}.send(...)`"
+        guard_future(future, name, _advice=advice, is_work=True)
+        future.durable_loop.unawaited[hash(future)] = Unawaited(future, text)
+        return
     text = (
         f"{future.place} calls {name} without `await`, so its result and its errors are lost. "
         f"Write `await {name}(...)`"
@@ -93,11 +117,46 @@ def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = F
 
 def watch_value(future: DurableFuture[Any], name: str) -> None:
     """Watches the future of a value such as a signal, which the handler is expected to await."""
-    if strict_mode.is_enabled:
+    if future.durable_loop.is_paused:
+        guard_future(future, name)
+        text = f"{find_user_code()} requests {name} without waiting for it. Use `sync.wait(...)`"
+        future.durable_loop.unawaited[hash(future)] = Unawaited(future, text)
+    elif strict_mode.is_enabled:
         text = (
             f"{find_user_code()} requests {name} without `await`, so the handler continues without"
         )
         _watch(future, f"{text} it. Add `await`")
+
+
+def guard_future(future: DurableFuture[Any], subject: str, **attributes: object) -> None:
+    """Keeps a synchronous handler from using a future that it has just created as a value."""
+    if future.durable_loop.is_paused:
+        future.__class__ = _watched(type(future), _Guarded)
+        for name, value in {**attributes, "_subject": subject}.items():
+            setattr(future, name, value)
+
+
+async def check_unawaited(invocation: Any) -> None:
+    """Waits for the steps and calls that a synchronous handler never waited for.
+
+    Raises:
+        TerminalError: One of them has failed.
+    """
+    ignored = {
+        future: text
+        for future, text in invocation.loop.unawaited.values()
+        if isinstance(future, _Guarded) and future.is_work and not future.cancelled()
+    }
+    if unfinished := [future for future in ignored if not future.done()]:
+        invocation.steps.check_awaited(invocation._completions_before)
+        await asyncio.wait(unfinished, timeout=UNAWAITED_WAIT_MS / 1000)
+    for future, text in ignored.items():
+        note_waiting(future)
+        if invocation.runs_steps:
+            _log.warning("%s", text)
+    for future in ignored:
+        if future.done():
+            future.result()
 
 
 def _watch(future: DurableFuture[Any], text: str) -> None:

@@ -56,6 +56,11 @@ def to_builtin(value: Any) -> Any:
             found = UUID(int=value.int)
         case bytes():
             return bytes(value)
+        case _ if hasattr(type(value), "__await__"):
+            raise TypeError(
+                f"objects of type {type(value).__name__} are pending results, which a synchronous "
+                "handler has to pass to `sync.wait(...)`"
+            )
         case Mapping():
             return dict(value)
         case _ if getattr(value, "dtype", None) == "bool" and not value.shape:

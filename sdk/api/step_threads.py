@@ -1,0 +1,62 @@
+"""Tracks which step a thread works for, because threads don't inherit context variables.
+
+A job in a ``ThreadPoolExecutor`` belongs to whoever submitted it, so it receives the step. Any
+other thread may serve several steps through a queue, so only its starter is noted.
+"""
+
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from functools import cache, partial, wraps
+from typing import Any
+from weakref import ref
+
+from perdure.core.executor import watch_thread_starts
+from perdure.sdk.api.current_step import find_starter, running_step, stand_in, starters
+from perdure.sdk.runtime.labels import current_labels
+from perdure.sdk.runtime.logs import invocation_id
+from perdure.sdk.runtime.stream_address import step_pieces
+
+# The program's own variables are left out: they may hold connections that belong to one thread.
+_INHERITED: tuple[ContextVar[Any], ...] = (
+    running_step,
+    stand_in,
+    step_pieces,
+    invocation_id,
+    current_labels,
+)
+# These packages share their threads between callers, such as steps and a web framework's views.
+_POOL_PACKAGES = ("anyio.", "concurrent.futures.")
+
+
+@cache
+def track_threads() -> None:
+    """Wraps ``ThreadPoolExecutor.submit`` and ``Thread.start``. Only steps see a difference."""
+    submit: Callable[..., Any] = ThreadPoolExecutor.submit
+
+    @wraps(submit)
+    def submit_for_step(pool: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        is_pickled = type(pool).__module__ == "concurrent.futures.interpreter"
+        if (running_step.get() or stand_in.get()) and not is_pickled:
+            function = partial(_run_with, [each.get() for each in _INHERITED], function)
+        return submit(pool, function, *args, **kwargs)
+
+    setattr(ThreadPoolExecutor, "submit", submit_for_step)  # noqa: B010
+    watch_thread_starts(_note_starter)
+
+
+def _note_starter(thread: Any) -> None:
+    step = running_step.get() or stand_in.get() or find_starter()
+    if step is not None:
+        owner = getattr(thread, "_target", None) or thread
+        if not str(getattr(owner, "__module__", "")).startswith(_POOL_PACKAGES):
+            starters[thread] = ref(step)
+
+
+def _run_with(values: list[Any], function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
+    tokens = [each.set(value) for each, value in zip(_INHERITED, values, strict=True)]
+    try:
+        return function(*args, **kwargs)
+    finally:
+        for token in tokens:
+            token.var.reset(token)

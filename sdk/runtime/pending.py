@@ -1,0 +1,156 @@
+"""Stops a synchronous handler from using a pending result as if it were the value.
+
+Such a handler has no ``await`` that could be missing, so ``if is_duplicate():`` looks correct even
+when the step returns a future, which is always true.
+"""
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import suppress
+from functools import wraps
+from opcode import opmap
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
+
+from perdure.sdk.errors import AttemptOver
+from perdure.sdk.source_location import find_user_code, is_users
+
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
+
+# These packages handle a future as a future, whoever passes it to them.
+_EXEMPT_PACKAGES = ("anyio", "asyncio", "logging")
+_OPERATORS = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and or xor".split()  # noqa: SIM905
+_UNSUPPORTED = (
+    *("len", "getitem", "setitem", "delitem", "lt", "le", "gt", "ge", "neg", "pos", "abs"),
+    *("invert", "int", "float", "round", *_OPERATORS, *(f"r{name}" for name in _OPERATORS)),
+)
+
+
+def is_in_sync_handler() -> bool:
+    """Returns whether the caller runs in the thread of a synchronous handler."""
+    return getattr(asyncio._get_running_loop(), "is_paused", False)
+
+
+class PendingResult:
+    """A mixin for objects that stand for a result. It has no effect in async code."""
+
+    _subject = "a step or call"
+    _advice = "Wait for it with `sync.wait(...)`, or use its equivalent from `perdure.sync`"
+
+    def _explain(self) -> str:
+        return (
+            f"{find_user_code()} uses the pending result of {self._subject} as a value in a "
+            f"synchronous handler. {self._advice}"
+        )
+
+    def _refuse(self) -> None:
+        """Fails the attempt, unless the journal shows that an earlier release has continued here.
+
+        A replay wouldn't repeat the error, so catching it doesn't save the attempt.
+        """
+        package = sys._getframe(2).f_globals.get("__name__", "").partition(".")[0]
+        if not is_in_sync_handler() or package in _EXEMPT_PACKAGES:
+            return
+        invocation = cast("Any", asyncio._get_running_loop()).invocation
+        if invocation.journal.peek() is None:
+            error = TypeError(self._explain())
+            with suppress(AttemptOver):
+                invocation.abort(error)
+            raise error
+
+    def _is_unawaited(self) -> bool:
+        return False
+
+    def _copy_for_step(self) -> Any:
+        self._refuse()
+        return self
+
+    if not TYPE_CHECKING:  # type checkers must keep reporting these mistakes
+
+        def __bool__(self) -> bool:
+            self._refuse()
+            return True
+
+        def __eq__(self, other: object) -> bool:
+            # Containers compare their items too, so an implicit comparison may be legitimate.
+            caller = sys._getframe(1)
+            is_explicit = caller.f_code.co_code[caller.f_lasti] == opmap["COMPARE_OP"]
+            if isinstance(other, PendingResult):
+                is_mistake = is_explicit and self._is_unawaited() and other._is_unawaited()
+            elif other is None or isinstance(other, Awaitable):
+                is_mistake = False
+            else:
+                is_mistake = is_explicit or type(other) is not int or other != hash(self)
+            if is_mistake and other is not self:
+                self._refuse()
+            return NotImplemented
+
+        def __hash__(self) -> int:
+            return super().__hash__()
+
+        def __iter__(self) -> Any:
+            self._refuse()
+            if not isinstance(self, asyncio.Future):
+                raise TypeError(f"{type(self).__name__!r} object is not iterable")
+            return self.__await__()
+
+        def __str__(self) -> str:
+            self._refuse()
+            return super().__repr__()
+
+        def __format__(self, spec: str) -> str:
+            self._refuse()
+            return format(super().__repr__(), spec)
+
+        def __repr__(self) -> str:
+            if is_users(sys._getframe(1).f_code.co_filename):  # not a debugger or error tracker
+                self._refuse()
+            return super().__repr__()
+
+        def __getattr__(self, name: str) -> NoReturn:
+            if is_in_sync_handler() and not name.startswith("_"):
+                raise AttributeError(self._explain())
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+
+
+def _unsupported(self: PendingResult, *_: object) -> NoReturn:
+    if is_in_sync_handler():
+        raise TypeError(self._explain())
+    raise TypeError(f"{find_user_code()} uses {self._subject} as a value. Is an `await` missing?")
+
+
+for _name in _UNSUPPORTED:
+    setattr(PendingResult, f"__{_name}__", _unsupported)
+
+
+class _PendingCoroutine(PendingResult, Coroutine[Any, Any, Any]):
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], subject: str) -> None:
+        self._coroutine = coroutine
+        self._subject = subject
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._coroutine.__await__()
+
+    def send(self, value: Any, /) -> Any:
+        return self._coroutine.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._coroutine.throw(*error)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+
+def guard_coroutine(coroutine: Coroutine[Any, Any, Any], subject: str) -> Coroutine[Any, Any, Any]:
+    """Returns a coroutine that a synchronous handler can't mistake for its result."""
+    return _PendingCoroutine(coroutine, subject) if is_in_sync_handler() else coroutine
+
+
+def guarded(function: F) -> F:
+    """Decorator that applies ``guard_coroutine`` to the calls of an async function."""
+
+    @wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return guard_coroutine(function(*args, **kwargs), function.__qualname__)
+
+    return cast("F", call)
