@@ -21,6 +21,7 @@ from perdure.sdk.runtime.awaited import watch_future
 from perdure.sdk.runtime.invocation import Invocation, current, is_in_handler
 from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.runtime.payloads import Payloads
+from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.results import read_declared, read_result
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.untyped import encode_untyped
@@ -117,12 +118,14 @@ class Sent(Generic[R]):
         yield from ()
         return self
 
+    @guarded
     async def id(self) -> str:
         """Returns the invocation's ID, which starts with ``inv_``."""
         if isinstance(self._target, str):
             return self._target
         return await asyncio.shield(self._target)
 
+    @guarded
     async def result(self) -> R:
         """Waits for the invocation to complete and returns its result.
 
@@ -220,7 +223,7 @@ class CallOptions(Generic[P, R]):
         command = commands.call(request, id_completion=id_completion, completion=completion)
         journal.add(commands.as_compensation(command) if invocation.shields else command)
         made.place = journal.last_place
-        if strict_mode.is_enabled:
+        if strict_mode.is_enabled or invocation.loop.is_paused:
             watch_future(made, self._handler.name, can_be_sent=True)
         return made
 

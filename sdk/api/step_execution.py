@@ -21,7 +21,7 @@ from perdure.proto.frames import MessageType
 from perdure.proto.step_reports import StepCrash, StepFailure
 from perdure.proto.supervision import RunningStep
 from perdure.sdk import strict_mode
-from perdure.sdk.api.current_step import running_step
+from perdure.sdk.api.current_step import executing, running_step
 from perdure.sdk.api.django_connections import is_django_used, run_like_request
 from perdure.sdk.api.middleware import around_steps, wrap_step
 from perdure.sdk.api.once.transactions import Record, Recorded, TasksUnsent, current_record
@@ -739,7 +739,7 @@ def _raise(error: BaseException) -> NoReturn:
 
 
 _running = set[StepExecution]()
-_trying = set[StepExecution]()
+_trying: set[StepExecution] = executing
 _on_running: Callable[[list[RunningStep]], None] | None = None
 
 

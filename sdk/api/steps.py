@@ -20,8 +20,10 @@ from msgspec import UNSET, UnsetType
 
 from perdure.core.limits import STOP_GRACE_MS, STOP_GRACE_MS_MAX
 from perdure.sdk import strict_mode
+from perdure.sdk.api.current_step import DirectCall
 from perdure.sdk.api.once.transactions import in_transaction
 from perdure.sdk.api.step_execution import StepExecution, StepResult
+from perdure.sdk.api.step_threads import track_threads
 from perdure.sdk.errors import (
     TerminalError,
 )
@@ -44,7 +46,7 @@ from perdure.sdk.runtime.step_errors import restore_step_error
 from perdure.sdk.serialization.closures import find_scope
 from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
-from perdure.sdk.serialization.copies import ATOMS, has_values, read_iterators
+from perdure.sdk.serialization.copies import ATOMS, copy_value, has_values, read_iterators
 from perdure.sdk.serialization.signature import explaining_type, result_type
 
 P = ParamSpec("P")
@@ -125,6 +127,7 @@ class Step(Generic[P, R]):
     _original: "Step[P, R] | None" = None  # of a step that ``using`` has returned
 
     def __init__(self, function: Callable[P, Any], options: StepOptions) -> None:
+        track_threads()
         self.options = options
         self.is_once = options.once is not None
         self.name = options.name or getattr(function, "__name__", "step")
@@ -223,6 +226,8 @@ class Step(Generic[P, R]):
         has_copies = self.has_values or bool(kwargs) or not ATOMS.issuperset(map(type, args))
         if has_copies:
             args = read_iterators(args, kwargs)
+            if invocation.loop.is_paused:
+                copy_value((args, kwargs))  # a pending result refuses to be copied
         if self._codec is None:  # its type was declared after it
             self._codec = _find_codec(self.function) or codec_for(Any, Use.STEP_RESULT)
         journal = invocation.journal
@@ -245,7 +250,7 @@ class Step(Generic[P, R]):
         result: StepResult[R] = StepResult(invocation.loop, completion)
         result.place = journal.last_place
         result.read_recorded = self._read
-        if strict_mode.is_enabled:
+        if strict_mode.is_enabled or invocation.loop.is_paused:
             watch_future(result, self.name)
         invocation.listen(completion, result.receive)
         call = partial(self._function, *args, **kwargs)
@@ -390,5 +395,6 @@ def _find_codec(function: Callable[..., Any]) -> Codec | None:
 async def _run_plainly(
     function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Any:
-    result = function(*args, **kwargs)
-    return await result if inspect.isawaitable(result) else result
+    with DirectCall():
+        result = function(*args, **kwargs)
+        return await result if inspect.isawaitable(result) else result

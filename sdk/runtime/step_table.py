@@ -211,5 +211,6 @@ class StepTable:
             if step.completion > last_completion and not is_awaited(step.result):
                 raise RuntimeError(
                     f"{step.place} calls step {step.name} without awaiting it before the handler "
-                    f"returns, so the step would never run. Write `await {step.name}(...)`"
+                    f"returns, so the step would never run. Write `await {step.name}(...)`, or "
+                    f"`sync.wait({step.name}(...))` in a synchronous handler"
                 )
