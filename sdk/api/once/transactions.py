@@ -66,11 +66,12 @@ current_record: ContextVar[Record | None] = ContextVar("current_record", default
 def in_transaction(function: Callable[..., Any], connect: Connect) -> Callable[..., Any]:
     """Returns a function that gets its session or connection, and commits when it returns."""
     name, is_async = getattr(function, "__name__", ""), inspect.iscoroutinefunction(function)
+    at = 1 if _is_method(function) else 0  # the connection follows `self`
 
     @wraps(function)
     async def run_async(*args: Any, **kwargs: Any) -> Any:
         async def call(database: Database) -> Any:
-            result = function(*database.arguments, *args, **kwargs)
+            result = function(*args[:at], *database.arguments, *args[at:], **kwargs)
             return await result if is_async else result
 
         record = current_record.get()
@@ -86,6 +87,10 @@ def in_transaction(function: Callable[..., Any], connect: Connect) -> Callable[.
         return run_blocking(run_async(*args, **kwargs))
 
     return run_async if is_async else run
+
+
+def _is_method(function: Callable[..., Any]) -> bool:
+    return next(iter(inspect.signature(function).parameters), "") in ("self", "cls")
 
 
 class _Attempt:
