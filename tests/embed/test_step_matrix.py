@@ -136,6 +136,19 @@ def wrapped_work(behaviour: str, folder: str) -> str:
     return work(behaviour, folder)
 
 
+class Shop:
+    name = "shop"
+
+    def work(self, behaviour: str, folder: str) -> str:
+        return self.name
+
+    async def async_work(self, behaviour: str, folder: str) -> str:
+        return self.name
+
+    def once_work(self, database, behaviour: str, folder: str) -> str:
+        return self.name
+
+
 class Cell:
     """One kind of step in one kind of handler."""
 
@@ -225,25 +238,9 @@ def test_decorator_below(cell):
     assert cell.run(cell.step(function, retry=Retry(tries=1)), succeed) == "done"
 
 
-def test_method(cell):
-    class Shop:
-        name = "shop"
-
-        def work(self, behaviour: str, folder: str) -> str:
-            return self.name
-
-        async def async_work(self, behaviour: str, folder: str) -> str:
-            return self.name
-
-        def once_work(self, database, behaviour: str, folder: str) -> str:
-            return self.name
-
-    method = getattr(Shop, cell.function.__name__)
-    if cell.kind == "process":  # a new process can't import a local class
-        with pytest.raises(TypeError, match="process=True"):
-            cell.step(method)
-        return
-    Shop.step = cell.step(method, retry=Retry(tries=1))
+def test_method(cell, monkeypatch):
+    step = cell.step(getattr(Shop, cell.function.__name__), retry=Retry(tries=1))
+    monkeypatch.setattr(Shop, "step", step, raising=False)
     assert cell.run(Shop().step, succeed) == "shop"
 
 
