@@ -123,7 +123,7 @@ async def erase(context: Context, request: Request) -> Erasure:
         kept_callers=callers[:ERASURE_LISTED_MAX],
         kept_shared=shared[:ERASURE_LISTED_MAX],
         warnings=sorted(found.warnings)[:ERASURE_LISTED_MAX],
-        not_searched=list_gaps(has_label=label is not None),
+        not_searched=list_gaps(),
         failures=[*dict.fromkeys(failures)],
         files=await read_status(context),
     )

@@ -17,13 +17,11 @@ class NoUserData(msgspec.Struct, frozen=True):
 class Erased(msgspec.Struct, frozen=True):
     """Holds users' data, which is deleted by the means that ``how`` describes.
 
-    ``gap`` describes the data that this misses, and ``label_gap`` what only an erasure by label
-    misses.
+    ``gap`` describes the data that this misses.
     """
 
     how: str
     gap: str = ""
-    label_gap: str = ""
 
 
 class Searched(msgspec.Struct, frozen=True):
@@ -45,7 +43,7 @@ _NO_USER_DATA = NoUserData()
 _WITH_INVOCATION = Erased("deleted with its invocation")
 _WITH_OBJECT = Erased(
     "deleted with its object or workflow, which is otherwise listed in kept_objects",
-    label_gap="state and promises that were written by invocations that have expired",
+    gap="state and promises that were written by invocations that have expired",
 )
 _WITH_POOL = Erased("deleted with its pool, or when its invocation leaves the pool")
 _WITH_STREAM = Erased("deleted with its stream")
@@ -80,7 +78,9 @@ TABLES: dict[TableId, Treatment] = {
     TableId.STATUSES: _NO_USER_DATA,
     TableId.TARGETS: _WITH_INVOCATION,
     TableId.BOOK: Searched(searches.find_rules),
-    TableId.POOLS: Searched(searches.find_pools),
+    TableId.POOLS: Searched(
+        searches.find_pools, gap="pools whose names contain neither the label value nor the key"
+    ),
     TableId.POOL_TURNS: _WITH_POOL,
     TableId.POOL_TIMES: _WITH_POOL,
     TableId.POOL_TICKETS: _WITH_INVOCATION,
@@ -131,12 +131,8 @@ SEARCHES: dict[int, searches.Search] = {
 }
 
 
-def list_gaps(*, has_label: bool) -> list[str]:
+def list_gaps() -> list[str]:
     """Returns the kinds of data that an erasure can't find."""
-    gaps = list[str]()
-    for treatment in (*TABLES.values(), *OUTSIDE_TABLES.values()):
-        if not isinstance(treatment, NoUserData):
-            gaps.append(treatment.gap)
-        if has_label and isinstance(treatment, Erased):
-            gaps.append(treatment.label_gap)
+    treatments = (*TABLES.values(), *OUTSIDE_TABLES.values())
+    gaps = (each.gap for each in treatments if not isinstance(each, NoUserData))
     return [*dict.fromkeys(filter(None, gaps))]

@@ -16,13 +16,15 @@ class ErasedObject(msgspec.Struct, frozen=True, order=True):
 class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
     """An invocation that `parent` has caused, or that is a call to an erased `workflow`.
 
-    `is_shared` means that the invocation may have other callers.
+    `is_shared` means that the invocation may have other callers. If `object` is set, the step only
+    checks whether the invocation has expired and left data in that object.
     """
 
     id: str
     parent: str | None = None
     is_shared: bool = False
     workflow: ErasedObject | None = None
+    object: ErasedObject | None = None
 
 
 class ErasureStep(msgspec.Struct, kw_only=True):
@@ -71,8 +73,9 @@ class ErasureLink(msgspec.Struct, frozen=True, omit_defaults=True):
 class ErasedPage(msgspec.Struct, kw_only=True):
     """What a step has found.
 
-    `ids` are the invocations that it erases. `callers`, `callees`, `shared`, `objects`, `workflows`
-    and `pools` are what these have dealt with. `links` and `warnings` come from searching a table.
+    `ids` are the invocations that it erases. `callers`, `callees`, `object_calls`, `shared`,
+    `objects`, `workflows` and `pools` are what these have dealt with. `links` and `warnings` come
+    from searching a table.
     """
 
     count: Count = 0
@@ -82,6 +85,7 @@ class ErasedPage(msgspec.Struct, kw_only=True):
     cursor: str = ""
     ids: set[str] = set()
     callees: set[str] = set()
+    object_calls: set[ErasedCall] = set()
     shared: set[str] = set()
     workflows: set[ErasedObject] = set()
     pools: set[str] = set()
@@ -93,6 +97,7 @@ def merge_page(total: ErasedPage, page: ErasedPage) -> None:
     """Adds the parts of a page that the report and later steps need to ``total``."""
     total.callers |= page.callers
     total.objects |= page.objects
+    total.object_calls |= page.object_calls
     total.workflow_keys |= page.workflow_keys
     total.shared |= page.shared
     total.workflows |= page.workflows

@@ -47,6 +47,7 @@ from perdure.engine.tables.labels import label_prefix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import path_of, pools_of
 from perdure.engine.tables.timers import outbox_counter
+from perdure.engine.tables.workflow_uses import handler_kind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
@@ -55,6 +56,8 @@ ERASURE_PAGE_ROWS = 200
 # It retries a page for long enough to outlast a failover.
 ERASURE_RETRY_MS = 30_000
 _POLL_S = 0.05
+# What these handlers write can outlast their invocations.
+_WRITERS = (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_SHARED)
 
 
 async def run_step(context: Context, step: ErasureStep) -> ErasedPage:
@@ -81,8 +84,7 @@ async def run_step(context: Context, step: ErasureStep) -> ErasedPage:
         return search.page
     if (named := step.object) is not None:
         service = filed_service(named.service, FlowControl(named.scope))
-        group = object_group(service, named.key)
-        if not (store.state.is_empty(group) and store.promises.is_empty(group)):
+        if _has_data(store, named):
             await context.propose(EraseState(service, named.key), partition_key_of_object(named))
     await _wait_until_delivered(store, context.gateway.partition_count)
     return search.page
@@ -115,7 +117,10 @@ def _read_matches(search: SearchContext) -> None:
 def _read_calls(search: SearchContext) -> None:
     for call in search.step.calls:
         id = parse_invocation(call.id)
-        if (row := search.store.invocations.get(id)) is None:
+        row = search.store.invocations.get(id)
+        if row is None and call.object is not None and _has_data(search.store, call.object):
+            search.page.objects.add(call.object)
+        if row is None or call.object is not None:
             continue
         if search.step.dry_run:
             _describe(search, id, row)
@@ -137,8 +142,16 @@ def _command(
 
 
 def _selector_of(named: ErasedObject) -> bytes:
-    service = filed_service(named.service, FlowControl(named.scope))
-    return object_selector(object_group(service, named.key))
+    return object_selector(_group_of(named))
+
+
+def _group_of(named: ErasedObject) -> bytes:
+    return object_group(filed_service(named.service, FlowControl(named.scope)), named.key)
+
+
+def _has_data(store: PartitionStore, named: ErasedObject) -> bool:
+    group = _group_of(named)
+    return not (store.state.is_empty(group) and store.promises.is_empty(group))
 
 
 def _describe(search: SearchContext, id: InvocationId, row: Invocation) -> None:
@@ -195,6 +208,11 @@ def _describe_calls(search: SearchContext, id: InvocationId) -> None:
             is_one_way = entry.type == MessageType.ONE_WAY_CALL_COMMAND
             kind = pb.OneWayCallCommandMessage if is_one_way else pb.CallCommandMessage
             message = kind.FromString(entry.payload)
+            if handler_kind(call.kind) in _WRITERS and not _has_other_value(search.step, call):
+                scope = call.flow.scope if call.flow is not None else message.scope
+                named = ErasedObject(message.service_name, call.key or "", scope)
+                child = format_invocation_id(call.child)
+                search.page.object_calls.add(ErasedCall(child, object=named))
             if call.coalescing is not None:
                 if not call.coalescing.on_conflict:
                     coalesced.add(message.invocation_id_notification_idx)

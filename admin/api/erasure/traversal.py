@@ -71,6 +71,8 @@ class Traversal:
         """Finds the matching invocations and their descendants. Returns the number of matches."""
         count = await self._visit_matches(dry_run=True)
         await self._find_descendants()
+        if self._can_search:
+            await self._visit_calls([*self.found.object_calls], dry_run=True)
         return count
 
     async def erase(self) -> bool:

@@ -15,8 +15,8 @@ def test_every_table_and_file_is_listed() -> None:
     assert OUTSIDE_TABLES.keys() >= {*SCRUB_TARGETS}
 
 
-def test_erasure_by_label_has_more_gaps() -> None:
-    assert {*list_gaps(has_label=True)} > {*list_gaps(has_label=False)}
+def test_gap_that_several_tables_share_is_listed_once() -> None:
+    assert sum(gap.startswith("state and promises") for gap in list_gaps()) == 1
 
 
 def test_descendants_are_found_in_any_order() -> None:
