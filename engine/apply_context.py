@@ -20,6 +20,7 @@ from perdure.engine.commands.commands import (
     PeerDataLoss,
     RequestResult,
     Signal,
+    TraceStart,
 )
 from perdure.engine.commands.erasure_commands import Erase
 from perdure.engine.commands.pool_commands import PoolMessage, ReleaseSlot
@@ -43,6 +44,7 @@ Message = (
     | Complete
     | Attach
     | AttachWorkflow
+    | TraceStart
     | Cancel
     | Kill
     | Erase

@@ -33,12 +33,14 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.accept import accept_call
-from perdure.engine.invocations.admission import ALREADY_INVOKED, add_attacher, is_second_start
+from perdure.engine.invocations.admission import add_attacher
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.coalesced_callers import invocation_of_call, reported_callee
 from perdure.engine.invocations.completions import attach_workflow, awaits_results
 from perdure.engine.invocations.journal_commands import attach_target, make_child
+from perdure.engine.invocations.repeated_starts import attach_or_refuse
 from perdure.engine.invocations.workflow_uses import resolve_key
+from perdure.engine.outcomes import ALREADY_INVOKED
 from perdure.engine.pools.ticket_renewal import report_members
 from perdure.engine.schedules import request_run_results
 from perdure.engine.sources import forget_samples
@@ -193,7 +195,10 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
         case None:
             context.send(sink.caller, encode_completion(sink, LOST))
         case _ if is_call and _is_run_of_another(row.spec, command):
-            context.send(sink.caller, encode_completion(sink, ALREADY_INVOKED))
+            if command.call is None:
+                context.send(sink.caller, encode_completion(sink, ALREADY_INVOKED))
+            else:
+                attach_or_refuse(context, command.id, row.spec.source, command.call.source, sink)
         case Completed():
             result = context.store.results.get(command.id)
             completion = encode_completion(
@@ -225,10 +230,7 @@ def _is_run_of_another(spec: Spec, request: RequestResult) -> bool:
     """Returns whether another caller has started this workflow run."""
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or spec.sink == request.sink:
         return False
-    if request.call is None:
-        return True
-    is_reusable = request.call.target.kind == ReusableKind.START
-    return not is_reusable and is_second_start(spec, request.call.source)
+    return request.call is None or request.call.target.kind != ReusableKind.START
 
 
 def _missing_results(

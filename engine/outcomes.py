@@ -25,6 +25,7 @@ DEADLINE_EXCEEDED = Failure(409, DEADLINE_MESSAGE)
 KILLED = Failure(409, "killed")
 ERASED = Failure(409, "killed")
 """Callers see a kill, but hooks, history and traces see nothing. Compare it by identity."""
+ALREADY_INVOKED = Failure(409, "the workflow method was already invoked")
 QUEUE_FULL = Failure(429, "too many calls wait for a limit")
 """The call never ran, and counts as one that never existed."""
 

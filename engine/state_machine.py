@@ -60,6 +60,7 @@ from perdure.engine.commands.commands import (
     SignalOnce,
     SkipMessages,
     StartRuns,
+    TraceStart,
     TrimOutbox,
 )
 from perdure.engine.commands.erasure_commands import Erase, ErasePool, EraseState, ScheduleScrub
@@ -90,6 +91,7 @@ from perdure.engine.invocations.invocation_streams import open_stream
 from perdure.engine.invocations.journal_writer import build_invoked_index
 from perdure.engine.invocations.key_claims import apply_claim
 from perdure.engine.invocations.records import begin_outcome_index
+from perdure.engine.invocations.repeated_starts import trace_start
 from perdure.engine.invocations.rerun import rerun, restart
 from perdure.engine.pools import shared_pools, ticket_renewal
 from perdure.engine.pools.queue import PoolTree
@@ -287,6 +289,8 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             return sources.apply_command(context, command)
         case AttachWorkflow():
             completions.attach_workflow(context, command)
+        case TraceStart():
+            trace_start(context, command)
         case LeaveInvocation():
             leave_invocation(context, command)
         case Erase() | EraseState() | ErasePool() | ScheduleScrub():

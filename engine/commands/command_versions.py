@@ -47,6 +47,7 @@ from perdure.engine.commands.commands import (
     SignalOnce,
     SourceCommand,
     StartRuns,
+    TraceStart,
 )
 from perdure.engine.commands.erasure_commands import ErasePool, ErasureCommand
 from perdure.engine.commands.pool_commands import HoldPool, PoolMessage, RefreshPools
@@ -64,6 +65,7 @@ _SINCE: dict[type[Command], int] = {
     ClaimKey: ACCOUNTED_CALLS,
     SignalOnce: ACCOUNTED_CALLS,
     AttachWorkflow: REUSABLE_WORKFLOWS,
+    TraceStart: LIFECYCLE,
     **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
     HoldPool: POOL_HOLDS,
     **dict.fromkeys(get_args(ErasureCommand), ERASURE),

@@ -18,6 +18,7 @@ from perdure.engine.tables.invocations import (
     CallerSink,
     CancelReason,
     FlowControl,
+    Lineage,
     Pin,
     Result,
     Source,
@@ -148,6 +149,19 @@ class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=Fa
     key_id: InvocationId
     sink: CallerSink
     wait: bool
+
+
+class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
+    """Attaches ``sink`` to a workflow if an earlier run of one of ``reruns`` led to its start.
+
+    ``id`` is a caller of the workflow, ``depth`` levels above it.
+    """
+
+    id: InvocationId
+    workflow: InvocationId
+    sink: CallerSink
+    reruns: tuple[Lineage, ...]
+    depth: int
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
@@ -481,6 +495,7 @@ Command = (
     | Complete
     | Attach
     | AttachWorkflow
+    | TraceStart
     | Cancel
     | Kill
     | Purge

@@ -12,6 +12,7 @@ from perdure.engine.commands.commands import Attach, Complete, Invoke
 from perdure.engine.invocations import notifications
 from perdure.engine.invocations.invocation_streams import expect_end
 from perdure.engine.invocations.journal_writer import JournalWriter, run_session, update_indexes
+from perdure.engine.invocations.repeated_starts import attach_or_refuse
 from perdure.engine.pools.shared_pools import request_first_slot
 from perdure.engine.tables.invocations import (
     CallerSink,
@@ -24,7 +25,6 @@ from perdure.engine.tables.invocations import (
     Prefix,
     Progress,
     Scheduled,
-    Source,
     SourceKind,
     Spec,
     Status,
@@ -38,8 +38,6 @@ from perdure.engine.tables.pools import line_of, pools_of, queue_of
 from perdure.engine.tables.timers import TimerKind
 from perdure.engine.tables.workflow_uses import ReusableKind
 from perdure.proto.frames import MessageType
-
-ALREADY_INVOKED = Failure(409, "the workflow method was already invoked")
 
 
 def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
@@ -258,28 +256,14 @@ def describe_existing(store: PartitionStore, id: InvocationId, row: Invocation) 
     return Existing(row.spec.execute_at_ms, store.results.get(id), expires_at_ms(row))
 
 
-def is_second_start(known: Spec, call: Source) -> bool:
-    """Returns whether a call tries to start a workflow that exists already.
-
-    A rerun that repeats the call with which an earlier run started it attaches instead.
-    """
-    if known.target.kind != HandlerKind.WORKFLOW_RUN:
-        return False
-    first, again = known.source.caller_lineage(), call.lineage
-    if first is None or again is None:
-        return True
-    return first.origin != again.origin or first.accepted_lsn == again.accepted_lsn
-
-
 def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) -> Existing:
     existing = describe_existing(context.store, command.id, known)
     result = existing.result
     if command.sink is not None:
         sink = command.sink
         is_reusable = command.target.kind == ReusableKind.START  # its id identifies the call
-        if not is_reusable and is_second_start(known.spec, command.source):
-            payload = notifications.result_for(sink, ALREADY_INVOKED)
-            context.send(sink.caller, Complete(sink, payload, True))
+        if not is_reusable and known.spec.target.kind == HandlerKind.WORKFLOW_RUN:
+            attach_or_refuse(context, command.id, known.spec.source, command.source, sink)
         elif (latest := _rerun_to_attach_to(context.store, command, known)) is not None:
             context.send(latest, Attach(latest, sink, True))
         elif result is not None:
@@ -293,7 +277,7 @@ def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) 
 def _rerun_to_attach_to(
     store: PartitionStore, command: Invoke, known: Invocation
 ) -> InvocationId | None:
-    """Returns the latest rerun of a failed invocation, if the call comes from a rerun too.
+    """Returns the latest rerun of a failed invocation, if the call descends from a rerun too.
 
     Otherwise a call with a fixed idempotency key would fail every rerun of its caller.
     """

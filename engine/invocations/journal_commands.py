@@ -135,9 +135,10 @@ def make_child(
     is_of_hook = spec.source.kind in FROM_HOOKS
     source_kind = SourceKind.SERVICE_OF_HOOK if is_of_hook else SourceKind.SERVICE
     kind = ReusableKind.QUERY if call.kind == ReusableKind.MESSAGE and sink else call.kind
-    lineage = None
+    ancestors = spec.source.lineage.reruns() if spec.source.lineage is not None else ()
+    lineage = Lineage(caller, 0, ancestors) if ancestors else None
     if spec.run is not None and spec.run.origin:
-        lineage = Lineage(InvocationId(spec.run.origin), spec.accepted_lsn)
+        lineage = Lineage(InvocationId(spec.run.origin), spec.accepted_lsn, ancestors)
     return Invoke(
         call.child,
         Target(message.service_name, message.handler_name, call.key, kind),

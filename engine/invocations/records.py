@@ -58,7 +58,7 @@ def supersede_record(rerun: RerunHandover) -> None:
     else:
         context.store.invocations.put(rerun.id, msgspec.structs.replace(row, rerun_as=rerun.new_id))
     # A parent's rerun must still recognize a child workflow that was rerun by itself.
-    lineage = row.spec.source.caller_lineage() if is_replaced else None
+    lineage = row.spec.source.caller_lineage() if is_replaced else row.spec.source.lineage
     rerun.set_spec(
         source=Source(SourceKind.RESTART, rerun.id, row.spec.target.text(), 0, lineage),
         created_at_ms=context.now_ms,

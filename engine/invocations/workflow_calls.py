@@ -13,7 +13,6 @@ from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import Accepted, Existing, OperatorResult, Rejected
 from perdure.engine.commands.commands import Complete, Invoke
 from perdure.engine.invocations import notifications
-from perdure.engine.invocations.admission import ALREADY_INVOKED
 from perdure.engine.invocations.callers import encode_completion
 from perdure.engine.invocations.shared_calls import find_joined
 from perdure.engine.invocations.workflow_uses import (
@@ -24,6 +23,7 @@ from perdure.engine.invocations.workflow_uses import (
     key_id_of,
     resolve_key,
 )
+from perdure.engine.outcomes import ALREADY_INVOKED
 from perdure.engine.pools.shared_pools import prevent_rejection
 from perdure.engine.tables.invocations import (
     Completed,

@@ -83,16 +83,27 @@ SOURCE_NAMES: dict[int, SourceName] = {
 """The kinds as SQL and the admin API show them."""
 
 
+# Limits a lineage, which would otherwise grow in a handler that keeps sending to itself.
+_RERUNS_MAX = 8
+
+
 class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Identifies a run among all reruns of an invocation.
 
     Attributes:
         origin: The invocation that the first rerun was made from.
         accepted_lsn: The run, or 0 if it isn't a rerun.
+        ancestors: The reruns among its direct and indirect callers, nearest first.
     """
 
     origin: InvocationId
     accepted_lsn: int
+    ancestors: tuple["Lineage", ...] = ()
+
+    def reruns(self) -> tuple["Lineage", ...]:
+        """Returns the nearest reruns that a call from this run descends from."""
+        own = (Lineage(self.origin, self.accepted_lsn),) if self.accepted_lsn else ()
+        return (*own, *self.ancestors)[:_RERUNS_MAX]
 
 
 class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -103,8 +114,8 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
         target: That invocation's target, the schedule's name, or the subscription's ID.
         request: A random number that identifies an ingress request whose command may be appended
             twice, or 0 if the invocation ID is enough to detect that.
-        lineage: The run that made the call, if ``invocation`` is not enough to tell: either the
-            caller is a rerun, or this is the rerun of a workflow that a handler had started.
+        lineage: The run that made the call, if ``invocation`` is not enough to tell: the call
+            descends from a rerun, or this is the rerun of a workflow that a handler had started.
         is_cleanup: The call is part of its caller's cleanup.
     """
 

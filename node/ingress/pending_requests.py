@@ -12,9 +12,9 @@ from perdure.core.errors import NotFound, PerdureError, QueueFull
 from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.invariant import invariant
 from perdure.engine.commands.actions import Accepted, Existing, OperatorResult, Outcome, Rejected
-from perdure.engine.invocations.admission import ALREADY_INVOKED
 from perdure.engine.invocations.completions import NOT_FOUND
 from perdure.engine.invocations.workflow_uses import NOT_RUNNING
+from perdure.engine.outcomes import ALREADY_INVOKED
 from perdure.engine.tables.invocations import HandlerKind, Result, Success
 from perdure.node.ingress import responses
 from perdure.node.ingress.content_types import output_content_type

@@ -7,8 +7,7 @@ import pytest
 import perdure
 from perdure import AesGcmCodec, AlreadyRunning, App, Service, TerminalError, Workflow, handler
 from perdure import sync as blocking
-from perdure.engine.invocations.admission import ALREADY_INVOKED
-from perdure.engine.outcomes import CANCELED, DEADLINE_EXCEEDED, KILLED
+from perdure.engine.outcomes import ALREADY_INVOKED, CANCELED, DEADLINE_EXCEEDED, KILLED
 from perdure.sdk.errors import Failure
 from perdure.sdk.runtime.payloads import payloads_for
 from perdure.sdk.serialization.error_codec import from_failure, to_failure

@@ -128,6 +128,47 @@ def test_rerun_attaches_to_a_workflow_that_an_earlier_run_started() -> None:
     assert "already invoked" in harness.last(other)
 
 
+def call_through(harness: EngineHarness, caller: InvocationId, levels: int) -> InvocationId:
+    """Makes a chain of calls, and returns the last callee."""
+    for _ in range(levels):
+        callee = harness.new_id()
+        harness.effects(caller, e.call(2, callee, e.SERVICE))
+        harness.deliver_messages()
+        caller = callee
+    return caller
+
+
+@pytest.mark.parametrize("case", ["rerun", "nested rerun", "stranger", "same run", "purged"])
+def test_rerun_attaches_to_a_workflow_through_other_handlers(case: str) -> None:
+    harness = upgraded()
+    target = e.workflow("child")
+    child = workflow_invocation_id(target.service, "child", None)
+
+    def rerun_after_failure(id: InvocationId) -> InvocationId:
+        harness.fail(id, 500, "no")
+        return rerun(harness, id, 1)[0]
+
+    root = harness.invoke()
+    if case == "same run":
+        root = rerun_after_failure(root)
+    first = call_through(harness, root, 2)
+    harness.effects(first, e.call(2, child, target))
+    harness.end(child, e.output(b"done"))
+    if case == "purged":
+        harness.end(first, e.output(b""))
+        harness.operate(Purge, first)
+    if case == "same run":
+        second = harness.new_id()
+        harness.effects(root, e.call(4, second, e.SERVICE))
+    else:
+        again = rerun_after_failure(harness.invoke() if case == "stranger" else root)
+        second = call_through(harness, again, 2)
+    if case == "nested rerun":
+        second = rerun_after_failure(second)
+    harness.effects(second, e.call(2, child, target))
+    assert ("value done" if case.endswith("rerun") else "already invoked") in harness.last(second)
+
+
 def test_restart_with_another_sdk_still_cannot_start_a_workflow_twice() -> None:
     harness = upgraded()
     target, parent, again = e.workflow("child"), harness.invoke(), harness.new_id()

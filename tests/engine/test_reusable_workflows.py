@@ -21,10 +21,10 @@ from perdure.engine.commands.apply_version import APPLY_VERSION, REUSABLE_WORKFL
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Cancel, Invoke, Kill, Purge, RaiseApplyVersion, Rerun
 from perdure.engine.commands.erasure_commands import Erase
-from perdure.engine.invocations.admission import ALREADY_INVOKED
 from perdure.engine.invocations.notifications import input_entry
 from perdure.engine.invocations.workflow_uses import resolve_key
 from perdure.engine.objects import get_state
+from perdure.engine.outcomes import ALREADY_INVOKED
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import (
     Completed,

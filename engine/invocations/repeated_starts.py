@@ -1,0 +1,55 @@
+"""Decides whether a call to a workflow that exists already attaches to it, or fails.
+
+It attaches if it comes from a rerun, and an earlier run of the same invocation started the
+workflow. Either call may have been made through other handlers. A rerun's descendants carry its
+``Lineage``, but a first run's don't, so ``TraceStart`` visits the workflow's callers in turn.
+"""
+
+from perdure.core.ids import InvocationId
+from perdure.engine.apply_context import ApplyContext
+from perdure.engine.commands.commands import Attach, Complete, TraceStart
+from perdure.engine.invocations import notifications
+from perdure.engine.outcomes import ALREADY_INVOKED
+from perdure.engine.tables.invocations import CallerSink, Lineage, Source
+
+_DEPTH_MAX = 32  # reused ids can form a cycle
+
+
+def attach_or_refuse(
+    context: ApplyContext,
+    workflow: InvocationId,
+    started_by: Source,
+    call: Source,
+    sink: CallerSink,
+) -> None:
+    """Responds to a call that would start an existing workflow."""
+    reruns = call.lineage.reruns() if call.lineage is not None else ()
+    _examine(context, workflow, sink, reruns, started_by.caller_lineage(), 0)
+
+
+def trace_start(context: ApplyContext, command: TraceStart) -> None:
+    """Continues with the caller of an invocation that has led to the workflow's start."""
+    row = context.store.invocations.get(command.id)
+    caller = row.spec.source.caller_lineage() if row is not None else None
+    _examine(context, command.workflow, command.sink, command.reruns, caller, command.depth)
+
+
+def _examine(
+    context: ApplyContext,
+    workflow: InvocationId,
+    sink: CallerSink,
+    reruns: tuple[Lineage, ...],
+    caller: Lineage | None,
+    depth: int,
+) -> None:
+    if caller is not None and reruns:
+        rerun = next((each for each in reruns if each.origin == caller.origin), None)
+        if rerun is None and depth < _DEPTH_MAX:
+            trace = TraceStart(caller.origin, workflow, sink, reruns, depth + 1)
+            context.send(caller.origin, trace)
+            return
+        if rerun is not None and rerun.accepted_lsn != caller.accepted_lsn:
+            context.send(workflow, Attach(workflow, sink, True))
+            return
+    payload = notifications.result_for(sink, ALREADY_INVOKED)
+    context.send(sink.caller, Complete(sink, payload, True))
