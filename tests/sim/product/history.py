@@ -93,6 +93,11 @@ class History:
         """Returns whether a record of the call may be gone before the usual retention ends."""
         return self.is_erased(site) or bool(self.requests(site, "purge")) or self.is_brief(site)
 
+    def is_gone(self, site: Site) -> bool:
+        """Returns whether an invocation of the call has run, but is no longer listed at the end."""
+        entries = self.find(Kind.ENTERED, token=site.token)
+        return any(event.invocation not in self.records for event in entries)
+
     def is_brief(self, site: Site) -> bool:
         return self.setup.has_brief_journals and site.call.target == "object"
 

@@ -457,16 +457,32 @@ def streams_are_complete(history: History) -> Verdicts:
         yield is_in_order and len(set(event.detail)) == len(event.detail), event
 
 
-@invariant("A rerun of a parent attaches to the child workflows that its earlier runs started.")
+@invariant(
+    "A rerun of a parent attaches to the child workflows that its earlier runs started, even "
+    "through other handlers."
+)
 def reruns_attach_to_child_workflows(history: History) -> Verdicts:
-    for site in history.tree.sites:
-        parent = site.parent
-        if parent is None or parent.parent or site.call.target != "workflow":
-            continue
-        is_started_once = len(history.find(Kind.SENDING, token=parent.token)) == 1
-        if is_started_once and site.call.is_awaited and not history.is_deleted(parent):
+    children = [
+        site
+        for site in history.tree.sites
+        if site.call.target == "workflow" and site.call.is_awaited and site.parent
+    ]
+    # An error propagates to the callers, so a refusal that the manual allows excuses them too.
+    excused = {
+        each for site in children if _may_be_refused(history, site) for each in site.lineage()
+    }
+    for parent in dict.fromkeys(site.parent for site in children):
+        is_started_once = len(history.find(Kind.SENDING, token=parent.story.call.token)) == 1
+        if is_started_once and parent not in excused:
             for event in history.find(Kind.RETURNED, Kind.RAISED, token=parent.token):
                 yield "already" not in str(event.detail), event
+
+
+def _may_be_refused(history: History, workflow: Site) -> bool:
+    """A new call of a handler starts a reusable workflow again, which may still be running."""
+    _, *callers = workflow.lineage()
+    is_started_again = history.is_reusable(workflow) and len(callers) > 1
+    return is_started_again or any(map(history.is_deleted, callers))
 
 
 @invariant(
@@ -506,7 +522,10 @@ def _caller_fell_short(history: History, site: Site) -> bool:
     return any(has_time_limit or _since_retry(history, Kind.RAISED, each) for each in retried)
 
 
-@invariant("A bulk retry doesn't repeat a failed call twice, even if its caller has failed too.")
+@invariant(
+    "A bulk retry doesn't repeat a failed call twice, even if its caller has failed too, unless an "
+    "invocation between the two has expired or been purged."
+)
 def retries_repeat_only_once(history: History) -> Verdicts:
     for token, failures in Counter(event.token for event in history.find(Kind.GATE_FAILED)).items():
         site = history.site_of(token)
@@ -515,7 +534,11 @@ def retries_repeat_only_once(history: History) -> Verdicts:
             history.is_rerun(each) or _since_retry(history, Kind.RAISED, each)
             for each in site.lineage()
         )
-        if failures == 1 and not is_repeated_anyway:
+        is_cut_off = any(
+            history.is_gone(each) and each.parent and _since_retry(history, Kind.ENTERED, each)
+            for each in [*site.lineage()][1:]
+        )
+        if failures == 1 and not (is_repeated_anyway or is_cut_off):
             passes = {event.detail for event in history.find(Kind.GATE_PASSED, token=token)}
             yield len(passes) <= 1, (token, sorted(passes))
 
@@ -633,9 +656,27 @@ def erasure_leaves_nothing(history: History) -> Verdicts:
         )
         if not (is_out_of_reach or report.warnings or report.failures or report.kept_callers):
             excused = {"STATE", "PROMISES"} if report.kept_objects else set()
+            if any(_state_may_be_untraceable(history, site, by_key) for site in sites):
+                excused.add("STATE")
+            if by_key and any(site.call.target == "metered" for site in sites):
+                excused |= {"POOLS", "POOL_TIMES"}  # named after the tenant rather than the key
             if any(_stream_may_outlive(history, site) for site in sites):
                 excused |= {"STREAMS", "STREAM_ITEMS"}
             yield not set(tables) - excused, (story.tenant, tables)
+
+
+def _state_may_be_untraceable(history: History, site: Site, by_key: bool) -> bool:
+    """Returns whether both the writer of an object's state and the record of its call can go."""
+    is_writer = site.call.target == "object" and site.contains(s.Store)
+    if not (is_writer and (history.is_brief(site) or history.requests(site, "purge"))):
+        return False
+    if site.parent is None:
+        return not by_key
+    return bool(
+        history.is_brief(site.parent)
+        or site.parent.contains(s.Continue)
+        or history.requests(site.parent, "interrupt", "rerun", "retry", "purge", "purge-journal")
+    )
 
 
 def _stream_may_outlive(history: History, site: Site) -> bool:
@@ -650,7 +691,12 @@ def _hides_descendants(history: History, site: Site) -> bool:
         or site.call.target in s.GATHERED
         or history.requests(site, "rerun", "retry", "purge", "purge-journal")
         or history.setup.has_hook
+        or (site.contains(s.Call) and _is_in_expired_chain(history, site))
     )
+
+
+def _is_in_expired_chain(history: History, site: Site) -> bool:
+    return history.is_brief(site) and site.parent is not None and history.is_brief(site.parent)
 
 
 @invariant("With a codec, no stored data contains a payload in plain text.")

@@ -18,18 +18,18 @@ from perdure.core.ids import InvocationId
 from perdure.engine import erasure, hooks, schedules
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.invocations import (
-    admission,
     attempts,
     cancellation,
     ending,
     journal_commands,
+    repeated_starts,
     transitions,
 )
 from perdure.engine.invocations.transition_types import Termination
 from perdure.engine.outcomes import guess_outcome
 from perdure.engine.pools import rates
 from perdure.engine.pools.queue import PoolTree
-from perdure.engine.tables.invocations import Status
+from perdure.engine.tables.invocations import Lineage, Status
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import step_owners
 from perdure.node.partition import pending_admissions
@@ -334,8 +334,19 @@ _RERUNS = [
     Mutation(
         "reruns-attach-to-child-workflows",
         "a rerun may call a workflow that an earlier run started",
-        patch.object(admission, "is_second_start", _returning(True)),
+        patch.object(Lineage, "reruns", _returning(())),
         _scenario(_handler(s.Call(2, "workflow", is_awaited=True), s.Gate(3))),
+    ),
+    Mutation(
+        "reruns-attach-to-child-workflows",
+        "a workflow's start is traced through its callers",
+        patch.object(repeated_starts, "_DEPTH_MAX", 0),
+        _scenario(
+            _handler(
+                s.Call(2, body=(s.Call(3, "workflow", is_awaited=True),), is_awaited=True),
+                s.Gate(4),
+            )
+        ),
     ),
     Mutation(
         "retries-repeat-every-failure",
