@@ -26,7 +26,7 @@ from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.core.clock import SystemClock
 from perdure.core.escaping import format_traceback
 from perdure.core.executor import start_thread
-from perdure.sdk.api.current_step import CurrentStep, running_step
+from perdure.sdk.api.current_step import CurrentStep, executing, running_step
 from perdure.sdk.api.process_context import StepContext, enter_context
 from perdure.sdk.api.process_errors import pack_error
 from perdure.sdk.api.process_functions import Location, find
@@ -161,6 +161,7 @@ def _call(job: Job, step: _Step) -> Any:
     function = find(_import(job), Location(job.module, job.function, job.index_in_module))
     args, kwargs = pickle.loads(job.arguments)
     running_step.set(step)
+    executing.add(step)
     set_variables(job.context or {})
     if job.step_context is not None:
         enter_context(job.step_context)
