@@ -16,6 +16,7 @@ import h11
 import msgspec
 from msgspec.structs import replace
 
+from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import HEADER_LIST_BYTES_MAX
 from perdure.core.unix_sockets import peer_user
 from perdure.web.codec_interface import Headers
@@ -24,6 +25,7 @@ from perdure.web.name_resolution import resolve_host
 from perdure.web.proxy_settings import DEFAULT_PORTS, Proxy, ProxyError, authority, find_proxy
 
 UNIX = "unix"
+CA_FILE_VARIABLE = "PERDURE_CA_FILE"
 _BAD_CREDENTIALS = (407, 401)  # some proxies use the status that is meant for servers
 
 
@@ -275,6 +277,14 @@ async def _tunnel(proxy: Proxy, host: str, port: int, has_tls: bool) -> asyncio.
 
 
 def _tls_context() -> ssl.SSLContext:
+    """Trusts the system's authorities, and the one in ``PERDURE_CA_FILE``."""
     context = ssl.create_default_context()
+    if ca_file := os.environ.get(CA_FILE_VARIABLE):
+        from perdure.web.tls_files import load_authority  # most workers don't need it
+
+        try:
+            load_authority(context, Path(ca_file))
+        except InvalidConfiguration as error:
+            raise OSError(f"{CA_FILE_VARIABLE}: {error.message}") from error
     context.set_alpn_protocols(["http/1.1"])  # HTTP/2 has no upgrades
     return context

@@ -136,3 +136,22 @@ def test_certificate_of_the_server_is_verified_through_the_tunnel(
                 await upgrade.send_alone(f"https://other.test:{port}", "POST", "/", [], b"a")
 
     runner(work)
+
+
+def test_ca_file_is_trusted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    pem = self_signed(tmp_path, "localhost")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pem)
+
+    async def work() -> None:
+        async with serving(Echo()) as (server, _):
+            server.stop_accepting()
+            port = await server.listen("127.0.0.1", 0, tls=ServerTls(lambda: context))
+            url = f"https://localhost:{port}"
+            monkeypatch.setenv("PERDURE_CA_FILE", str(pem))
+            assert (await upgrade.send_alone(url, "POST", "/", [], b"a")).body == b"a"
+            monkeypatch.setenv("PERDURE_CA_FILE", str(tmp_path / "missing.pem"))
+            with pytest.raises(OSError, match="PERDURE_CA_FILE"):
+                await upgrade.send_alone(url, "POST", "/", [], b"a")
+
+    run(work)
