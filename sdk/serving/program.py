@@ -12,6 +12,7 @@ from perdure.sdk.source_location import find_raising_line
 
 _OURS = str(Path(__file__).parents[2])
 _IMPORT = str(Path(importlib.__file__).parent)
+_BLOCKING_MODULES = ("threading", "queue", "select", "selectors", "socket")
 
 
 class UnusableProgram(ValueError):
@@ -24,8 +25,8 @@ def load_app(program: str) -> App:
     Use ``shop:app`` to select a particular ``App``.
 
     Raises:
-        UnusableProgram: The file, module or App doesn't exist, declares no services, or exits
-            during the import.
+        UnusableProgram: The file, module or App doesn't exist, declares no services, exits
+            during the import, or applies gevent's monkey patches.
     """
     path, _, name = program.partition(":")
     finder = ProgramFinder()
@@ -45,6 +46,7 @@ def load_app(program: str) -> App:
             f"{find_raising_line(end)} exits the process while {path} is being imported: {text}. "
             'Move script code under `if __name__ == "__main__":`'
         ) from end
+    _check_not_patched(path)
     filter_all_handlers()
     app = getattr(module, name, None) if name else find_app(module)
     if not isinstance(app, App):
@@ -78,6 +80,17 @@ def describe_failure(error: BaseException) -> str:
     lines = [line for line in found.stack if not line.filename.startswith((_OURS, _IMPORT, "<"))]
     found.stack = traceback.StackSummary.from_list(lines)
     return "".join(found.format()).rstrip()
+
+
+def _check_not_patched(path: str) -> None:
+    """Rejects gevent's patches of the modules that threads and event loops wait in."""
+    monkey = sys.modules.get("gevent.monkey")
+    if monkey is not None and any(map(monkey.is_module_patched, _BLOCKING_MODULES)):
+        raise UnusableProgram(
+            f"{path} applies gevent's monkey patches, which are unsupported in workers because "
+            "steps would hang. Call `monkey.patch_all()` only in the entry point of your web "
+            "server, and not in a module that workers import"
+        )
 
 
 def _import_module(name: str) -> object:
