@@ -21,6 +21,7 @@ import threading
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
+from perdure.core import hash_seed
 from perdure.core.executor import start_thread
 
 _VARIABLE = "_PERDURE_LIFELINE"
@@ -140,12 +141,14 @@ def start_child(
     """Runs a command in a new session, where Ctrl-C doesn't reach it.
 
     The command should call ``arm_lifeline`` first. ``env`` is added to this process's environment.
+    The child gets the hash seed that this process was supplied with.
 
     Raises:
         OSError: the process can't be started. See ``is_shortage``.
     """
     lifeline = _Lifeline()
     theirs = lifeline.theirs
+    seed = hash_seed.to_environment(hash_seed.supplied())
     try:
         identity = f"{theirs}:{os.fstat(theirs).st_ino}"
         popen = subprocess.Popen(
@@ -155,7 +158,7 @@ def start_child(
             stderr=stderr,
             pass_fds=(*pass_fds, theirs),
             start_new_session=True,
-            env={**os.environ, **(env or {}), _VARIABLE: identity},
+            env={**os.environ, **seed, **(env or {}), _VARIABLE: identity},
         )
         lifeline.attach(popen.pid)
     except BaseException:
@@ -197,8 +200,10 @@ def fork_child() -> Child | None:
 def arm_lifeline() -> bool:
     """Ensures that this process and its descendants are killed when its parent dies.
 
-    Returns False, and does nothing, unless ``start_child`` has started this process.
+    Returns False unless ``start_child`` has started this process. Also removes that function's
+    variables, including the hash seed, from the environment.
     """
+    hash_seed.take_from_environment()
     number, _, inode = os.environ.pop(_VARIABLE, "").partition(":")
     try:
         if os.fstat(int(number)).st_ino != int(inode) or os.getpgrp() != os.getpid():

@@ -7,7 +7,7 @@ current one, and tells its predecessor to drain.
 
 import asyncio
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -72,12 +72,16 @@ class WorkerGroup:
         """Why a current worker last exited or failed to start."""
         self.on_crash: Callable[[WorkerProcess], bool] = lambda _: True
         """Called when a current worker has exited. Returns whether to restart it."""
+        self.fetch_environment: Callable[[], Awaitable[Mapping[str, str]]] = _no_variables
+        """Returns more variables for the next worker, or raises ``WorkerFailed``."""
+        self.shares_stdin = False
+        """Whether the next worker, and no later one, inherits stdin. Debuggers need that."""
         self._command, self._env, self._outputs = command, env or {}, outputs
         self._grace_s = grace_s
         self._clock = clock
         self._backoffs = {f"handlers-{number + 1}": _backoff() for number in range(count)}
         self._current = dict[str, WorkerProcess]()
-        self._restarts = dict[str, asyncio.TimerHandle]()
+        self._restarts = dict[str, asyncio.Task[None]]()
         self._watchers = dict[WorkerProcess, asyncio.Task[None]]()  # of all live workers
         self._recyclers = dict[WorkerProcess, asyncio.Task[None]]()
         self._changed = asyncio.Event()
@@ -112,7 +116,7 @@ class WorkerGroup:
             if name in self._current:
                 self._adopt(self._current[name])
             else:
-                self._restart(name)
+                self._restarts[name] = asyncio.create_task(self._restart(name, 0))
 
     async def wait_until(self, condition: Callable[[], object]) -> None:
         """Waits for a condition on the workers."""
@@ -155,9 +159,10 @@ class WorkerGroup:
 
     # --- Starting and restarting ------------------------------------------------------------------
 
-    def _spawn(self, name: str) -> WorkerProcess:
+    def _spawn(self, name: str, variables: Mapping[str, str]) -> WorkerProcess:
         worker = WorkerProcess(name, self._outputs)
-        worker.spawn(self._command, self._env)
+        worker.spawn(self._command, {**self._env, **variables}, shares_stdin=self.shares_stdin)
+        self.shares_stdin = False
         self._adopt(worker)
         return worker
 
@@ -166,18 +171,18 @@ class WorkerGroup:
         self._watchers[worker] = asyncio.create_task(self._watch(worker), name=worker.name)
         log.info("handlers.started", process=worker.name, pid=worker.child.pid)
 
-    def _restart(self, name: str) -> None:
+    async def _restart(self, name: str, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
         try:
-            self._current[name] = self._spawn(name)
-        except OSError as error:  # usually a shortage of memory or file descriptors, which passes
+            self._current[name] = self._spawn(name, await self.fetch_environment())
+        except (OSError, WorkerFailed) as error:  # usually a shortage or an outage, which passes
             self.last_failure = f"a worker can't be started: {error}"
             delay_ms = self._restart_later(name, 0)
             log.error("handlers.start.failed", process=name, reason=error, restart_ms=delay_ms)
 
     def _restart_later(self, name: str, lifetime_s: float) -> float:
         delay_ms = self._backoffs[name].next_delay_ms(lifetime_s)
-        loop = asyncio.get_running_loop()
-        self._restarts[name] = loop.call_later(delay_ms / 1000, self._restart, name)
+        self._restarts[name] = asyncio.create_task(self._restart(name, delay_ms / 1000))
         return delay_ms
 
     async def _watch(self, worker: WorkerProcess) -> None:
@@ -251,9 +256,10 @@ class WorkerGroup:
             return next(filter(None, (each.describe_failure() for each in candidates)), "")
 
         try:
-            if not self._is_stopping:
-                candidates.extend(map(self._spawn, names))
             async with asyncio.timeout(timeout_s):
+                variables = await self.fetch_environment()
+                if not self._is_stopping:
+                    candidates.extend(self._spawn(name, variables) for name in names)
                 await self.wait_until(
                     lambda: find_failure() or all(each.is_ready for each in candidates)
                 )
@@ -286,6 +292,10 @@ class WorkerGroup:
             worker.drain()
         else:
             self._terminate(worker)
+
+
+async def _no_variables() -> Mapping[str, str]:
+    return {}
 
 
 def _kill_after(worker: WorkerProcess, delay_s: float) -> None:

@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import socket
+import subprocess
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -77,7 +78,9 @@ class WorkerProcess:
         limit_ms = min(HANDLER_UNRESPONSIVE_MS, self._frozen_ms_max)
         return self._ping_age_ms is not None and self._ping_age_ms >= limit_ms
 
-    def spawn(self, command: Sequence[str], env: Mapping[str, str]) -> None:
+    def spawn(
+        self, command: Sequence[str], env: Mapping[str, str], *, shares_stdin: bool = False
+    ) -> None:
         """Runs a command, with the descriptor for its ``SupervisorLink`` as the last argument."""
         with self._theirs, ExitStack() as on_failure:
             on_failure.push(self._ours)
@@ -85,6 +88,7 @@ class WorkerProcess:
             self.child = start_child(
                 [*command, str(channel)],
                 pass_fds=[channel],
+                stdin=None if shares_stdin else subprocess.DEVNULL,
                 stdout=self._streams.get(1),
                 stderr=self._streams.get(2),
                 env=env,

@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from perdure.core.child_process import describe_exit, start_child
+from perdure.core.hash_seed import HashSeed, to_environment
 from perdure.embed.dev_process import (
     SERVE,
     STOP,
@@ -32,6 +33,7 @@ from perdure.embed.dev_process import (
     Report,
     Started,
 )
+from perdure.embed.dev_seed import choose_seed
 from perdure.embed.source_times import changed_at
 
 _LOOK_S = 0.05
@@ -57,6 +59,7 @@ class Reloader:
         numbers = tuple(port.fileno() for port in self._ports)
         self._options = msgspec.structs.replace(options, ports=numbers)
         self._on_report = on_report
+        self._seed = choose_seed(options.config)
         self._next: _Process | None = None  # preloads the engine for the next version
         self._loading: _Process | None = None
         self._serving: _Process | None = None
@@ -89,7 +92,7 @@ class Reloader:
         if self._loading is not None:
             self._loading.kill()
         self._files = {file: changed_at(file) for file in self._files}
-        self._loading, self._next = self._next or _Process(self._options.ports), None
+        self._loading, self._next = self._next or _Process(self._options.ports, self._seed), None
         self._loading.pipe.send(self._options)
 
     def _take_reports(self) -> bool:
@@ -105,7 +108,7 @@ class Reloader:
             if not isinstance(started, Started):
                 return False
             self._options = msgspec.structs.replace(self._options, running=started.admin_url)
-            self._next = self._next or _Process(self._options.ports)
+            self._next = self._next or _Process(self._options.ports, self._seed)
         if loading is not None and loading.trace in ready:
             loading.is_slow = True
             blocked = loading.read_trace()
@@ -138,7 +141,7 @@ class Reloader:
 class _Process:
     """Runs one version of the program. ``files`` holds the files that it has read so far."""
 
-    def __init__(self, ports: tuple[int, ...] = ()) -> None:
+    def __init__(self, ports: tuple[int, ...] = (), seed: HashSeed | None = None) -> None:
         self.files: dict[Path, int] = {}
         self.is_slow = False
         self.pipe, other = Pipe()
@@ -147,7 +150,7 @@ class _Process:
         # -P stops files in the working directory from shadowing modules that Python needs.
         flags = [*_args_from_interpreter_flags(), "-P"]
         command = [sys.executable, *flags, "-c", _MAIN.format(*numbers)]
-        self._child = start_child(command, pass_fds=(*numbers, *ports))
+        self._child = start_child(command, pass_fds=(*numbers, *ports), env=to_environment(seed))
         other.close()
         os.close(trace)
 

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from perdure.core import hash_seed
 from perdure.core.errors import AddressInUse, DataDirectoryLocked, PerdureError
 from perdure.embed.source_times import SourceTimes, is_installed
 from perdure.node.config.logging_setup import start_logging
@@ -216,6 +217,8 @@ async def _serve(
         engine._shared[name] = socket(fileno=number)
     try:
         await engine.start()
+        if hash_seed.supplied() is not None:
+            await engine.store_hash_seed()
     except PerdureError as error:
         option = _OPTIONS.get(type(error))
         on_report(Failed(f"{error}. With `perdure dev`: {option}" if option else str(error)))

@@ -244,3 +244,7 @@ class ConfiguredEngine(Embedded):
         self, folder: str | PathLike[str] | None, ingress: str | None, admin: str | None
     ) -> Config:
         return self._config
+
+    async def store_hash_seed(self) -> None:
+        """Stores this process's hash seed in the data directory, unless that already has one."""
+        await self._engine.node.programs.hash_seed.load()

@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from perdure.core import hash_seed
 from perdure.core.clock import Clock
-from perdure.core.worker_group import WorkerGroup, WorkerOptions
+from perdure.core.errors import PerdureError
+from perdure.core.worker_group import WorkerFailed, WorkerGroup, WorkerOptions
 from perdure.core.worker_process import Show, WorkerProcess
 
 if TYPE_CHECKING:
@@ -104,6 +106,14 @@ def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> No
         programs.crash_loops.on_exit(worker.name, socket.gethostname(), cause, clock.now_ms())
         return True
 
+    async def fetch_environment() -> dict[str, str]:
+        try:
+            return hash_seed.to_environment(await node.programs.hash_seed.load())
+        except PerdureError as error:
+            raise WorkerFailed(f"the hash seed is unavailable: {error}") from error
+
+    if not hash_seed.is_set_by_user():
+        group.fetch_environment = fetch_environment
     programs.on_new = on_new
     group.on_crash = on_crash
     workers.start(group, programs)

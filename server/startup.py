@@ -500,7 +500,7 @@ class Startup:
                 accept=lambda process, is_local: programs.get().accept(process, is_local),
             )
         programs: LazyPrograms = LazyPrograms(
-            partial(self._make_programs, runtime, stores, client, workers, others)
+            partial(self._make_programs, metadata, runtime, stores, client, workers, others)
         )
         self._runtime = runtime
         self._shutdown.add(StopStep.SUBSCRIPTIONS, stores.streams.subscriptions.aclose)
@@ -515,6 +515,7 @@ class Startup:
 
     def _make_programs(
         self,
+        metadata: NodeMetadata,
         runtime: Runtime,
         stores: _Stores,
         client: HttpClient,
@@ -534,6 +535,7 @@ class Startup:
             cluster=(others, stores.authenticators.ingress),
             workers=workers,
             zone=self._config.cluster.zone or "",
+            metadata=metadata.registers,
         )
 
     def _start_background_tasks(

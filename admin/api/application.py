@@ -29,6 +29,7 @@ from perdure.admin.api.deployments import (
     removal,
     serdes,
     services,
+    worker_hash_seed,
     worker_reload,
     workers,
 )
@@ -118,6 +119,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *deployments.ROUTES,
     *workers.ROUTES,
     *worker_reload.ROUTES,
+    *worker_hash_seed.ROUTES,
     *services.ROUTES,
     *serdes.ROUTES,
     *state.ROUTES,

@@ -4,6 +4,7 @@ A ``POST`` has the program with its manifest. Each connection is then a ``GET`` 
 either plain or to WebSocket, after which the node sends requests over it. A ``POST`` to a
 connection's path is the heartbeat of a worker whose event loop is blocked. A worker runs code for
 all callers, so a port always requires a key from it: the port may be behind a reverse proxy.
+Before it starts a worker, a supervisor fetches ``/perdure/connect/hash-seed``.
 """
 
 import asyncio
@@ -24,12 +25,13 @@ from perdure.core.errors import (
     MethodNotAllowed,
     PerdureError,
 )
+from perdure.core.hash_seed import HashSeed
 from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.engine.commands.apply_version import STEP_OWNERS, WORKER_HEARTBEATS
 from perdure.node.access.audit import AuditedRequest
 from perdure.node.access.audit_log import AuditLog
-from perdure.node.access.authenticator import Authenticator, check_permission
+from perdure.node.access.authenticator import Authenticator, check_permission, require_any_target
 from perdure.node.access.caller import ANONYMOUS, Caller
 from perdure.node.access.local_user import local_user
 from perdure.node.access.permissions import Permission
@@ -51,6 +53,8 @@ log = logger("handlers")
 
 _PROTOCOL = b"perdure-handlers"
 _JSON = (b"content-type", b"application/json")
+_NO_STORE = (b"cache-control", b"no-store")
+_HASH_SEED = f"{CONNECT}/hash-seed"
 _TEXT_MAX = 255
 _PID_DIGITS_MAX = 10
 _AUDITED_MAX = 10_000
@@ -76,8 +80,10 @@ class ConnectEndpoint:
         audit: Callable[[], AuditLog | None],
         others: "OtherNodes | None",
         check_version: Callable[[int, str], None],
+        load_hash_seed: Callable[[], Awaitable[HashSeed]],
     ) -> None:
         self._check_version = check_version
+        self._load_hash_seed = load_hash_seed
         self._registry = registry
         self._announce = announce
         self._connected_workers = connected_workers
@@ -100,6 +106,8 @@ class ConnectEndpoint:
             self._on_heartbeat(exchange, gate, blocked)
         elif exchange.method == "POST":
             self._start(exchange, self._register(exchange))
+        elif exchange.method == "GET" and exchange.target == _HASH_SEED:
+            self._start(exchange, self._send_hash_seed(exchange))
         elif exchange.method == "GET":
             self._take(exchange, gate)
         else:
@@ -141,6 +149,11 @@ class ConnectEndpoint:
             raise BadRequest(f"the body is not a valid program announcement: {error}") from error
         announced = await self._announce(announcement, exchange.caller)
         exchange.respond(200, [_JSON], msgspec.json.encode(announced))
+
+    async def _send_hash_seed(self, exchange: Exchange) -> None:
+        require_any_target(exchange.caller, Permission.CONNECT)
+        body = msgspec.json.encode({"seed": await self._load_hash_seed()})
+        exchange.respond(200, [_JSON, _NO_STORE], body)
 
     def _authorize(self, exchange: Exchange, gate: Authenticator) -> Deployment:
         """Returns the deployment in a request's path, if the caller may run its services."""

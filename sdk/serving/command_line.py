@@ -16,7 +16,7 @@ from functools import partial
 from importlib.util import find_spec
 from typing import Any
 
-from perdure.core import structured_logging
+from perdure.core import hash_seed, structured_logging
 from perdure.core.child_process import arm_lifeline, reset_signals_in_forks
 from perdure.core.clock import SystemClock
 from perdure.core.limits import GC_THRESHOLDS, REPEATED_SIGNAL_MS, STEP_GRACE_MS
@@ -38,6 +38,7 @@ from perdure.sdk.serving.program import UnusableProgram, load_for_command
 from perdure.sdk.serving.program_version import name_of, version_of
 from perdure.sdk.serving.recycling import RecyclingEndpoint
 from perdure.web.exchange import Exchange
+from perdure.web.upgrade import CA_FILE_VARIABLE
 
 # Of a service with several workers: how many requests a server may send over one connection at the
 # same time. It opens more connections then, and they are distributed more evenly.
@@ -45,6 +46,7 @@ SERVICE_WORKER_STREAMS_MAX = 16
 
 
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+_OPTIONAL_STOP_SIGNALS = (signal.SIGHUP, signal.SIGQUIT)
 _HOST, _PORT = "127.0.0.1", 9080
 _FAILED, _INTERRUPTED = 1, 130
 
@@ -84,11 +86,13 @@ def run(arguments: Sequence[str]) -> int:
     options.port = _PORT if options.port is None else options.port
     if options.concurrency is not None:
         os.environ[CONCURRENCY_VARIABLE] = str(options.concurrency)  # child processes inherit it
+    if ca_file := os.environ.get(CA_FILE_VARIABLE):  # the program may change its directory
+        os.environ[CA_FILE_VARIABLE] = os.path.abspath(ca_file)
     # As PID 1 in a container, a process ignores any signal that it has no handler for.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     arm_lifeline()
     group = _make_group(options) if _needs_supervisor(options) else None
-    if group is not None:
+    if group is not None and not _needs_hash_seed(options):  # a fork keeps this process's seed
         gc.freeze()  # or a collection would copy the memory that both processes share
         options.worker = group.fork_first()
     if options.worker is not None:
@@ -288,6 +292,10 @@ def _needs_supervisor(options: argparse.Namespace) -> bool:
     return bool(options.connect or options.workers > 1 or _is_recycled(options))
 
 
+def _needs_hash_seed(options: argparse.Namespace) -> bool:
+    return options.connect is not None and not hash_seed.is_set_by_user()
+
+
 def _is_recycled(options: argparse.Namespace) -> bool:
     return bool(options.max_invocations or options.max_memory)
 
@@ -313,7 +321,8 @@ def _make_group(options: argparse.Namespace) -> WorkerGroup:
 
 
 async def _supervise(options: argparse.Namespace, group: WorkerGroup) -> None:
-    from perdure.sdk.serving.reloading import accept_reloads  # workers don't need it
+    from perdure.sdk.serving.reloading import accept_reloads  # workers need neither
+    from perdure.sdk.serving.seed_fetcher import SeedFetcher, check_program_while_waiting
 
     queue_stderr()
     structured_logging.configure("warning", "pretty")
@@ -326,14 +335,19 @@ async def _supervise(options: argparse.Namespace, group: WorkerGroup) -> None:
         elif options.json:
             print(json.dumps({"services": services}), flush=True)
 
+    stop_signals = [*_STOP_SIGNALS, *_unclaimed_stop_signals()]
     stopped, loop = _watch_signals(), asyncio.get_running_loop()
     try:
         # A registered address must keep its code, so only workers that connect can be reloaded.
         async with accept_reloads(group) if options.connect else nullcontext():
-            supervising = workers.supervise(group, options.workers, listeners, on_ready)
-            await _race(supervising, stopped.wait())
+            ends: list[Awaitable[object]] = [stopped.wait()]
+            if _needs_hash_seed(options):
+                fetcher = SeedFetcher(options.connect)
+                group.fetch_environment, group.shares_stdin = fetcher.environment, True
+                ends.append(check_program_while_waiting(fetcher, options.program))
+            await _race(workers.supervise(group, options.workers, listeners, on_ready), *ends)
     finally:
-        for number in _STOP_SIGNALS:  # a second signal ends the grace period
+        for number in stop_signals:  # a second signal ends the grace period
             delay_s = REPEATED_SIGNAL_MS / 1000
             loop.call_later(delay_s, loop.add_signal_handler, number, group.kill_all)
         await group.stop()
@@ -484,9 +498,16 @@ def _tune_garbage_collection() -> None:
 
 def _watch_signals() -> asyncio.Event:
     stopped, loop = asyncio.Event(), asyncio.get_running_loop()
-    for number in _STOP_SIGNALS:
+    unclaimed = _unclaimed_stop_signals()
+    reset_signals_in_forks(unclaimed)
+    for number in (*_STOP_SIGNALS, *unclaimed):
         loop.add_signal_handler(number, stopped.set)
     return stopped
+
+
+def _unclaimed_stop_signals() -> list[signal.Signals]:
+    """Omits signals that are ignored, as under ``nohup``, or that the program handles itself."""
+    return [each for each in _OPTIONAL_STOP_SIGNALS if signal.getsignal(each) is signal.SIG_DFL]
 
 
 def _announce(options: argparse.Namespace, port: int, services: list[str]) -> None:

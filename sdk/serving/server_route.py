@@ -42,16 +42,27 @@ class ServerRoute:
         """True if requests go to a Unix socket."""
         return socket_path(self._address()) is not None
 
+    async def get(self, target: str) -> Answer:
+        """Fetches a document.
+
+        Raises:
+            OSError: the server can't be reached.
+        """
+        return await self._send("GET", target, [], b"")
+
     async def post(self, target: str, body: bytes) -> Answer:
         """Sends a JSON document.
 
         Raises:
             OSError: the server can't be reached.
         """
+        return await self._send("POST", target, [(b"content-type", b"application/json")], body)
+
+    async def _send(self, method: str, target: str, headers: Headers, body: bytes) -> Answer:
         async with asyncio.timeout(_TIMEOUT_S):
             while True:
-                headers = [(b"content-type", b"application/json"), *credentials()]
-                answer = await send_alone(self._current_url(), "POST", target, headers, body)
+                url = self._current_url()
+                answer = await send_alone(url, method, target, [*headers, *credentials()], body)
                 if not self._switch_to_socket(answer):
                     return answer
 
@@ -77,7 +88,7 @@ class ServerRoute:
             if answer.transport is not None:
                 self._remember(kind)
                 return answer
-            if _field(answer, "source") == "ingress" and answer.status != _BAD_REQUEST:
+            if is_from_ingress(answer) and answer.status != _BAD_REQUEST:
                 return answer
             failures[kind] = _field(answer, "message") or f"status {answer.status}"
         reasons = "; ".join(f"{kind}: {reason}" for kind, reason in failures.items())
@@ -138,6 +149,11 @@ def credentials() -> Headers:
             raise OSError(f"{file} {explain_unreadable(error)}") from error
     token = (token or "").removeprefix("\ufeff").strip()  # `$(cat file)` keeps a byte order mark
     return [(b"authorization", f"Bearer {token}".encode())] if token else []
+
+
+def is_from_ingress(answer: Answer) -> bool:
+    """Returns whether an error response comes from the server, rather than from a proxy."""
+    return _field(answer, "source") == "ingress"
 
 
 def refusal(answer: Answer) -> Refused:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import NotImplementedHere
@@ -32,6 +33,7 @@ from perdure.node.ruleset.store import RuleStore, StartTask
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.service_registration import check_discovered, prepare_hooks
 from perdure.node.workers.connections import ConnectedWorkers, WorkerInfo
+from perdure.node.workers.hash_seed_store import HashSeedStore
 from perdure.node.workers.ownership import Claimant
 from perdure.node.workers.registration import (
     Announced,
@@ -70,11 +72,13 @@ class ConnectedPrograms:
         cluster: "tuple[OtherNodes | None, Authenticator]",
         workers: Workers,
         zone: str,
+        metadata: MetadataStore,
     ) -> None:
         self._registry = registry
         self._rule_store = rule_store
         self._runtime = runtime
         self._clock, self._entropy, start_task = process
+        self.hash_seed = HashSeedStore(metadata, self._entropy)
         self._latest = LatestRevisions(registry, start_task)
         self._returning: dict[str, asyncio.TimerHandle] = {}
         client.on_workers_changed = self._on_workers_changed
@@ -96,6 +100,7 @@ class ConnectedPrograms:
             audit,
             others,
             runtime.gateway.check_version,
+            self.hash_seed.load,
         )
         if others is not None:
             others.watch(self.processes.inform)

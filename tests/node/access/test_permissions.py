@@ -58,6 +58,7 @@ INGRESS = (
     "GET /perdure/streams/us-1",
     "POST /perdure/streams/us-1",
     "GET /perdure/streams/{invocation}",
+    "GET /perdure/connect/hash-seed",
     "GET /restate/nothing",
     "OPTIONS /Probe/step",
 )

@@ -56,6 +56,7 @@ def test_each_announcement_is_answered(body: bytes, status: int) -> None:
             lambda: None,
             None,
             lambda *_: None,
+            cast(Any, None),
         )
         endpoint.on_exchange(exchange, cast(Authenticator, None))
         assert await asyncio.wait_for(answered, 2) == status

@@ -1,0 +1,39 @@
+"""Passes the server's hash seed to the processes that run a program.
+
+The seed determines the order of a set of strings, and is fixed when an interpreter starts. It is a
+secret, so a process removes it from its environment, where error reports and the subprocesses of
+steps would find it. A ``PYTHONHASHSEED`` that the user has set is left alone.
+"""
+
+import os
+from typing import NewType
+
+HashSeed = NewType("HashSeed", int)
+
+VARIABLE = "PYTHONHASHSEED"
+HASH_SEED_MAX = 2**32 - 1  # Python's limit; the minimum is 1, because 0 disables randomization
+
+_SUPPLIED = "_PERDURE_HASH_SEED_SUPPLIED"
+_supplied: HashSeed | None = None
+
+
+def is_set_by_user() -> bool:
+    """Returns whether the user has chosen a seed, which takes precedence over the server's."""
+    return bool(os.environ.get(VARIABLE))
+
+
+def to_environment(seed: HashSeed | None) -> dict[str, str]:
+    """Returns the variables that start a child process with this seed."""
+    return {} if seed is None else {VARIABLE: str(seed), _SUPPLIED: "1"}
+
+
+def take_from_environment() -> None:
+    """Removes a seed that ``to_environment`` has supplied, and remembers it."""
+    global _supplied
+    if os.environ.pop(_SUPPLIED, "") and (text := os.environ.pop(VARIABLE, "")).isdecimal():
+        _supplied = HashSeed(int(text))
+
+
+def supplied() -> HashSeed | None:
+    """Returns the seed that the parent process has supplied, if any."""
+    return _supplied

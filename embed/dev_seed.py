@@ -1,0 +1,27 @@
+"""Chooses the hash seed for the processes of ``perdure dev``, before there is an engine to ask."""
+
+import asyncio
+from contextlib import suppress
+
+from perdure.cluster.metadata.file_store import FOLDER, FileMetadata
+from perdure.core import hash_seed
+from perdure.core.entropy import SystemEntropy
+from perdure.core.errors import DataDirectoryDamaged
+from perdure.core.hash_seed import HashSeed
+from perdure.node.config.model import Config
+from perdure.node.workers.hash_seed_store import generate_seed, read_seed
+from perdure.storage.disk import OsDisk
+
+
+def choose_seed(config: Config) -> HashSeed | None:
+    """Returns the data directory's seed, or a new one, which the engine stores when it starts.
+
+    Returns None if the user has set a seed.
+    """
+    if hash_seed.is_set_by_user():
+        return None
+    root, stored = config.base_dir / config.node_name, None
+    with suppress(OSError, DataDirectoryDamaged):  # the engine reports these, and doesn't start
+        if (root / FOLDER).is_dir():
+            stored = asyncio.run(read_seed(FileMetadata(OsDisk(root))))
+    return stored or generate_seed(SystemEntropy())

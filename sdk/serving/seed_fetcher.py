@@ -1,0 +1,120 @@
+"""Fetches the server's hash seed for the supervisor of ``perdure run --connect``."""
+
+import asyncio
+import random
+import ssl
+import sys
+from typing import Annotated
+
+import msgspec
+
+from perdure.core import hash_seed
+from perdure.core.child_process import describe_exit, start_child
+from perdure.core.escaping import escape
+from perdure.core.hash_seed import HASH_SEED_MAX, HashSeed
+from perdure.core.worker_group import WorkerFailed
+from perdure.sdk.serving.server_route import Refused, ServerRoute, is_from_ingress, refusal
+
+_PATH = "/perdure/connect/hash-seed"
+_DELAY_MIN_S, _DELAY_MAX_S = 0.05, 5.0
+_REPORTED_DELAY_S = 0.5  # shorter delays are normal while nodes are starting
+_OK, _NOT_FOUND = 200, 404
+_NO_SEED = (
+    "warning: the server is older than 0.7.0 and supplies no hash seed, so sets have a different "
+    "order in each worker. After upgrading the server, run `perdure reload`"
+)
+_IMPORT_PROGRAM = """
+import os, sys
+from perdure.core.child_process import arm_lifeline
+from perdure.sdk.serving.program import UnusableProgram, load_for_command
+arm_lifeline()
+try:
+    load_for_command(sys.argv[1])
+except UnusableProgram as error:
+    print(f"error: {error}", file=sys.stderr, flush=True)
+    os._exit(1)
+os._exit(0)
+"""
+
+
+class _Response(msgspec.Struct, frozen=True):
+    seed: Annotated[int, msgspec.Meta(ge=1, le=HASH_SEED_MAX)]
+
+
+class SeedFetcher:
+    """Provides the environment of new workers. No worker starts until the server has responded."""
+
+    def __init__(self, url: str) -> None:
+        self.is_waiting = asyncio.Event()  # set once a failure to fetch has been reported
+        self._route = ServerRoute(url)
+        self._seed: HashSeed | None = None
+        self._lock = asyncio.Lock()
+        self._refresh_count = 0
+
+    async def environment(self) -> dict[str, str]:
+        """Returns the variables for a new worker. Concurrent calls share one request.
+
+        Each call asks the server again, because it may have been upgraded or replaced.
+        """
+        count = self._refresh_count
+        async with self._lock:
+            if count == self._refresh_count:
+                await self._refresh()
+                self._refresh_count += 1
+        return hash_seed.to_environment(self._seed)
+
+    async def _refresh(self) -> None:
+        backoff_s, reported = _DELAY_MIN_S, ""
+        while True:
+            try:
+                # In a cluster that is being upgraded, only some nodes supply the seed.
+                self._seed = await self._fetch() or self._seed
+                break
+            except (OSError, Refused) as error:
+                if self._seed is not None:
+                    return  # the worker reports the problem when it tries to connect
+                reason = self._explain(error)
+            if reason != reported and backoff_s > _REPORTED_DELAY_S:
+                print(f"Not connected, retrying: {escape(reason)}", file=sys.stderr, flush=True)
+                reported = reason
+                self.is_waiting.set()
+            await asyncio.sleep(backoff_s * random.uniform(0.5, 1))
+            backoff_s = min(2 * backoff_s, _DELAY_MAX_S)
+        if self._seed is None and self._refresh_count == 0:
+            print(_NO_SEED, file=sys.stderr, flush=True)
+
+    async def _fetch(self) -> HashSeed | None:
+        """Returns None if the server is too old to supply a seed."""
+        response = await self._route.get(_PATH)
+        # A proxy may also respond with 404 while the server is down.
+        if response.status == _NOT_FOUND and is_from_ingress(response):
+            return None
+        if response.status != _OK:
+            raise refusal(response)
+        try:
+            return HashSeed(msgspec.json.decode(response.body, type=_Response).seed)
+        except (msgspec.DecodeError, UnicodeDecodeError):  # not a perdure server
+            raise refusal(response) from None
+
+    def _explain(self, error: Exception) -> str:
+        if isinstance(error, ssl.SSLCertVerificationError):
+            return f"{error}. To trust a private CA, set PERDURE_CA_FILE to its certificate"
+        return str(error) or f"no response from {self._route}"
+
+
+async def check_program_while_waiting(fetcher: SeedFetcher, program: str) -> None:
+    """Imports the program in a child process if the workers have to wait. Never returns.
+
+    Without this, a broken program would go unnoticed for as long as the server is down.
+
+    Raises:
+        WorkerFailed: The program can't be loaded.
+    """
+    await fetcher.is_waiting.wait()
+    child = start_child([sys.executable, "-P", "-c", _IMPORT_PROGRAM, program])
+    try:
+        if code := await child.wait():
+            raise WorkerFailed(f"a worker can't start ({describe_exit(code)})")
+    finally:
+        child.kill()
+    await asyncio.Event().wait()
