@@ -25,6 +25,7 @@ if TYPE_CHECKING:  # loaded when it runs: other commands start sooner without it
     from perdure.cli.journals import JournalClient
     from perdure.embed.check.fetching import Skipped
     from perdure.embed.check.journals import Comparison, Difference
+    from perdure.sdk.serving.app import App
 
 _TRACES_OFF = "OTEL_SDK_DISABLED"
 
@@ -93,17 +94,16 @@ def check(
     Exits with code 1 if an invocation couldn't continue or couldn't be checked, or if the new code
     would break existing callers.
     """
+    from perdure.cli import check_seeds
     from perdure.cli.journals import JournalClient
-    from perdure.embed.check.interfaces import find_changes, find_refusal
+    from perdure.embed.check.interfaces import find_changes
     from perdure.embed.check.journals import Comparison
-    from perdure.sdk.serving.program import UnusableProgram, load_for_command
+    from perdure.embed.check.set_order import SetOrderProbe
 
-    try:
-        app = load_for_command(program)
-    except UnusableProgram as error:
-        raise click.ClickException(str(error)) from None
-    if refusal := find_refusal(app):
-        raise click.ClickException(refusal)
+    if check_seeds.has_fixed_seed():
+        return check_seeds.rerun_with_random_seed(click.get_current_context())
+    probe = SetOrderProbe(program)
+    app = _load(program)
     comparison = Comparison(app)
     admin = open_client_of(JournalClient, server, ca_file)
     try:
@@ -111,12 +111,14 @@ def check(
         deployments = cast("list[Any]", admin.get(DEPLOYMENTS)["deployments"])
         with _without_output():
             skipped = asyncio.run(_compare(comparison, admin, set(app.services), save))
+        if comparison.differences:
+            probe.add_hints(comparison, check_seeds.find_worker_seeds(admin))
     finally:
         admin.close()
     changes = find_changes(app, services, deployments)
     count, differences = comparison.count, comparison.differences
     if as_json:
-        fields = ("target", "count", "example", "is_harmless", "text")
+        fields = ("target", "count", "example", "is_harmless", "text", "hint")
         shown = [{name: getattr(each, name) for name in fields} for each in differences]
         emit_json(
             {
@@ -132,6 +134,19 @@ def check(
         print_message("Some invocations couldn't be checked. Pass --allow-skipped to ignore them.")
         return 1
     return int(bool(changes) or not all(each.is_harmless for each in differences))
+
+
+def _load(program: str) -> "App":
+    from perdure.embed.check.interfaces import find_refusal
+    from perdure.sdk.serving.program import UnusableProgram, load_for_command
+
+    try:
+        app = load_for_command(program)
+    except UnusableProgram as error:
+        raise click.ClickException(str(error)) from None
+    if refusal := find_refusal(app):
+        raise click.ClickException(refusal)
+    return app
 
 
 async def _compare(

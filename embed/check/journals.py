@@ -34,6 +34,7 @@ class Difference(msgspec.Struct):
     is_harmless: bool
     count: int = 0
     is_warning: bool = False
+    hint: str = ""  # the likely cause, if it is known
 
 
 def save(folder: Path, invocation: str, recording: Recording) -> None:
@@ -71,6 +72,7 @@ class Comparison:
 
     def __init__(self, app: App) -> None:
         self.count = 0
+        self.examples: dict[str, Recording] = {}  # the journal of each difference's example
         self._app = app
         self._found: dict[tuple[str, str], Difference] = {}
 
@@ -96,6 +98,7 @@ class Comparison:
             ),
         )
         difference.count += 1
+        self.examples.setdefault(difference.example, recording)
 
     @property
     def differences(self) -> list[Difference]:
@@ -111,6 +114,7 @@ def describe(difference: Difference) -> str:
         what = "will keep recorded values that the new code computes differently"
     return (
         f"{difference.target}: {noun} {what}, for example {difference.example}\n{difference.text}"
+        + (f"\n  {difference.hint}" if difference.hint else "")
     )
 
 

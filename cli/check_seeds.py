@@ -1,0 +1,41 @@
+"""The hash seeds of ``perdure check``: its own differs from the workers', to expose set order."""
+
+import os
+import sys
+from contextlib import suppress
+
+import click
+
+from perdure.cli.admin_client import AdminClient
+from perdure.cli.errors import AdminApiError
+from perdure.core.child_process import start_child
+from perdure.core.errors import NodeUnreachable, UnexpectedAnswer
+from perdure.core.hash_seed import VARIABLE
+
+_USER_SEED = "_PERDURE_USER_HASH_SEED"
+
+
+def has_fixed_seed() -> bool:
+    """Returns whether this process has the user's seed, which the workers probably share."""
+    return os.environ.get(VARIABLE, "").isdecimal()
+
+
+def rerun_with_random_seed(context: click.Context) -> int:
+    """Runs the command again in a child process, and returns its exit code."""
+    command = [sys.executable, "-P", "-m", "perdure", "check"]
+    for parameter in context.command.params:
+        value = context.params.get(parameter.name or "")
+        if isinstance(parameter, click.Option) and value:
+            command.append(parameter.opts[0] + ("" if value is True else f"={value}"))
+    variables = {VARIABLE: "random", _USER_SEED: os.environ[VARIABLE]}
+    code = start_child([*command, "--", context.params["program"]], env=variables).join()
+    return code if code >= 0 else 1
+
+
+def find_worker_seeds(admin: AdminClient) -> list[str]:
+    """Returns the user's seed, if any, and the server's, if the caller may read it."""
+    seeds = [os.environ[_USER_SEED]] if _USER_SEED in os.environ else []
+    with suppress(AdminApiError, NodeUnreachable, UnexpectedAnswer):
+        if isinstance(seed := admin.get("/perdure/workers/hash-seed").get("seed"), int):
+            seeds.append(str(seed))
+    return seeds
