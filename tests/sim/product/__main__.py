@@ -90,6 +90,7 @@ def _survey(seeds: range, jobs: int, backend: BackendFactory) -> int:
         ):
             for name in violated:
                 failing[name].append(seed)
+                print(f"seed {seed} violates {name}", flush=True)
             cases += reached
             cpu_s += seconds
             if done % _PROGRESS_SEEDS == 0 or done == len(seeds):
