@@ -430,6 +430,7 @@ class InvocationSession:
                 return
         self._count_start()
         if self.waiting_steps is not None:
+            self.waiting_steps.close()
             self.waiting_steps = None
         self._route = route
         self._pin = Pin(route.deployment_id, version)

@@ -148,7 +148,8 @@ class WaitingSteps:
                 return
             if is_recalled is None:
                 self._release_target()
-                self._slots = None  # its steps can't move, so they only count as waiting
+                self._slots = None  # the worker is too old, so its steps only count as waiting
+                return
         self._release_target()
         self._blocked_s = 0.0
         self._enqueue_later()

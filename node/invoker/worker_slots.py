@@ -223,6 +223,7 @@ class DeploymentSlots:
 
     def close(self) -> None:
         self._waiting.clear()
+        self._held.clear()
         self._timer.cancel()
         self._review_timer.cancel()
         self._tasks.cancel()
@@ -234,14 +235,19 @@ class DeploymentSlots:
             return
         self._review_timer.start(SLOTS_POLL_MS / 1000, self._review)
         steps = sorted(self._held.values(), key=lambda step: step.rank)
-        usable = {host: set(self._usable(host)) for host in {step.host for step in steps}}
-        top_urgency = min((heap[0][0][0] for heap in self._waiting.values()), default=None)
+        hosts = {step.host for step in steps} | {host for _, host in self._waiting}
+        usable = {host: set(self._usable(host)) for host in hosts}
+        top_urgency: dict[str, int] = {}  # of the invocations that could run on each worker
+        for (_, host), heap in self._waiting.items():
+            urgency = heap[0][0][0]
+            for worker in usable[host]:
+                top_urgency[worker] = min(urgency, top_urgency.get(worker, urgency))
         counts = Counter[str]()
         for step in steps:
             counts[step.worker] += 1
             if (
                 step.worker not in usable[step.host]
-                or (top_urgency is not None and step.rank[0] > top_urgency)
+                or step.rank[0] > top_urgency.get(step.worker, step.rank[0])
                 or counts[step.worker] > HELD_STEPS_PER_WORKER_MAX
             ):
                 step.displace()

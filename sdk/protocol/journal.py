@@ -333,7 +333,7 @@ class Journal:
         """Sends a message that isn't an entry."""
         self._output.append(encode_frame(int(kind), payload))
 
-    def end(self, kind: MessageType, payload: bytes = b"") -> None:
+    def end(self, kind: int, payload: bytes = b"") -> None:
         """Sends the last message of the attempt."""
         self.send(kind, payload)
         self.is_ended = True

@@ -225,8 +225,7 @@ class Invocation:
     def end_recalled(self) -> None:
         """Ends the attempt without a failure, after its steps have been withdrawn."""
         self._add_report(is_failing=True)
-        self.journal.send(RECALLED)
-        self.journal.is_ended = True
+        self.journal.end(RECALLED)
         self._unwind()
         self._flush()
 
