@@ -35,11 +35,6 @@ async def render(name: str) -> None:
     await work(name)
 
 @gpu.handler
-async def render_later(name: str) -> None:
-    await asyncio.sleep(0.5)
-    await work(name)
-
-@gpu.handler
 async def nap() -> None:
     await asyncio.sleep(3600)
 
@@ -52,9 +47,38 @@ async def crunch(name: str) -> None:
     await work(name)
 """
 
+_LATER_PROGRAM = """
+import os, sqlite3, time
+from pathlib import Path
+from perdure import create_step_table
+from perdure.sdk.runtime import slots
+from perdure.sync import Service, sleep, step
 
-def write(folder: Path) -> Path:
-    (folder / "jobs.py").write_text(_PROGRAM)
+slots.STEP_THREADS_MAX = 1
+here = Path(__file__).parent
+gpu = Service("Gpu", concurrency=CONCURRENCY)
+
+def connect():
+    return sqlite3.connect(here / f"{os.getpid()}.db")
+
+create_step_table(connect)
+
+@step(once=connect)
+def work(db, name: str) -> None:
+    with (here / "started").open("a") as file:
+        file.write(f"{name} {os.getpid()}\\n")
+    while not (here / "go").exists():
+        time.sleep(0.01)
+
+@gpu.handler
+def render(name: str) -> None:
+    sleep(0.5)
+    work(name)
+"""
+
+
+def write(folder: Path, program: str = _PROGRAM) -> Path:
+    (folder / "jobs.py").write_text(program)
     return folder / "jobs.py"
 
 
@@ -123,18 +147,27 @@ def test_new_worker_takes_what_is_waiting(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 @pytest.mark.slow
-def test_new_worker_takes_a_step_that_waits_in_a_full_one(tmp_path: Path) -> None:
-    program = write(tmp_path)
+@pytest.mark.parametrize(("concurrency", "limit"), [(1, "service Gpu"), (None, "the thread pool")])
+def test_new_worker_takes_a_step_that_waits_in_a_full_one(
+    tmp_path: Path, concurrency: int | None, limit: str
+) -> None:
+    """The handler is synchronous and the step uses ``once``, which the simulation can't cover."""
+    program = write(tmp_path, _LATER_PROGRAM.replace("CONCURRENCY", str(concurrency)))
     with server(tmp_path / "data") as node, connected(program, node.ingress_url):
-        for number in range(3):
-            send(node, "Gpu/render_later", str(number))
-        started(tmp_path, 1)
+        invocations = [send(node, "Gpu/render", str(number)) for number in range(3)]
         await_waiting(node, "Gpu", 2)
+        wait_for(
+            lambda: str([node.admin("GET", f"perdure/invocations/{id}") for id in invocations]),
+            lambda text: f"all slots of {limit} (limit 1) are in use" in text,
+        )
         with connected(program, node.ingress_url):
             assert len({pid for _, pid in started(tmp_path, 2)}) == 2
             await_waiting(node, "Gpu", 1)
             (tmp_path / "go").touch()
+            for invocation in invocations:
+                node.attach(invocation)
             assert sorted(name for name, _ in started(tmp_path, 3)) == ["0", "1", "2"]
+            await_waiting(node, "Gpu", 0)
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ import logging
 import random
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import count
 from math import inf
@@ -29,6 +29,7 @@ from tests.sim.worker_history import ABORT_S, INACTIVITY_S, History
 from tests.sim.worker_processes import NodeSide, SimWorker
 from tests.sim.worker_program import Job, draw_job, make_app
 
+from perdure import App
 from perdure.core.hashing import key_partition_key
 from perdure.core.ids import make_invocation_id, partition_key_of
 from perdure.engine.commands.commands import Cancel, Invoke, Kill
@@ -46,6 +47,7 @@ from perdure.web.server_connection import ServerConnection
 _ONE = Shape(nodes=1, replication=1, replicas=1)
 _JOBS = 10
 _ARRIVALS_S = 40.0
+_CROWDED_ARRIVALS_S = 2.0
 _FAULTS_S = 80.0
 _FINISH_S = 1_200.0  # all jobs may need the same object
 
@@ -53,10 +55,12 @@ _FINISH_S = 1_200.0  # all jobs may need the same object
 class WorkerCluster(SimulatedCluster):
     """The nodes, workers, jobs and faults of one seed."""
 
-    def __init__(self, loop: SimLoop, seed: int) -> None:
+    def __init__(self, loop: SimLoop, seed: int, make_app: Callable[[], App] = make_app) -> None:
         super().__init__(loop, seed, THREE if seed % 2 else _ONE, faults=0)
         self.history = History(loop.time)
         self.workers: list[SimWorker] = []
+        self._make_app = make_app
+        self._is_crowded = seed % 8 >= 6
         self._sockets = Sockets(random.Random(self.dice.getrandbits(64)))
         self._sides: dict[ClusterLife, NodeSide] = {}
         self._leaders: object = None
@@ -83,8 +87,9 @@ class WorkerCluster(SimulatedCluster):
         """Runs all jobs to their end. Afterwards, no step may be running or hold a slot."""
         await self.start()
         for _ in range(self.dice.randint(2, 3)):
-            self._add_worker()
-        work = [self._submit(draw_job(self.dice, number)) for number in range(_JOBS)]
+            self.add_worker()
+        jobs = [draw_job(self.dice, number, self._is_crowded) for number in range(_JOBS)]
+        work = [self._submit(job) for job in jobs]
         faults = [self._disturb_workers(), self._disturb_workers(), self._disturb_nodes()]
         everything = asyncio.gather(*work, *faults)
         while not everything.done() or self._is_busy():
@@ -100,7 +105,21 @@ class WorkerCluster(SimulatedCluster):
             for each in alive
         )
 
+    def _note_waiting(self) -> None:
+        alive = [each for each in self.workers if each.is_alive]
+        waiting = [
+            steps[0].invocation_id
+            for worker in alive
+            for live in worker.app.live_steps.values()
+            if (steps := [*live.steps.values(), *live.stopping])
+            and all(step.awaited_limit for step in steps)
+        ]
+        busy = {each.worker for each in self.history.running}
+        idle = [each.name for each in alive if not (each.is_draining or each.name in busy)]
+        self.history.on_waiting(waiting, idle)
+
     def _check(self) -> None:
+        self._note_waiting()
         if self.history.violation is not None:
             raise self.history.violation
         self.check_lives()
@@ -130,7 +149,7 @@ class WorkerCluster(SimulatedCluster):
                 input=input_entry([], msgspec.json.encode(job)),
             )
         )
-        await asyncio.sleep(dice.uniform(0, _ARRIVALS_S))
+        await asyncio.sleep(dice.uniform(0, _CROWDED_ARRIVALS_S if job.delay else _ARRIVALS_S))
         self.history.note(f"job {number} is submitted: {job}")
         clients = ClusterClients(dice, self.work, self.happened, self.node_clients, 0, self.monitor)
         answered = asyncio.ensure_future(clients.request_until_done(request))
@@ -149,12 +168,14 @@ class WorkerCluster(SimulatedCluster):
 
     # --- Faults -----------------------------------------------------------------------------------
 
-    def _add_worker(self) -> None:
+    def add_worker(self) -> SimWorker:
         name = f"worker-{len(self.workers) + 1}"
         dice = random.Random(self.dice.getrandbits(64))
-        self.workers.append(
-            SimWorker(name, self.loop, self._sockets, self._open_nodes, self.history, dice)
+        worker = SimWorker(
+            name, self.loop, self._sockets, self._open_nodes, self.history, dice, self._make_app
         )
+        self.workers.append(worker)
+        return worker
 
     def _open_nodes(self) -> dict[str, NodeSide]:
         return {life.machine.name: self._sides[life] for life in self.lives()}
@@ -193,7 +214,7 @@ class WorkerCluster(SimulatedCluster):
             await asyncio.sleep(15)  # or two outages could add up to a longer one
         else:
             if not worker.is_draining:
-                self._add_worker()
+                self.add_worker()
             if kind == "killed":
                 worker.kill()
             elif not worker.is_draining:
@@ -252,14 +273,18 @@ def _deterministic(seed: int) -> Iterator[None]:
         yield
 
 
-def simulate(seed: int) -> History:
-    """Runs one seed. A failure gets the history as a note."""
+def simulate(
+    seed: int,
+    scenario: Callable[[WorkerCluster], Awaitable[None]] = WorkerCluster.run,
+    make_app: Callable[[], App] = make_app,
+) -> History:
+    """Runs one seed, by default with random jobs and faults. Failures get the history as a note."""
 
     async def main(loop: SimLoop) -> History:
-        cluster = WorkerCluster(loop, seed)
+        cluster = WorkerCluster(loop, seed, make_app)
         try:
             with watching(cluster.monitor):
-                await cluster.run()
+                await scenario(cluster)
         except Exception as failure:
             failure.add_note("\n".join(cluster.history.lines))
             raise

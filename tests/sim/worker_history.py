@@ -7,6 +7,7 @@ derived from the injected faults alone, never from what the product believes.
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import product
 from math import inf
 
 from tests.sim.simulated_node import Violation
@@ -21,6 +22,8 @@ _CUT_OFF_S = 27.0
 _FIRST_SECOND_S = 1.2  # with the time to record the owner
 _RECONNECT_S = 5.0
 _CLEANUP_S = 2.0  # after the grace period of a shutdown
+_MOVE_S = 6.0  # for a waiting step to reach an idle worker
+_RECOVERY_S = 15.0  # after an outage, until workers have reconnected and answer pings
 
 
 class Overlap(Violation):
@@ -33,6 +36,10 @@ class Overtaking(Violation):
 
 class OverCapacity(Violation):
     """A worker has run more steps than it has slots."""
+
+
+class Stranded(Violation):
+    """A step has kept waiting for a slot while another worker was idle."""
 
 
 @dataclass(kw_only=True)
@@ -74,6 +81,7 @@ class History:
         self.windows = Counter[str]()
         self.violation: Violation | None = None
         self.now = now
+        self._stranded_since: dict[tuple[str, str], float] = {}
 
     @property
     def running(self) -> list[Execution]:
@@ -114,6 +122,17 @@ class History:
         for each in self.running:
             if each.worker == worker:
                 self.on_end(each)
+
+    def on_waiting(self, invocations: list[str], idle_workers: list[str]) -> None:
+        """Notes the invocations whose steps all wait for a slot, and the workers without steps."""
+        now, earlier = self.now(), self._stranded_since
+        if any(each.end + _RECOVERY_S > now for each in self.outages):
+            invocations = []
+        pairs = product(invocations, idle_workers)
+        self._stranded_since = {pair: earlier.get(pair, now) for pair in pairs}
+        for (invocation, worker), since in self._stranded_since.items():
+            if now - since > _MOVE_S:
+                self._fail(Stranded(f"{invocation} waits for a slot while {worker} is idle"))
 
     def _fail(self, violation: Violation) -> None:
         self.violation = self.violation or violation

@@ -3,11 +3,12 @@
 from typing import Any, NamedTuple
 
 from tests.sim.simulated_node import Violation
-from tests.sim.worker_history import OverCapacity, Overlap, Overtaking
+from tests.sim.worker_history import OverCapacity, Overlap, Overtaking, Stranded
 
 from perdure.core.ids import InvocationId
 from perdure.engine.tables.invocations import Worker
 from perdure.node.invoker.step_owners import StepOwners
+from perdure.node.invoker.waiting_steps import WaitingSteps
 from perdure.sdk.api.step_attempt import StepAttempt
 from perdure.sdk.runtime.slots import Limit
 from perdure.sdk.runtime.step_table import StepTable
@@ -45,4 +46,5 @@ MUTATIONS = [
     Mutation("a handler waits for a stopping step", StepTable, "are_stopping", False, Overtaking),
     Mutation("a kill keeps the lock", StepOwners, "stop_steps", _release_lock, Overtaking, 52),
     Mutation("a step waits for a slot", Limit, "is_full", False, OverCapacity),
+    Mutation("a waiting step moves", WaitingSteps, "_enqueue", _nothing, Stranded, 6),
 ]

@@ -18,8 +18,9 @@ from tests.sim.ports import SimClock, SimEntropy
 from tests.sim.sockets import Sockets
 from tests.sim.step_threads import StepThreads
 from tests.sim.worker_history import CONCURRENCY, History
-from tests.sim.worker_program import WORKER, make_app
+from tests.sim.worker_program import WORKER
 
+from perdure import App
 from perdure.core.limits import DELIVERY_MS_MAX, FENCE_FRESH_MS
 from perdure.node.invoker.service_clients import ServiceCaller
 from perdure.node.registry.catalogue import Catalogue, locate
@@ -69,7 +70,10 @@ class _Heartbeat:
 
 
 class SimWorker:
-    """A worker's process, on a machine of its own. ``nodes`` returns the nodes that are up."""
+    """A worker's process. ``nodes`` returns the nodes that are up.
+
+    Its host has the worker's own name, unless ``machine`` is set before it connects.
+    """
 
     def __init__(
         self,
@@ -79,18 +83,19 @@ class SimWorker:
         nodes: Callable[[], dict[str, NodeSide]],
         history: History,
         dice: random.Random,
+        make_app: Callable[[], App],
     ) -> None:
-        self.name = name
+        self.name = self.machine = name
         self.threads = StepThreads()
         self.is_alive = True
         self.is_draining = self.is_frozen = False
         self._loop, self._sockets, self._nodes = loop, sockets, nodes
         self._history, self._dice = history, dice
         self._context = copy_context()
-        self._context.run(self._start)
+        self._context.run(self._start, make_app)
         self._send_heartbeat()
 
-    def _start(self) -> None:
+    def _start(self, make_app: Callable[[], App]) -> None:
         OWNER.set(self)
         WORKER.set((self.name, self._history))
         self.app = make_app()
@@ -145,7 +150,7 @@ class SimWorker:
             raise ConnectionRefusedError("the node is down")
         process = WorkerInfo(
             id=self.name,
-            machine=self.name,
+            machine=self.machine,
             pid=1,
             deployment=node.deployment.id,
             caller="sim",

@@ -37,16 +37,18 @@ class Work:
 
 @dataclass(frozen=True)
 class Job:
-    """A saga. The steps of a stage run concurrently."""
+    """A saga, which first sleeps for ``delay`` seconds. The steps of a stage run concurrently."""
 
     service: str
     stages: list[list[Work]]
     undo: Work
     deadline: float | None
+    delay: float = 0.0
 
 
-def draw_job(dice: random.Random, number: int) -> Job:
-    service = dice.choice(("Jobs", "Jobs", "Gpu", "Account", "Account"))
+def draw_job(dice: random.Random, number: int, is_crowded: bool) -> Job:
+    """``is_crowded``: the job needs a GPU, but only after its attempt has been given a worker."""
+    service = "Gpu" if is_crowded else dice.choice(("Jobs", "Jobs", "Gpu", "Account", "Account"))
     key = dice.choice("ab") if service == "Account" else ""
 
     def draw_work(name: str) -> Work:
@@ -68,7 +70,8 @@ def draw_job(dice: random.Random, number: int) -> Job:
     by_call = not key and dice.random() < 0.5
     needs_gpu = service == "Gpu" and not by_call
     undo = Work(number, key, "undo", dice.randint(1, 5), needs_gpu=needs_gpu, is_call=by_call)
-    return Job(service, stages, undo, dice.choice((None, None, None, 4, 25)))
+    deadline = dice.choice((None, None, None, 4, 25))
+    return Job(service, stages, undo, deadline, dice.uniform(1, 4) if is_crowded else 0.0)
 
 
 @contextmanager
@@ -127,6 +130,8 @@ async def _perform(work: Work) -> None:
 
 
 async def _run(job: Job) -> None:
+    if job.delay:
+        await asyncio.sleep(job.delay)
     async with Saga() as saga:
         saga.undo(undo if job.undo.is_call else _perform, job.undo)
         try:
