@@ -52,10 +52,10 @@ async def fail_at_first() -> None:
 
 
 @gpu.handler
-async def render(name: str, delay: float, seconds: float, timeout: float | None = None) -> None:
+async def render(name: str, delay: float, seconds: float, limit: float | None = None) -> None:
     await asyncio.sleep(delay)
     try:
-        async with asyncio.timeout(timeout):
+        async with asyncio.timeout(limit):
             await work(name, seconds)
     except TimeoutError:
         note(f"timeout of {name}")
@@ -74,7 +74,10 @@ async def retry(name: str, delay: float, seconds: float) -> None:
 
 
 class Scene:
-    """A node whose only worker has one slot. A step takes it after a second, for a minute."""
+    """A cluster whose only worker has one slot.
+
+    With ``is_busy``, a step takes that slot after a second and holds it for a minute.
+    """
 
     def __init__(self, cluster: WorkerCluster) -> None:
         self.cluster = cluster
@@ -84,7 +87,7 @@ class Scene:
     async def run(self, scenario: Callable[["Scene"], Awaitable[None]], is_busy: bool) -> None:
         await self.cluster.start()
         self.first = self.add_worker("rack-1")
-        self.first.app.slots.services["Gpu"].size = 10  # so that it accepts every attempt
+        self.first.app.slots.services["Gpu"].size = 10  # so that it accepts the first attempts
         await asyncio.sleep(5)
         if is_busy:
             self.send("long", delay=1, seconds=60)
@@ -217,8 +220,8 @@ def test_steps_beyond_the_cap_wait_in_the_node_and_still_time_out(
     monkeypatch.setattr(worker_slots, "HELD_STEPS_PER_WORKER_MAX", 1)
 
     async def scenario(scene: Scene) -> None:
-        for name, timeout in ("a", 50), ("b", 50), ("c", 8):
-            scene.send(name, timeout=timeout)
+        for name, limit in ("a", 50), ("b", 50), ("c", 8):
+            scene.send(name, limit=limit)
             await asyncio.sleep(0.1)
         await asyncio.sleep(7)
         assert scene.waiting_in_worker == 1

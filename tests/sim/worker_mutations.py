@@ -41,10 +41,10 @@ def _release_lock(self: StepOwners, worker: Worker, invocation: InvocationId, _:
 
 MUTATIONS = [
     Mutation("the next attempt goes to the owner", StepOwners, "begin_attempt", _nothing, Overlap),
-    Mutation("an absent owner has time to return", StepOwners, "hold_back", _nothing, Overlap, 10),
-    Mutation("a timeout waits for the step to end", StepAttempt, "stop_grace_s", 0.0, Overlap, 2),
+    Mutation("an absent owner has time to return", StepOwners, "hold_back", _nothing, Overlap),
+    Mutation("a timeout waits for the step to end", StepAttempt, "stop_grace_s", 0.0, Overlap, 8),
     Mutation("a handler waits for a stopping step", StepTable, "are_stopping", False, Overtaking),
-    Mutation("a kill keeps the lock", StepOwners, "stop_steps", _release_lock, Overtaking, 52),
+    Mutation("a kill keeps the lock", StepOwners, "stop_steps", _release_lock, Overtaking, 12),
     Mutation("a step waits for a slot", Limit, "is_full", False, OverCapacity),
-    Mutation("a waiting step moves", WaitingSteps, "_enqueue", _nothing, Stranded, 6),
+    Mutation("a waiting step moves", WaitingSteps, "_enqueue", _nothing, Stranded, 46),
 ]
