@@ -23,6 +23,7 @@ from perdure.engine.tables.invocations import HandlerKind, Source, SourceKind, T
 from perdure.node.invoker import worker_slots
 from perdure.node.invoker.invoker import Invoker
 from perdure.node.workers.workers import Workers
+from perdure.sdk.runtime.invocation import Invocation
 
 pytestmark = [
     pytest.mark.slow,
@@ -285,6 +286,26 @@ def test_an_unused_reservation_expires(monkeypatch: pytest.MonkeyPatch) -> None:
         scene.send("b", delay=0)
         await asyncio.sleep(5)
         assert scene.started == ["long on worker-1", "b on worker-2"] and not slots.total.running
+
+    play(scenario)
+
+
+def test_a_reservation_lasts_while_the_journal_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
+    feed = Invocation.feed
+
+    def feed_slowly(invocation: Invocation, data: bytes) -> None:
+        feed(invocation, data[:-1])
+        asyncio.get_running_loop().call_later(8, feed, invocation, data[-1:])
+
+    async def scenario(scene: Scene) -> None:
+        scene.send("a")
+        await asyncio.sleep(6)
+        monkeypatch.setattr(Invocation, "feed", feed_slowly)
+        slots = scene.add_worker().app.slots
+        await asyncio.sleep(7)
+        assert slots.total.running == 1 and scene.started == ["long on worker-1"]
+        await asyncio.sleep(3)
+        assert scene.started == ["long on worker-1", "a on worker-2"]
 
     play(scenario)
 
