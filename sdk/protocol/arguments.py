@@ -131,15 +131,18 @@ class ArgumentComparison:
             digests = before, fingerprint
         else:
             stored = commands.read_input(recorded), commands.read_input(now)
-            if stored[0] == stored[1]:
+            hosts = commands.read_host(recorded), commands.read_host(now)
+            is_same_host = hosts[0] == hosts[1]
+            if is_same_host and stored[0] == stored[1]:
                 return None
             was, given = self._decode(stored[0]), self._decode(stored[1])
-            if was == given is not None:
+            if is_same_host and was == given is not None:
                 return None
-            digests = _digest(was), _digest(given)
+            digests = _digest(was, hosts[0]), _digest(given, hosts[1])
             if digests[0] == digests[1] != b"":
                 return None
-            is_expected = is_expected or bool(was and given and commands.is_same(was, given))
+            if is_same_host and was and given and commands.is_same(was, given):
+                is_expected = True
         description = commands.describe(now)
         self.differences.append(ArgumentDifference(number, description, location, is_expected))
         if (key := (description, origin)) not in self._groups:
@@ -156,7 +159,8 @@ class ArgumentComparison:
             return None
         if commands.is_run(command):
             return group.add(b"", fingerprint, position)
-        return group.add(b"", _digest(self._decode(commands.read_input(command))), position)
+        content = self._decode(commands.read_input(command))
+        return group.add(b"", _digest(content, commands.read_host(command)), position)
 
     def take_unreported(self) -> list[ArgumentDifference]:
         """Returns the differences that were found since the last call."""
@@ -174,12 +178,12 @@ class ArgumentComparison:
         return self._codec.decode_arguments(content) if self._codec and content else content
 
 
-def _digest(content: bytes | None) -> bytes:
-    """Hashes a call's input. The spacing of JSON and the order of its keys don't count."""
+def _digest(content: bytes | None, host: bytes) -> bytes:
+    """Hashes a call's input and host. The spacing of JSON and the order of its keys don't count."""
     if content is None:
         return b""
     try:
         canonical = json.dumps(json.loads(content), sort_keys=True).encode()
     except (ValueError, RecursionError):
         canonical = content
-    return blake2b(canonical, digest_size=_INPUT_DIGEST_BYTES).digest()
+    return blake2b(host + b"\0" + canonical, digest_size=_INPUT_DIGEST_BYTES).digest()

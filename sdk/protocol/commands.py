@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
+from perdure.core.host_names import HOST_HEADER
 from perdure.proto.frames import MessageType
 from perdure.sdk.errors import Failure
 from perdure.sdk.protocol import wire
@@ -27,6 +28,7 @@ _FINGERPRINT, _ENCODED_FINGERPRINT = 9, 1001
 _COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # of a promise or awakeable
 _SIGNAL_NUMBER, _SIGNAL_NAME, _IS_PROPAGATED = 2, 3, 1000
 _SERVICE, _HANDLER, _PARAMETER, _INVOKE_TIME = 1, 2, 3, 4
+_HEADER_NAME, _HEADER_VALUE = 1, 2
 
 FINGERPRINT_KEY = bytes((_FINGERPRINT << 3,))
 """Precedes the fingerprint, which is already a varint, at the end of a run."""
@@ -170,6 +172,16 @@ def has_arguments(command: Command) -> bool:
 def read_input(command: Command) -> bytes:
     """Returns the input of a call or send."""
     return _value(command)
+
+
+def read_host(command: Command) -> bytes:
+    """Returns the host that a call or send names, or nothing."""
+    field = (_CALL if command.kind == MessageType.CALL_COMMAND else _SEND).headers
+    headers = (content for number, content in wire.fields(command.payload) if number == field)
+    for header in (dict(wire.fields(content)) for content in headers):
+        if header.get(_HEADER_NAME) == HOST_HEADER.encode():
+            return bytes(header.get(_HEADER_VALUE, b""))
+    return b""
 
 
 def is_same(recorded: bytes, now: bytes) -> bool:

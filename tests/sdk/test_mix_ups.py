@@ -51,6 +51,8 @@ WAYS: dict[str, Callable[[str], Any]] = {
     "partial": lambda name: step(partial(deploy.function, name))(),
     "call": other,
     "send": other.send,
+    "call to a host": lambda name: other.using(host=name)("same"),
+    "send to a host": lambda name: other.using(host=name).send("same"),
 }
 
 
@@ -76,6 +78,7 @@ class Program:
     @property
     def frames(self) -> bytes:
         start = wire.text(2, "inv_1test") + wire.number(3, len(self.entries) + 1)
+        start += wire.number(1038, 1)  # supports_hosts
         head = encode_frame(MessageType.START, start) + encode_frame(MessageType.INPUT_COMMAND, b"")
         return head + b"".join(self.entries)
 
