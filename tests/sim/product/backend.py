@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable, Coroutine, Iterable
+from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 
 from perdure import App, Client, PayloadCodec
@@ -9,6 +10,9 @@ from perdure.core.clock import Clock
 from perdure.engine.tables.partition_store import PartitionStore
 
 T = TypeVar("T")
+
+HOST = ContextVar[str]("host")
+"""In the context of an app, the host of its workers. By default, each worker has its own."""
 
 
 class Backend(Protocol):
@@ -39,6 +43,9 @@ class Backend(Protocol):
 
     async def deploy(self, app: App, version: str) -> None:
         """Replaces the workers. The version may be the current one."""
+
+    async def add_worker(self, app: App) -> None:
+        """Starts another worker for the current version. Only ``stop`` may follow."""
 
     def client(self, codec: PayloadCodec | None = None) -> Client:
         """Returns a client with admin access, which remains usable after faults."""

@@ -164,6 +164,11 @@ class Cluster:
             for worker in old_workers:
                 worker.drain()
 
+    async def add_worker(self, app: App) -> None:
+        self._deployed = app, self._deployed[1]
+        self._workers.append(self._start_worker())
+        await self._until(self._are_workers_connected, "the new worker is connected")
+
     async def stop(self) -> None:
         """Heals the cluster, and checks that the replicas of each partition are identical."""
         await self.heal()

@@ -14,6 +14,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 from tests.sim.loop import OWNER, _close
 from tests.sim.ports import SimClock
+from tests.sim.product.backend import HOST
 from tests.sim.product.cluster_loop import ProductLoop
 from tests.sim.product.cluster_nodes import ProductMachine
 from tests.sim.sockets import Sockets
@@ -31,7 +32,7 @@ _SYN_RETRY_S = 1.0
 
 
 class WorkerProcess:
-    """A worker's process, on a machine of its own. ``reports`` has the lines that it has logged."""
+    """A worker's process. ``reports`` has the lines that it has logged."""
 
     def __init__(
         self, name: str, machines: Sequence[ProductMachine], sockets: Sockets, dice: random.Random
@@ -52,7 +53,7 @@ class WorkerProcess:
         own_app = App(*app.services.values(), codec=app.payloads)
         self._endpoint = Endpoint(own_app, SimClock(self._loop))
         connector = _Connector(own_app, self._endpoint, program, f"http://{_HOST}", self._report)
-        connector._id, connector._details = self.name, f"machine={self.name}&pid=1"
+        connector._id, connector._details = self.name, f"machine={HOST.get(self.name)}&pid=1"
         connector._heartbeat = cast(Any, _NoHeartbeat())
         self._connecting = self._loop.create_task(connector.run())
 

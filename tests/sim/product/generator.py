@@ -57,6 +57,7 @@ FEATURES = {
     "delay": Feature(0.1, needs=("send",)),
     "idempotency": Feature(needs=("purge",)),
     "scope": Feature(0.1),
+    "host": Feature(),
     "shared": Feature(0.08, needs=("send", "erase")),
     "burst": Feature(0.3),
     # Actions
@@ -163,6 +164,7 @@ class _Generator:
             is_scoped=is_service and not is_gathered and maybe("scope"),
             is_shared=is_shared,
             is_elsewhere=is_from_client and target == "plain" and maybe("codec"),
+            host=dice.choice(get_args(s.Host)) if maybe("host", 0.6) else None,
         )
 
     def _leaf(self) -> s.Operations:

@@ -51,7 +51,8 @@ class History:
     def _has_lifecycle_options(self, site: Site) -> bool:
         call = site.call
         has_timeout = site.token in self.tree.under_timeout
-        return bool(call.deadline or call.unique or call.target in s.GATHERED or has_timeout)
+        has_options = call.deadline or call.unique or call.host
+        return bool(has_options or call.target in s.GATHERED or has_timeout)
 
     def steps_of(self, site: Site) -> list[Execution]:
         return [step for step in self.steps if self.site_of(step.token) is site]

@@ -149,6 +149,36 @@ def delays_are_respected(history: History) -> Verdicts:
 
 
 @invariant(
+    "A call that names a host runs only on that host, even if it is rerun or continued as new."
+)
+def named_hosts_are_respected(history: History) -> Verdicts:
+    for event in history.find(Kind.PLACED):
+        if host := history.site_of(event.token).call.host:
+            yield event.detail == host, event
+
+
+@invariant(
+    "Calls that wait for a missing host don't delay other calls, unless they share a pool, a scope "
+    "or a key."
+)
+def missing_hosts_delay_nothing(history: History) -> Verdicts:
+    def is_limited(site: Site) -> bool:
+        is_pooled = site.call.target == "workflow" and history.setup.has_pooled_workflows
+        return is_pooled or site.call.is_scoped or site.call.target in ("pooled", "tuned")
+
+    def may_wait(story: s.Story) -> bool:
+        sites = history.tree.sites_of(story)
+        return any(site.call.host == "late" or is_limited(site) for site in sites)
+
+    for event in history.find(Kind.CONNECTED):
+        for id, record in event.detail.items():
+            sites = history.sites_by_invocation.get(id)
+            final = history.records.get(id)  # one that never ends has another cause
+            if sites and final and final.outcome and not may_wait(sites[0].story):
+                yield record.outcome is not None, record
+
+
+@invariant(
     "Without faults, the server responds to every request, and never with status 500.",
     _without_faults,
 )
@@ -617,7 +647,9 @@ def pools_limit_rates(history: History) -> Verdicts:
         sites = [
             site
             for site in history.tree.sites_of(story)
-            if site.call.target == "metered" and not site.call.is_shared
+            if site.call.target == "metered"
+            and not site.call.is_shared
+            and site.call.host != "late"  # a missing host holds them up too
         ]
         starts = _first_entries(history, *sites)
         for (first, earlier), (last, later) in combinations(enumerate(starts), 2):

@@ -17,6 +17,7 @@ class Kind(StrEnum):
 
     # Handlers record these directly, so a replay records them again.
     ENTERED = auto()  # the number of times that the invocation has continued as new
+    PLACED = auto()  # the host that the handler runs on
     RETURNED = auto()  # the stream messages that the invocation has published
     RAISED = auto()  # the message of the terminal error
     SENT = auto()  # (the invocation is the one that was started)
@@ -51,6 +52,7 @@ class Kind(StrEnum):
     ERASED = auto()  # the report, and the tables that still mention the tenant
     DEPLOYED = auto()  # the release
     UPGRADED = auto()  # (only if the run began on the previous apply version)
+    CONNECTED = auto()  # the invocations as they were listed before the late host connected
     BACKFILLED = auto()  # the number of runs
     SERVED = auto()
     REJECTED = auto()  # the status and the message

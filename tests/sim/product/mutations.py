@@ -29,11 +29,12 @@ from perdure.engine.invocations.transition_types import Termination
 from perdure.engine.outcomes import guess_outcome
 from perdure.engine.pools import rates
 from perdure.engine.pools.queue import PoolTree
-from perdure.engine.tables.invocations import Lineage, Status
+from perdure.engine.tables.invocations import Lineage, Spec, Status
+from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.timers import TimerKind
 from perdure.node.invoker import step_owners
 from perdure.node.partition import pending_admissions
-from perdure.node.registry import call_options
+from perdure.node.registry import call_options, calls
 from perdure.node.workers import registration
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.invocation import Invocation
@@ -58,6 +59,7 @@ class Mutation(NamedTuple):
 _set_timer = ApplyContext.set_timer
 _on_ended = hooks.on_ended
 _complete = StepTable.complete
+_add_invoked = InvokedIndex.add
 
 
 def _returning(value: object) -> Callable[..., Any]:
@@ -107,6 +109,12 @@ def _report_guessed_outcome(*args: Any) -> None:
     _on_ended(*head, result, guess_outcome(result))
 
 
+def _share_queue(
+    self: InvokedIndex, spec: Spec, session: int, id: InvocationId, host: str = ""
+) -> None:
+    _add_invoked(self, spec, session, id, host and "late")
+
+
 async def _never_repeated(*_: object) -> repeated_calls.Repetition:
     return repeated_calls.NEVER
 
@@ -132,6 +140,23 @@ _KILL = s.Manage("kill", 1, after=2)
 _CHILD_MISSES_DEADLINE = _handler(s.Call(2, body=(s.Sleep(9),), is_awaited=True, deadline=2))
 
 _CALLS = [
+    Mutation(
+        "named-hosts-are-respected",
+        "a call keeps the host that it names",
+        patch.object(calls, "resolve_host", _returning("")),
+        _scenario(s.Call(1, host="late")),
+    ),
+    Mutation(
+        "missing-hosts-delay-nothing",
+        "each host has its own queue",
+        patch.object(InvokedIndex, "add", _share_queue),
+        s.Scenario(
+            (
+                s.Story(s.Call(1, host="late"), (s.Start(copies=4),)),
+                s.Story(s.Call(2, host="main"), (s.Start(copies=4, after=1),)),
+            )
+        ),
+    ),
     Mutation(
         "idempotent-calls-run-once",
         "an idempotency key determines the id",

@@ -40,17 +40,22 @@ class Operator:
         self.tree = CallTree(scenario)
         self._setup, self._release, self._version = scenario.setup, Release(), 0
         self._program = program_for(self._setup, self._release)
+        self.named_hosts = {site.call.host for site in self.tree.sites} - {None}
+        self._host: s.Host | None = "main" if self.named_hosts else None
 
     async def install(self) -> None:
         """Starts the system with the first release."""
-        await self.backend.start(self._program.make_app())
+        await self.backend.start(self._program.make_app(self._host))
         self.client = self.backend.client(self._program.codec)
         if any(isinstance(action, s.Deploy) for action in self.tree.scenario.actions):
             # The backend chooses the first version, so only this makes the current one known.
-            await self.backend.deploy(self._program.make_app(), str(self._version))
+            await self.backend.deploy(self._program.make_app(self._host), str(self._version))
         if self._setup.has_hook:
             hook = {"to": "service://Jobs/on_failure", "events": ["failed"]}
             await self.admin("PUT", "/perdure/hooks/failures", hook)
+
+    async def connect_late_host(self) -> None:
+        await self.backend.add_worker(self._program.make_app("late"))
 
     # --- Requests ---------------------------------------------------------------------------------
 
@@ -231,5 +236,5 @@ class Operator:
         self._version += not action.keeps_version
         self._program = program_for(self._setup, self._release)
         self.ledger.record(Kind.DEPLOYING)
-        await self.backend.deploy(self._program.make_app(), str(self._version))
+        await self.backend.deploy(self._program.make_app(self._host), str(self._version))
         self.ledger.record(Kind.DEPLOYED, detail=self._release)

@@ -1,8 +1,8 @@
 """Plays a scenario: first its actions, then the repair phase, then a final inspection.
 
 In the repair phase, the operator does what the manual says: resume what is paused, answer the
-questions that handlers have asked, fix the bug, and retry what has failed. Nothing is ever killed,
-so an invocation that would wait forever stays visible.
+questions that handlers have asked, start a worker on a missing host, fix the bug, and retry what
+has failed. Nothing is ever killed, so an invocation that would wait forever stays visible.
 """
 
 import asyncio
@@ -90,6 +90,10 @@ class _Repair:
     async def run(self) -> None:
         ledger, operator = self._ledger, self._operator
         ledger.at_end = await self._settle()
+        if "late" in operator.named_hosts:
+            ledger.record(Kind.CONNECTED, detail=ledger.at_end)
+            await operator.connect_late_host()
+            ledger.at_end = await self._settle()
         if not _have_ended(ledger.at_end):
             return
         ledger.before_retry = ledger.at_end

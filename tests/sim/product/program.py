@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, assert_never
 
 import msgspec
 from tests.sim.product import scenario as s
+from tests.sim.product.backend import HOST
 from tests.sim.product.ledger import Execution, Kind, Ledger
 
 import perdure
@@ -178,6 +179,7 @@ class _Interpreter:
 
     async def run(self) -> str:
         _record(Kind.ENTERED, self._job.token, self._job.run)
+        _record(Kind.PLACED, self._job.token, HOST.get(None))
         try:
             await self._perform_all(_decode(self._job.body))
             for awakeable in self._awakeables:
@@ -337,8 +339,10 @@ class Program:
         self._services = self._jobs, *self.classes.values()
         self._discover = cache(perdure.App(*self._services, codec=self.codec).discover)
 
-    def make_app(self) -> perdure.App:
+    def make_app(self, host: s.Host | None = None) -> perdure.App:
         app = perdure.App(*self._services, codec=self.codec)
+        if host is not None:
+            app.context.run(HOST.set, host)
         app.discover = self._discover  # building the manifest takes as long as half a run
         return app
 
@@ -356,6 +360,7 @@ class Program:
             "limit_key": key if call.is_scoped else None,
             "labels": {"tenant": tenant} if has_own_label else None,
             "headers": {"group": key} if call.target == "debounced" else None,
+            "host": call.host,
         }
         if call.target in s.KEYED:
             return self.classes[call.target](key).run, options, job

@@ -113,6 +113,11 @@ Target = Literal[
 GATHERED: tuple[Target, ...] = ("batch", "debounced")
 KEYED: tuple[Target, ...] = ("object", "workflow")
 
+Host = Literal[
+    "main",  # has the usual workers
+    "late",  # has no worker until everything else has settled
+]
+
 
 class Call(Value):
     """Calls a handler, which interprets ``body``. The token also serves as each of its keys."""
@@ -128,6 +133,7 @@ class Call(Value):
     is_scoped: bool = False
     is_shared: bool = False  # the work belongs to all tenants, and is labelled accordingly
     is_elsewhere: bool = False  # the caller knows only the handler's signature
+    host: Host | None = None
 
 
 Operation = (

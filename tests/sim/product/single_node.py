@@ -15,6 +15,7 @@ from unittest.mock import patch
 from urllib.parse import parse_qs, urlsplit
 
 import msgspec
+from tests.sim.product.backend import HOST
 from tests.sim.sockets import Sockets
 
 from perdure import App, Client, PayloadCodec, Unreachable
@@ -114,7 +115,7 @@ class _Worker:
         url = urlsplit(target)
         info = WorkerInfo(
             id=self.name,
-            machine=self.name,
+            machine=self.app.context.get(HOST, self.name),
             pid=1,
             deployment=url.path.rpartition("/")[2],
             caller="process",
@@ -220,6 +221,9 @@ class SingleNode:
         else:  # a rolling deploy
             await self._start_worker(app, version)
             self._draining.append(asyncio.create_task(old.drain()))
+
+    async def add_worker(self, app: App) -> None:
+        await self._start_worker(app, self._workers[-1].version)
 
     def client(self, codec: PayloadCodec | None = None) -> Client:
         http = HttpClient(make_client_codec, entropy.SystemEntropy(), in_process=self._listeners)
