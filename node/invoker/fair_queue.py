@@ -13,6 +13,9 @@ from typing import Generic, TypeVar
 HANDLER_SHARE = 10
 # The same for the queue of a host, so that a frozen or busy host doesn't block the others.
 HOST_SHARE = 100
+# Callers can name any number of hosts, so their shares shrink as a partition exceeds its limit: to
+# one slot at the first of these multiples, and to none at the second.
+_OVERLOAD_FOR_ONE_SLOT, _OVERLOAD_MAX = 2, 3
 
 
 T = TypeVar("T")
@@ -22,7 +25,8 @@ class SlotPool:
     """A limited number of slots.
 
     One handler may use all of them. Each other handler is still guaranteed a share, even above the
-    limit, because the handlers that hold the slots may wait for it.
+    limit, because the handlers that hold the slots may wait for it. The queue of a host, which is
+    named ``Service/handler@host``, counts as a handler with a smaller share.
     """
 
     def __init__(self, count: int) -> None:
@@ -34,10 +38,15 @@ class SlotPool:
 
     def is_available(self, handler: str) -> bool:
         """Returns whether the handler may acquire another slot."""
-        if self.acquired - self.released < self.count:
+        used = self.acquired - self.released
+        if used < self.count:
             return True
-        guaranteed = self._guaranteed_to_host if "@" in handler else self._guaranteed
-        return self._held.get(handler, 0) < guaranteed
+        held = self._held.get(handler, 0)
+        if "@" not in handler:
+            return held < self._guaranteed
+        if used < _OVERLOAD_FOR_ONE_SLOT * self.count:
+            return held < self._guaranteed_to_host
+        return not held and used < _OVERLOAD_MAX * self.count
 
     def held_by(self, handler: str) -> int:
         return self._held.get(handler, 0)
