@@ -421,8 +421,8 @@ def move(
 
 
 def _on_host(context: CliContext, host: str) -> Iterator[str]:
-    """Yields the ids of a host's unfinished sticky invocations."""
-    query = {**filters(None, None, None, _STARTED), "limit": str(_PAGE)}
+    """Yields the ids of a host's unfinished invocations."""
+    query = {**filters(None, None, None, (*_STARTED, "scheduled")), "limit": str(_PAGE)}
     while True:
         page = context.client.get("/perdure/invocations", query)
         rows = rows_of(page, "invocations")

@@ -100,6 +100,11 @@ def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) 
 
 def move(context: ApplyContext, target: InvocationId, host: str) -> OperatorResult:
     """Sets the host for an invocation's later attempts. A running attempt is left alone."""
+    waiting = context.store.invocations.get(target)
+    if isinstance(waiting, Scheduled | Inboxed) and waiting.spec.host and host:
+        spec = msgspec.structs.replace(waiting.spec, host=host)
+        context.store.invocations.put(target, msgspec.structs.replace(waiting, spec=spec))
+        return OperatorResult.DONE
     row = _find_started(context, target)
     if isinstance(row, OperatorResult):
         return row
