@@ -375,7 +375,8 @@ class InvocationSession:
         if not is_admitted and not limiter.can_start():
             former = choose_former(self.ports.catalogue(), row, self.ports.limiters.has_capacity)
             if former is None or host is not None:
-                self.wait = AwaitingLimiter(limiter.enqueue(self.handler, self._start_admitted))
+                queue = self.host_queue or self.handler
+                self.wait = AwaitingLimiter(limiter.enqueue(queue, self._start_admitted))
                 return
             route, version = former
         slots = owners.workers.slots_of(route.deployment_id) if owners is not None else None
