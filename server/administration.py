@@ -143,9 +143,9 @@ class Administration:
     def _read_handlers(self) -> HandlerFindings:
         invokers = [local.leader.invoker for local in self._node.runtime.partitions]
         sessions = [session for invoker in invokers for session in invoker.sessions()]
-        queues = (queue for invoker in invokers for queue in invoker.missing_hosts())
+        waits = (wait for invoker in invokers for wait in invoker.missing_hosts())
         return HandlerFindings(
-            self._count_processes(), find_incompatibilities(sessions), find_missing_hosts(queues)
+            self._count_processes(), find_incompatibilities(sessions), find_missing_hosts(waits)
         )
 
     async def aclose(self) -> None:

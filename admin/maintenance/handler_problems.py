@@ -10,9 +10,10 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
-from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.core.ids import format_invocation_id
 from perdure.node.invoker.cancellation import mask_numbers
 from perdure.node.invoker.invocation_session import InvocationSession
+from perdure.node.invoker.missing_hosts import HostWait
 
 _MESSAGE_CHARACTERS = 1_000
 _HOSTS_LISTED_MAX = 10
@@ -29,11 +30,16 @@ class Incompatibility(msgspec.Struct, frozen=True):
 
 
 class MissingHost(msgspec.Struct, frozen=True):
-    """Invocations that wait, because their host has no worker for them."""
+    """Invocations that wait, because their host has no worker for them.
+
+    ``pools`` are pools and scopes in which they hold slots. Like ``example``, they are looked up
+    only for the hosts with the longest queues.
+    """
 
     host: str
-    example: str
     count: int
+    example: str = ""
+    pools: tuple[str, ...] = ()
 
 
 class HandlerFindings(msgspec.Struct, frozen=True):
@@ -67,15 +73,17 @@ def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incom
     )
 
 
-def find_missing_hosts(queues: Iterable[tuple[str, InvocationId, int]]) -> tuple[MissingHost, ...]:
-    """Sums up ``Invoker.missing_hosts`` by host, longest queue first."""
-    counts, examples = Counter[str](), dict[str, InvocationId]()
-    for host, example, count in queues:
-        counts[host] += count
-        examples.setdefault(host, example)
+def find_missing_hosts(waits: Iterable[HostWait]) -> tuple[MissingHost, ...]:
+    """Groups waiting invocations by host, longest queue first."""
+    counts, groups = Counter[str](), defaultdict[str, list[HostWait]](list)
+    for wait in waits:
+        counts[wait.host] += wait.count
+        groups[wait.host].append(wait)
     return tuple(
-        MissingHost(host, format_invocation_id(examples[host]), count)
-        for host, count in counts.most_common()
+        _describe_host(host, count, groups[host])
+        if rank < _HOSTS_LISTED_MAX
+        else MissingHost(host, count)
+        for rank, (host, count) in enumerate(counts.most_common())
     )
 
 
@@ -89,22 +97,7 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
             "start the program, or check its log to see why it can't start or connect. If you no "
             "longer need it, remove it with `perdure deployments remove`",
         )
-    for host, example, count in map(
-        msgspec.structs.astuple, findings.missing_hosts[:_HOSTS_LISTED_MAX]
-    ):
-        waiting = "1 invocation is" if count == 1 else f"{count} invocations are"
-        yield Problem(
-            Severity.WARNING,
-            f"{waiting} waiting on {name} for a worker on host {host}, for example {example}",
-            "check the name, or start a worker on that host. If the host will not return, run: "
-            f"perdure invocations move --from {shlex.quote(host)} --to HOST",
-        )
-    if others := [each.host for each in findings.missing_hosts[_HOSTS_LISTED_MAX:]]:
-        yield Problem(
-            Severity.WARNING,
-            f"invocations are also waiting on {name} for other hosts: {list_names(others)}",
-            "see the metric perdure_host_waiting_invocations",
-        )
+    yield from _host_problems(findings.missing_hosts, name)
     for incompatibility in findings.incompatibilities:
         waits = (
             "1 invocation is waiting"
@@ -128,3 +121,29 @@ def _message(session: InvocationSession) -> str:
     lines = session.last_failure.failure.message[:_MESSAGE_CHARACTERS].splitlines()
     facts = [line for line in lines if line.startswith(" ")] or lines
     return ", ".join(" ".join(line.split()) for line in facts)
+
+
+def _describe_host(host: str, count: int, waits: list[HostWait]) -> MissingHost:
+    examples = [wait.read_example() for wait in waits]
+    pools = {pool for _, flow in examples if flow for pool in (flow.scope, *flow.pools) if pool}
+    return MissingHost(host, count, format_invocation_id(examples[0][0]), tuple(sorted(pools)))
+
+
+def _host_problems(hosts: tuple[MissingHost, ...], name: str) -> Iterator[Problem]:
+    for host, count, example, pools in map(msgspec.structs.astuple, hosts[:_HOSTS_LISTED_MAX]):
+        waiting = "1 invocation is" if count == 1 else f"{count} invocations are"
+        what = f"{waiting} waiting on {name} for a worker on host {host}, for example {example}"
+        if pools:
+            what += f". This uses up slots in {list_names(pools)}, which can delay other calls"
+        yield Problem(
+            Severity.WARNING,
+            what,
+            "check the name, or start a worker on that host. If the host will not return, run: "
+            f"perdure invocations move --from {shlex.quote(host)} --to HOST",
+        )
+    if others := [each.host for each in hosts[_HOSTS_LISTED_MAX:]]:
+        yield Problem(
+            Severity.WARNING,
+            f"invocations are also waiting on {name} for other hosts: {list_names(others)}",
+            "see the metric perdure_host_waiting_invocations",
+        )

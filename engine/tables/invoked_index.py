@@ -98,6 +98,10 @@ class InvokedIndex:
         rows = self._order.scan(group + first[0].to_bytes(_SESSION_BYTES) + first[1], limit)
         return [_position_of(key) for key, _ in rows if key.startswith(group)]
 
+    def first(self, queue: str) -> InvocationId:
+        """Returns the oldest invocation of a queue, which must not be empty."""
+        return self.read(queue, (0, InvocationId(b"")), 1)[0][1]
+
     def oldest(self) -> list[Position]:
         """Returns the first invocation of each queue."""
         self.write_rows()

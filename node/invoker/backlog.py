@@ -1,6 +1,6 @@
 """The invocations of a partition that are ready to run, but have no session yet.
 
-Only the next few of each handler are in memory. The others stay in the ``invoked`` index, so a
+Only the next few of each queue are in memory. The others stay in the ``invoked`` index, so a
 backlog of any size costs no memory, and a new leader doesn't have to read it.
 """
 
@@ -13,25 +13,22 @@ from perdure.engine.tables.invoked_index import Position, queue_name
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.fair_queue import FairQueue
 
-# Invocations of one handler's backlog that a partition reads from its tables at a time.
+# Invocations of one queue that a partition reads from its tables at a time.
 BACKLOG_WINDOW_COUNT = 128
 
 
 _SCAN_COUNT = 1024
 _BEFORE_ALL_IDS = InvocationId(b"")
-FIRST_POSITION: Position = (0, _BEFORE_ALL_IDS)
 
 
 class Backlog:
-    """A queue per handler, and per handler and host. Queues take turns.
+    """The queues of the ``invoked`` index, which take turns: one per handler and host.
 
-    Below, ``handler`` is the name of such a queue in the ``invoked`` index.
-
-    Invariant: a waiting invocation is in its handler's window, or in the index at or after the
-    handler's horizon. A handler with a horizon has a window that isn't empty. Without the index,
+    Invariant: a waiting invocation is in its queue's window, or in the index at or after the
+    queue's horizon. A queue with a horizon has a window that isn't empty. Without the index,
     during an upgrade, windows are unbounded.
 
-    ``count_sessions`` returns how many of a handler's invocations have a session.
+    ``count_sessions`` returns how many of a queue's invocations have a session.
     """
 
     def __init__(self, store: PartitionStore, count_sessions: Callable[[str], int]) -> None:
@@ -39,8 +36,8 @@ class Backlog:
         self._count_sessions = count_sessions
         self._windows: FairQueue[Position] = FairQueue()
         self._horizons: dict[str, Position] = {}
-        self.handlers = self._windows.queues.keys()
-        """A live view of the handlers that have a backlog."""
+        self.queues = self._windows.queues.keys()
+        """A live view of the queues that have a backlog."""
 
     @property
     def in_memory(self) -> int:
@@ -51,92 +48,92 @@ class Backlog:
         store = self._store
         if store.apply_version >= INVOKED_INDEX:
             for position in sorted(store.invoked.oldest()):
-                self.reopen(self._handler_of(position[1]))
+                self.reopen(self._find_queue(position[1]))
             return
         lower = b""
         while rows := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
             for key, session in rows:
                 id = split_status_key(key)[2]
-                self._windows.put(self._handler_of(id), (session, id))
+                self._windows.put(self._find_queue(id), (session, id))
             lower = rows[-1][0] + b"\0"
 
-    def put(self, handler: str, session: int, id: InvocationId) -> None:
+    def put(self, queue: str, session: int, id: InvocationId) -> None:
         """Queues an invocation that has just become ready."""
-        if handler in self._horizons:
-            if (session, id) < self._horizons[handler]:  # it has been moved from another queue
-                self._horizons[handler] = session, id
+        if queue in self._horizons:
+            if (session, id) < self._horizons[queue]:  # it has been moved from another queue
+                self._horizons[queue] = session, id
             return
-        is_full = len(self._windows.queues.get(handler, ())) >= BACKLOG_WINDOW_COUNT
+        is_full = len(self._windows.queues.get(queue, ())) >= BACKLOG_WINDOW_COUNT
         if is_full and self._store.apply_version >= INVOKED_INDEX:
             # One record can start several invocations, in any order of their ids.
-            self._horizons[handler] = session, _BEFORE_ALL_IDS
+            self._horizons[queue] = session, _BEFORE_ALL_IDS
         else:
-            self._windows.put(handler, (session, id))
+            self._windows.put(queue, (session, id))
 
-    def reopen(self, handler: str) -> None:
+    def reopen(self, queue: str) -> None:
         """Reads a queue from its start. The window is small, because its host may be missing."""
-        self.drop(handler)
-        self._refill(handler, FIRST_POSITION, 1)
+        self.drop(queue)
+        self._refill(queue, (0, _BEFORE_ALL_IDS), 1)
 
-    def drop(self, handler: str) -> None:
+    def drop(self, queue: str) -> None:
         """Forgets a queue until it is reopened."""
-        self._windows.queues.pop(handler, None)
-        self._horizons.pop(handler, None)
+        self._windows.queues.pop(queue, None)
+        self._horizons.pop(queue, None)
 
     def queue_of(self, id: InvocationId, row: Invoked) -> str:
         host = self._store.invoked.host_of(id) if row.progress.host else ""
         return queue_name(row.spec.target.handler_name(), host)
 
     def take(self, can_start: Callable[[str], bool]) -> tuple[str, InvocationId, Invoked] | None:
-        """Removes and returns the next invocation of a handler that can start one.
+        """Removes and returns the next invocation of a queue that can start one.
 
         An invocation may be returned twice.
         """
         while taken := self._windows.take(can_start):
-            handler, position = taken
-            if handler not in self.handlers and handler in self._horizons:
-                self._refill(handler, self._horizons.pop(handler), BACKLOG_WINDOW_COUNT)
+            queue, position = taken
+            if queue not in self.queues and queue in self._horizons:
+                self._refill(queue, self._horizons.pop(queue), BACKLOG_WINDOW_COUNT)
             row = self._row_at(position)
-            if row is not None and self.queue_of(position[1], row) == handler:
-                return handler, position[1], row
+            if row is not None and self.queue_of(position[1], row) == queue:
+                return queue, position[1], row
         return None
 
     def counts(self) -> Iterator[tuple[str, int]]:
-        """Yields the size of each handler's backlog."""
+        """Yields the size of each queue's backlog."""
         is_indexed = self._store.apply_version >= INVOKED_INDEX
-        for handler, window in self._windows.queues.items():
+        for queue, window in self._windows.queues.items():
             if is_indexed:
                 # A session outlives its row by a moment.
-                invoked = self._store.invoked.count(handler)
-                yield handler, max(invoked - self._count_sessions(handler), 0)
+                invoked = self._store.invoked.count(queue)
+                yield queue, max(invoked - self._count_sessions(queue), 0)
             else:
-                yield handler, len(window)
+                yield queue, len(window)
 
-    def oldest(self, handler: str) -> Invoked | None:
-        """Returns the next invocation of a handler that has a backlog."""
-        rows = filter(None, map(self._row_at, self._windows.queues[handler]))
-        if (row := next(rows, None)) is not None or handler not in self._horizons:
+    def oldest(self, queue: str) -> Invoked | None:
+        """Returns the next invocation of a queue that has a backlog."""
+        rows = filter(None, map(self._row_at, self._windows.queues[queue]))
+        if (row := next(rows, None)) is not None or queue not in self._horizons:
             return row
-        positions = self._store.invoked.read(handler, self._horizons[handler], 1)
+        positions = self._store.invoked.read(queue, self._horizons[queue], 1)
         return self._row_at(positions[0]) if positions else None
 
     def clear(self) -> None:
         self._windows.clear()
         self._horizons.clear()
 
-    def _refill(self, handler: str, first: Position, count: int) -> None:
-        positions = self._store.invoked.read(handler, first, count + 1)
+    def _refill(self, queue: str, first: Position, count: int) -> None:
+        positions = self._store.invoked.read(queue, first, count + 1)
         if len(positions) > count:
-            self._horizons[handler] = positions.pop()
+            self._horizons[queue] = positions.pop()
         for position in positions:
-            self._windows.put(handler, position)
+            self._windows.put(queue, position)
 
     def _row_at(self, position: Position) -> Invoked | None:
         """Returns None if the invocation was killed or paused while it waited."""
         row = self._store.invocations.get(position[1])
         return row if isinstance(row, Invoked) and row.session == position[0] else None
 
-    def _handler_of(self, id: InvocationId) -> str:
+    def _find_queue(self, id: InvocationId) -> str:
         row = self._store.invocations.get(id)
         assert isinstance(row, Invoked), "the indexes agree with the rows"
         return self.queue_of(id, row)

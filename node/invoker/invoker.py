@@ -22,12 +22,12 @@ from perdure.engine.tables.invocations import Invocation, Invoked, RunningSteps
 from perdure.engine.tables.invoked_index import queue_name, split_queue
 from perdure.node.invoker.attempt_stats import AttemptStatistics
 from perdure.node.invoker.attempt_stream import AttemptStream
-from perdure.node.invoker.backlog import FIRST_POSITION, Backlog
+from perdure.node.invoker.backlog import Backlog
 from perdure.node.invoker.delayed_failures import DelayedFailures
 from perdure.node.invoker.fair_queue import FairQueue, SlotPool
 from perdure.node.invoker.interfaces import SessionPorts, Workers
 from perdure.node.invoker.invocation_session import NO_PIN, InvocationSession
-from perdure.node.invoker.missing_hosts import MissingHosts
+from perdure.node.invoker.missing_hosts import HostWait, MissingHosts
 from perdure.node.invoker.retries import RetryState
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
@@ -143,16 +143,16 @@ class Invoker:
             known.abort()
         self._enqueued += 1
         row = self._ports.store.invocations.get(invocation)
-        handler = row.spec.target.handler_name() if row is not None else ""
+        queue = row.spec.target.handler_name() if row is not None else ""
         if isinstance(row, Invoked) and row.progress.host:
-            handler = self._backlog.queue_of(invocation, row)
-            if handler in self._missing.closed:
+            queue = self._backlog.queue_of(invocation, row)
+            if queue in self._missing.closed:
                 return
-        if self._is_held or handler in self._backlog.handlers or not self._can_start(handler):
-            self._backlog.put(handler, number, invocation)
+        if self._is_held or queue in self._backlog.queues or not self._can_start(queue):
+            self._backlog.put(queue, number, invocation)
             self._reclaimer.watch()
         else:
-            self._run(handler, invocation, number, row)
+            self._run(queue, invocation, number, row)
 
     def on_queue_changed(self, invocation: InvocationId) -> None:
         """Follows an invocation to another queue of the ``invoked`` index."""
@@ -179,15 +179,15 @@ class Invoker:
         """Returns whether an invocation is in the queue of a host that has no worker for it."""
         return self._backlog.queue_of(invocation, row) in self._missing.closed
 
-    def missing_hosts(self) -> Iterator[tuple[str, InvocationId, int]]:
-        """Yields hosts, each with an invocation and the number that wait. Hosts may repeat."""
-        index = self._ports.store.invoked
+    def missing_hosts(self) -> Iterator[HostWait]:
+        """Yields the groups of invocations that wait for a host. A host may have several."""
+        store = self._ports.store
         for queue, count in self._missing.counts():
-            yield split_queue(queue)[1], index.read(queue, FIRST_POSITION, 1)[0][1], count
+            yield HostWait(split_queue(queue)[1], count, store, queue=queue)
         for session in self._sessions.values():
             is_counted = session.host_queue in self._missing.closed
             if session.missing_host and not is_counted and not session.lacks_handler:
-                yield session.missing_host, session.id, 1
+                yield HostWait(session.missing_host, 1, store, id=session.id)
 
     def hold(self, is_held: bool) -> None:
         """Stops the start of sessions while the log accepts no records, or resumes it."""
@@ -298,7 +298,7 @@ class Invoker:
                 session.retry_now()
         if self._owners is not None:
             self._missing.open_connected(self._owners.workers)
-        if self._backlog.handlers:
+        if self._backlog.queues:
             self._start_soon()
 
     @property
@@ -385,8 +385,7 @@ class Invoker:
             self._session_slots.release(queue)
             if (surplus := self._missing.park(session)) is not None:
                 surplus.abort()
-                if surplus.host_queue not in self._missing.closed:
-                    self.on_queue_changed(surplus.id)
+                self.on_queue_changed(surplus.id)  # its own queue may have reopened
 
     def _reopen(self, queue: str) -> None:
         self._backlog.reopen(queue)
@@ -459,7 +458,7 @@ class Invoker:
         if session.has_slot:
             session.has_slot = False
             self._slots.release(session.host_queue or session.handler)
-        if not self._is_stopped and (self._backlog.handlers or self._retry_queue.queues):
+        if not self._is_stopped and (self._backlog.queues or self._retry_queue.queues):
             # Later, because a session that fails at once would call this method recursively.
             self._start_soon()
 
@@ -517,7 +516,7 @@ class Invoker:
                 break
         else:
             self._start_soon()
-        if self._backlog.handlers:
+        if self._backlog.queues:
             self._reclaimer.watch()
 
     def _on_attempt(self, attempt: AttemptStream) -> None:

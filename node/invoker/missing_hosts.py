@@ -3,13 +3,34 @@
 from collections.abc import Callable, Iterator
 from functools import partial
 
+import msgspec
+
+from perdure.core.ids import InvocationId
+from perdure.engine.tables.invocations import FlowControl
 from perdure.engine.tables.invoked_index import InvokedIndex, split_queue
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import Workers
 from perdure.node.invoker.invocation_session import InvocationSession
 
 # Sessions per partition that keep their retry and crash counts while their host is missing.
 PARKED_SESSIONS_MAX = 1_000
+
+
+class HostWait(msgspec.Struct, frozen=True):
+    """Invocations that wait for a host: either all of a ``queue``, or the one with ``id``."""
+
+    host: str
+    count: int
+    store: PartitionStore
+    queue: str = ""
+    id: InvocationId | None = None
+
+    def read_example(self) -> tuple[InvocationId, FlowControl | None]:
+        """Returns the oldest invocation, and the scope and pools in which it holds slots."""
+        id = self.id or self.store.invoked.first(self.queue)
+        row = self.store.invocations.get(id)
+        return id, row.spec.flow if row is not None else None
 
 
 class MissingHosts:

@@ -1,19 +1,21 @@
 """``using(host=...)``: a call waits for its host, and doesn't delay calls to other hosts."""
 
 import json
+import re
 from pathlib import Path
 from urllib.error import HTTPError
+from urllib.request import urlopen
 
 import pytest
 from tests.admin.api.running_node import wait_for
-from tests.sdk.connected_processes import server
+from tests.sdk.connected_processes import Server, server
 from tests.sdk.test_sticky import worker
 
 from perdure import Cancelled, Service, SyncClient, TerminalError
 
 PROGRAM = """
 import os
-from perdure import Service, step
+from perdure import Pool, Service, step
 
 machines = Service("Machines")
 
@@ -23,6 +25,10 @@ async def hostname() -> str:
 
 @machines.handler
 async def where() -> str:
+    return await hostname()
+
+@machines.handler(pools=Pool("disk/{header:x-perdure-host}", concurrency=1))
+async def scan() -> str:
     return await hostname()
 
 @machines.handler
@@ -35,6 +41,10 @@ machines = Service("Machines", elsewhere=True)
 
 @machines.handler
 async def where() -> str: ...
+
+
+@machines.handler
+async def scan() -> str: ...
 
 
 @pytest.mark.parametrize("host", ["", " ", "a, b", "*", "a\nb", "x" * 256])
@@ -75,9 +85,26 @@ def test_calls_wait_for_their_own_host_only(tmp_path: Path) -> None:
         node.admin("PATCH", f"perdure/invocations/{moved.id}/move?host=one")
         assert moved.result() == "One"
 
+        _check_pool_per_host(node, client)
         assert client.lookup(where, unique="same", host="two").id == late.id
         with worker(program, node, "two"):
             assert late.result() == "two"
+
+
+def _check_pool_per_host(node: Server, client: SyncClient) -> None:
+    holder, queued = (client.using(host="gone").send(scan) for _ in range(2))
+    delayed = client.using(host="gone", delay=3600).send(scan)
+    assert client.using(host="one").call(scan) == "One"
+    wait_for(
+        lambda: json.dumps(node.admin("GET", "perdure/cluster")["problems"]),
+        lambda problems: "slots in @disk/gone" in problems,
+    )
+    with urlopen(node.node_url + "metrics") as response:
+        assert re.search(rb'host_waiting_invocations{.*host="gone".*} 1', response.read())
+    for started in (delayed, queued, holder):
+        node.admin("PATCH", f"perdure/invocations/{started.id}/move?host=one")
+    node.admin("PATCH", f"perdure/invocations/{delayed.id}/start")
+    assert [each.result() for each in (delayed, queued, holder)] == ["One"] * 3
 
 
 local = Service("LocalMachines")

@@ -226,6 +226,6 @@ def test_queues_of_missing_hosts_use_no_memory_and_no_slots(book: Playbook) -> N
     assert restart(book, workers) == []
     invoker = harness.invoker
     assert (invoker.load[0], invoker.statistics().queued) == (0, 30)
-    counts = {host: count for host, _, count in invoker.missing_hosts()}
+    counts = {wait.host: wait.count for wait in invoker.missing_hosts()}
     assert counts == {"host-0": 10, "host-1": 10, "host-2": 10}
     assert invoke(book, ["other"]) == ["other"]
