@@ -1,17 +1,22 @@
 """``using(host=...)``: a call waits for its host, and doesn't delay calls to other hosts."""
 
+import asyncio
 import json
 import re
+import subprocess
+import sys
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import pytest
 from tests.admin.api.running_node import wait_for
+from tests.ports import free_port
 from tests.sdk.connected_processes import Server, server
 from tests.sdk.test_sticky import worker
 
 from perdure import Cancelled, Service, SyncClient, TerminalError
+from perdure.embed.engine import Embedded
 
 PROGRAM = """
 import os
@@ -122,3 +127,36 @@ def forward(text: str) -> str:
 
 def test_fixture_stands_in_for_every_host(durable) -> None:
     assert durable.run(forward, "hello").result == "hello"
+
+
+@pytest.mark.slow
+def test_embedded_engine_stands_in_for_every_host() -> None:
+    async def scenario() -> None:
+        async with Embedded(None, local) as engine:
+            assert await engine.using(host="rack-1").call(forward, "hello") == "hello"
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+def test_call_to_a_service_at_an_address_is_rejected(tmp_path: Path) -> None:
+    program, port = tmp_path / "machines.py", free_port()
+    program.write_text(PROGRAM)
+    command = [sys.executable, "-m", "perdure", "run", str(program), "--port", str(port)]
+    with (
+        server(tmp_path / "data") as node,
+        SyncClient(node.ingress_url) as client,
+        subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as service,
+    ):
+        try:
+            assert service.stdout is not None and service.stdout.readline()
+            node.admin("POST", "deployments", {"uri": f"http://127.0.0.1:{port}"})
+            with pytest.raises(TerminalError, match="isn't served by workers"):
+                client.using(host="one").call(where)
+            id = node.call("Machines/relay/send", "one")["invocationId"]
+            wait_for(
+                lambda: node.admin("GET", f"perdure/invocations/{id}/why")["sentence"],
+                lambda sentence: "isn't served by workers" in sentence,
+            )
+        finally:
+            service.kill()

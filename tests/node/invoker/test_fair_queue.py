@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 from tests.golden.playbook import Playbook
 
+from perdure.node.invoker.fair_queue import SlotPool
 from perdure.node.invoker.invoker import Invoker
 
 SLOTS = 2
@@ -185,3 +186,14 @@ def test_new_leader_completes_a_pause(book: Playbook) -> None:
     harness.run_on_loop(lambda: harness.invoker.start(id, session))
     assert requests(book.run("wait 0", [])) == []
     assert harness.engines.status(id) == "paused"
+
+
+def test_shares_of_hosts_are_bounded() -> None:
+    slots = SlotPool(1000)
+    queues = [f"S/h@host-{number}" for number in range(5000)]
+    for queue in queues:
+        while slots.is_available(queue):
+            slots.acquire(queue)
+    assert [slots.held_by(queues[number]) for number in (0, 1, 500, 4999)] == [1000, 10, 1, 0]
+    assert slots.acquired == 3000
+    assert slots.is_available("S/h")
