@@ -158,7 +158,9 @@ class ApplyContext:
     def leave_pools(self, target: InvocationId, flow: FlowControl) -> None:
         """Frees the places of an invocation, because it no longer runs."""
         if flow.scope:
-            self.pool_tree().give_back(pools_of(flow))
+            tree, pools = self.pool_tree(), pools_of(flow)
+            tree.withdraw_permit_request(pools[0], target)
+            tree.give_back(pools)
         if flow.pools:
             self.leave_shared_pools(target, flow)
 

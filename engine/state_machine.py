@@ -12,7 +12,13 @@ from perdure.core.invariant import invariant
 from perdure.core.limits import CLOCK_BACK_MS_MAX, OUTBOX_ERA_COUNT
 from perdure.engine import data_loss_recovery, erasure, objects, ruleset, schedules, sources
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.actions import Action, LeaderAnnounced, MessageApplied, Outcome
+from perdure.engine.commands.actions import (
+    Action,
+    LeaderAnnounced,
+    MessageApplied,
+    Outcome,
+    PermitGranted,
+)
 from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     FLOW_CONTROL,
@@ -65,8 +71,10 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.commands.erasure_commands import Erase, ErasePool, EraseState, ScheduleScrub
 from perdure.engine.commands.pool_commands import (
+    AcquirePermit,
     AcquireSlot,
     ForgetMembers,
+    GrantPermit,
     HoldPool,
     RefreshPools,
     ReleaseSlot,
@@ -93,7 +101,7 @@ from perdure.engine.invocations.key_claims import apply_claim
 from perdure.engine.invocations.records import begin_outcome_index
 from perdure.engine.invocations.repeated_starts import trace_start
 from perdure.engine.invocations.rerun import rerun, restart
-from perdure.engine.pools import shared_pools, ticket_renewal
+from perdure.engine.pools import shared_pools, step_retries, ticket_renewal
 from perdure.engine.pools.queue import PoolTree
 from perdure.engine.streams import forks, streams
 from perdure.engine.tables.keys import outbox_key
@@ -279,6 +287,10 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
             apply_slot_decision(context, command)
         case HoldPool():
             context.pool_tree().hold(command.pool.encode(), command.duration_ms)
+        case AcquirePermit():
+            step_retries.queue_request(context, command)
+        case GrantPermit():
+            context.actions.append(PermitGranted(command.id, command.pool))
         case ForgetMembers():
             ticket_renewal.forget_members(context, command)
         case RaiseApplyVersion():

@@ -21,7 +21,6 @@ from perdure.engine.tables.invocations import split_filed_service
 from perdure.engine.tables.keys import sequence_suffix, split_object_group
 from perdure.engine.tables.objects import Lock, ObjectNames, Waiting, WaitingInvocation
 from perdure.engine.tables.pools import (
-    RETRIES_SUFFIX,
     Pool,
     is_pool,
     is_queue,
@@ -141,7 +140,7 @@ def _queue(view: ReadView, partition: int, pools: Mapping[bytes, Pool], key: byt
     scope, _, limit_key = pool.partition("/")
     group = lock_of_queue(key)
     if group is None:
-        service, object_key = key.partition(b"//")[2].decode().removesuffix(RETRIES_SUFFIX), None
+        service, object_key = key.partition(b"//")[2].decode().partition("/")[0], None
     else:
         filed, object_key = names_of(view, partition, group)
         service = split_filed_service(filed)[0]

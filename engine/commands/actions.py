@@ -55,6 +55,13 @@ class FinishAttempt(msgspec.Struct, frozen=True):
     session: int
 
 
+class PermitGranted(msgspec.Struct, frozen=True):
+    """A pool allows the running attempt to retry a step."""
+
+    id: InvocationId
+    pool: str
+
+
 class NotificationsAppended(msgspec.Struct, frozen=True):
     """Notifications were appended: send them to the running attempt, if there is one."""
 
@@ -208,6 +215,7 @@ Action = (
     | SubscriptionsChanged
     | SourcePartitionChanged
     | CallDecided
+    | PermitGranted
 )
 
 

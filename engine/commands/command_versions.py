@@ -18,6 +18,7 @@ from perdure.engine.commands.apply_version import (
     LIFECYCLE,
     OPERATORS_COMPLETE_PROMISES,
     POOL_HOLDS,
+    RATE_LIMITED_RETRIES,
     REUSABLE_WORKFLOWS,
     RULE_SET,
     RUNS,
@@ -50,7 +51,13 @@ from perdure.engine.commands.commands import (
     TraceStart,
 )
 from perdure.engine.commands.erasure_commands import ErasePool, ErasureCommand
-from perdure.engine.commands.pool_commands import HoldPool, PoolMessage, RefreshPools
+from perdure.engine.commands.pool_commands import (
+    AcquirePermit,
+    GrantPermit,
+    HoldPool,
+    PoolMessage,
+    RefreshPools,
+)
 from perdure.engine.commands.stream_commands import Publish, StreamCommand
 from perdure.engine.tables.workflow_uses import ReusableKind
 
@@ -68,6 +75,8 @@ _SINCE: dict[type[Command], int] = {
     TraceStart: LIFECYCLE,
     **dict.fromkeys(get_args(PoolMessage), SHARED_POOLS),
     HoldPool: POOL_HOLDS,
+    AcquirePermit: RATE_LIMITED_RETRIES,
+    GrantPermit: RATE_LIMITED_RETRIES,
     **dict.fromkeys(get_args(ErasureCommand), ERASURE),
     ErasePool: COMPLETE_ERASURE,
     **dict.fromkeys(get_args(StreamCommand), STREAMS),

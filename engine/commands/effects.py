@@ -125,6 +125,12 @@ class HoldBack(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
     duration_ms: int
 
 
+class RequestPermit(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
+    """Asks a pool to allow the retry of a step. Ignored unless the invocation counts in it."""
+
+    pool: str
+
+
 Effect = (
     Append
     | CompleteRun
@@ -140,4 +146,5 @@ Effect = (
     | BindHost
     | SetLabels
     | HoldBack
+    | RequestPermit
 )

@@ -74,4 +74,28 @@ class HoldPool(msgspec.Struct, frozen=True, array_like=True, tag=60, gc=False):
     duration_ms: int
 
 
-PoolMessage = AcquireSlot | ReleaseSlot | SlotDecision | ForgetMembers | HoldPool
+class AcquirePermit(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=False):
+    """Message to the home of a pool: a running invocation wants to retry a step."""
+
+    id: InvocationId
+    pool: str
+    service: str
+    priority: int
+
+
+class GrantPermit(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False):
+    """The response to ``AcquirePermit``, once the pool's rate limit and holds allow the retry."""
+
+    id: InvocationId
+    pool: str
+
+
+PoolMessage = (
+    AcquireSlot
+    | ReleaseSlot
+    | SlotDecision
+    | ForgetMembers
+    | HoldPool
+    | AcquirePermit
+    | GrantPermit
+)

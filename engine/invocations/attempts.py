@@ -26,6 +26,7 @@ from perdure.engine.commands.effects import (
     HoldBack,
     PauseAttempt,
     ReportSteps,
+    RequestPermit,
     SetLabels,
     Suspend,
     Yield,
@@ -50,6 +51,7 @@ from perdure.engine.invocations.pools import back_off
 from perdure.engine.invocations.workflow_uses import group_of
 from perdure.engine.outcomes import DEADLINE_EXCEEDED, cancellation_of, guess_outcome
 from perdure.engine.pools.shared_pools import request_hold
+from perdure.engine.pools.step_retries import request_permit
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import (
     Cancellation,
@@ -120,6 +122,8 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
                 row = Invoked(spec, row.progress, row.session, row.is_pausing)
             case HoldBack():
                 request_hold(context, row.spec, effect)
+            case RequestPermit():
+                request_permit(context, command.id, row.spec, effect.pool)
             case Attempted():
                 if effect.failure is not None:
                     hooks.on_retrying(context, command.id, row.spec, effect.failure)

@@ -26,7 +26,8 @@ from perdure.engine.invocations.notifications import CANCEL_SIGNAL
 from perdure.engine.objects import apply_mutation
 from perdure.engine.pools.queue import FREE, PoolTree
 from perdure.engine.pools.rules import is_rate_limited
-from perdure.engine.pools.shared_pools import grant_next, request_next_slot
+from perdure.engine.pools.shared_pools import grant_slot, request_next_slot
+from perdure.engine.pools.step_retries import grant_permit
 from perdure.engine.tables.invocations import (
     HandlerKind,
     Inboxed,
@@ -39,7 +40,14 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import sequence_suffix, timer_key
 from perdure.engine.tables.objects import Lock, WaitingMutation, WaitingQueue
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.pools import PoolTicket, is_pool, is_shared, queue_and_line_of, root_of
+from perdure.engine.tables.pools import (
+    PoolTicket,
+    is_permit_queue,
+    is_pool,
+    is_shared,
+    queue_and_line_of,
+    root_of,
+)
 from perdure.engine.tables.timers import POOLS_TO_SCAN, TimerKind
 
 _NO_INVOCATION = InvocationId(bytes(INVOCATION_ID_BYTES))
@@ -176,18 +184,18 @@ def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:
 def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
     """Starts all invocations of an outermost pool that can start."""
     while tree.starts < POOL_STARTS_PER_RECORD_MAX:
-        if is_shared(root):
-            if not grant_next(context, tree, root):
-                tree.open.pop(root, None)
-                return
-            tree.starts += 1
-            continue
-        value = tree.take_next(root)
-        if value is None:
+        taken = tree.take_next(root)
+        if taken is None:
             tree.open.pop(root, None)
             return
         tree.starts += 1
-        target = InvocationId(value)
+        queue, target = taken
+        if is_permit_queue(queue):
+            grant_permit(context, queue, target)
+            continue
+        if is_shared(root):
+            grant_slot(context, root, target)
+            continue
         row = context.store.invocations.get(target)
         if isinstance(row, Inboxed):
             if row.spec.target.kind == HandlerKind.EXCLUSIVE:

@@ -24,14 +24,17 @@ from perdure.engine.tables.objects import Lock, WaitingQueue
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import (
     EMPTY,
+    RUNNING,
     STARTED,
     FifoRange,
     Pool,
     branch_line,
+    is_permit_queue,
     is_pool,
     is_queue,
     lock_of_queue,
     parent_of,
+    permit_key,
     pool_of_queue,
     root_of,
     time_key,
@@ -142,8 +145,8 @@ class PoolTree:
             return False  # others came first
         return not is_new or _is_free(store, lock_of_queue(queue))
 
-    def _occupy(self, pool: bytes, row: Pool, is_new: bool) -> None:
-        """Counts an invocation that starts."""
+    def _occupy(self, pool: bytes, row: Pool, is_new: bool, slots: int = 1) -> None:
+        """Counts an invocation that starts, or a retry within one that has its slot already."""
         arrival_us = row.arrival_us
         starts = row.starts
         matched = rule_of(self._store.ruleset, pool) if is_new else None
@@ -152,7 +155,7 @@ class PoolTree:
             self._rated[pool] = None
         if len(row.lines) > 1 and parent_of(pool) is None:
             starts = (starts + 1) % _STARTS_CYCLE
-        usage = row.usage + 1
+        usage = row.usage + slots
         self._store.pools.put(pool, replace(row, usage=usage, arrival_us=arrival_us, starts=starts))
 
     # --- Queues -----------------------------------------------------------------------------------
@@ -171,10 +174,18 @@ class PoolTree:
         self._take_out(queue, line, position)
         self.refresh(queue)
 
-    def take_next(self, root: bytes) -> bytes | None:
+    def withdraw_permit_request(self, root: bytes, invocation: InvocationId) -> None:
+        """Drops an invocation's request to retry a step, if it has one in this outermost pool."""
+        key = permit_key(root, invocation)
+        if (request := self._store.pool_members.get(key)) is not None:
+            self._store.pool_members.delete(key)
+            self.dequeue(request.queue, request.line, request.position)
+
+    def take_next(self, root: bytes) -> tuple[bytes, InvocationId] | None:
         """Takes the next invocation that can start in an outermost pool, and gives it its places.
 
-        Its object's lock is free if it needs that. Returns None if nothing can start.
+        Returns it along with its queue, or None if nothing can start. Its object's lock is free if
+        it needs that.
         """
         store = self._store
         while (candidate := self._walk(root)) is not None:
@@ -186,12 +197,13 @@ class PoolTree:
                 continue
             value = self._first(queue, line)
             self._take_out(queue, line.number, line.head)
+            slots = 0 if is_permit_queue(queue) else 1
             for pool in path:
                 if is_pool(pool):
-                    self._occupy(pool, store.pools.get(pool) or EMPTY, is_new)
+                    self._occupy(pool, store.pools.get(pool) or EMPTY, is_new, slots)
             for branch in reversed(path[1:]):
                 self._rotate_branch(branch, line.number >> 1)
-            return value
+            return queue, InvocationId(value)
         return None
 
     def unpark(self, queue: bytes) -> None:
@@ -285,7 +297,7 @@ class PoolTree:
             at_ms = row.held_until_ms
             if row.arrival_us and not at_ms:
                 at_ms = next_start_ms(row.arrival_us, rule)
-                if at_ms <= self._now_ms or not any(line.number < STARTED for line in row.lines):
+                if at_ms <= self._now_ms or all(_is_resuming(line.number) for line in row.lines):
                     at_ms = (row.arrival_us // 1000 // _FORGET_MS + 1) * _FORGET_MS
             if at_ms != row.look_at_ms:
                 if row.look_at_ms:
@@ -328,6 +340,8 @@ class PoolTree:
         if not row.lines or row.held_until_ms:
             return ()
         if is_queue(key):
+            if is_permit_queue(key):
+                return tuple([RUNNING + (line.number >> 1) for line in row.lines])
             # If the lock is held, its holder may still wait here to continue.
             lines = [line.number for line in row.lines if not row.is_parked or not line.number & 1]
             if self._store.apply_version == FLOW_CONTROL:  # the only one with a single line
@@ -338,10 +352,12 @@ class PoolTree:
         if matched is None:
             return numbers
         if not _has_capacity(row, matched[1]):
-            return ()
+            numbers = tuple([number for number in numbers if number >= RUNNING])
+            if not numbers:
+                return ()
         if matched[1].rate is not None and self._now_ms < next_start_ms(row.arrival_us, matched[1]):
             self._rated[key] = None
-            return tuple([number for number in numbers if number >= STARTED])
+            return tuple([number for number in numbers if _is_resuming(number)])
         return numbers
 
     def _choose_priority(self, root: bytes, row: Pool, numbers: tuple[int, ...]) -> int:
@@ -483,6 +499,11 @@ class PoolTree:
 
 def _has_capacity(row: Pool, rule: Rule) -> bool:
     return rule.concurrency is None or row.usage < rule.concurrency
+
+
+def _is_resuming(number: int) -> bool:
+    """Returns whether a line of branches is exempt from rate limits."""
+    return STARTED <= number < RUNNING
 
 
 def _is_free(store: PartitionStore, lock: bytes | None) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from itertools import product
 
 from perdure.engine.tables.invocations import FlowControl
-from perdure.engine.tables.pools import path_of, pools_of
+from perdure.engine.tables.pools import innermost_pools, path_of
 from perdure.engine.tables.rule_table import RuleTable
 from perdure.engine.tables.ruleset import Rule
 
@@ -37,9 +37,12 @@ def limit_of(ruleset: RuleTable, pool: bytes) -> int | None:
 
 def is_rate_limited(ruleset: RuleTable, flow: FlowControl) -> bool:
     """Returns whether any pool of an invocation has a rate limit."""
-    pools = list(pools_of(flow)) if flow.scope else []
-    pools += (pool for name in flow.pools for pool in path_of(name))
-    matches = (rule_of(ruleset, pool) for pool in pools)
+    return any(has_rate_limit(ruleset, pool) for pool in innermost_pools(flow))
+
+
+def has_rate_limit(ruleset: RuleTable, pool: str) -> bool:
+    """Returns whether a pool, or one that contains it, has a rate limit."""
+    matches = (rule_of(ruleset, each) for each in path_of(pool))
     return any(matched is not None and matched[1].rate is not None for matched in matches)
 
 

@@ -22,7 +22,6 @@ from perdure.engine.commands.apply_version import ACCOUNTED_CALLS
 from perdure.engine.commands.effects import HoldBack
 from perdure.engine.commands.pool_commands import AcquireSlot, HoldPool, ReleaseSlot, SlotDecision
 from perdure.engine.invocations.workflow_uses import begin_if_pending
-from perdure.engine.pools.queue import PoolTree
 from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import Queued, SourceKind, Spec
 from perdure.engine.tables.partition_store import PartitionStore
@@ -190,9 +189,11 @@ def acquire_slot(context: ApplyContext, command: AcquireSlot) -> None:
 
 def release_slot(context: ApplyContext, command: ReleaseSlot) -> None:
     """Frees the place of an invocation, or takes it out of its queue."""
-    key = member_key(path_of(command.pool)[0], command.id)
+    root = path_of(command.pool)[0]
+    key = member_key(root, command.id)
     member = context.store.pool_members.get(key)
     if member is not None and member.ticket == command.ticket:  # else it was refused, or forgotten
+        context.pool_tree().withdraw_permit_request(root, command.id)
         remove_member(context, key, member)
 
 
@@ -206,15 +207,11 @@ def remove_member(context: ApplyContext, key: bytes, member: PoolMember) -> None
         tree.dequeue(member.queue, member.line, member.position)
 
 
-def grant_next(context: ApplyContext, tree: PoolTree, root: bytes) -> bool:
-    """Gives a place to the next invocation in a shared pool. Returns False if none can start."""
-    value = tree.take_next(root)
-    if value is None:
-        return False
-    key, id = member_key(root, value), InvocationId(value)
+def grant_slot(context: ApplyContext, root: bytes, id: InvocationId) -> None:
+    """Gives a slot to an invocation that has just left its queue in a shared pool."""
+    key = member_key(root, id)
     member = context.store.pool_members.get(key)
     assert member is not None
     running = PoolMember(member.ticket, member.queue, True, 0, 0, context.now_ms)
     context.store.pool_members.put(key, running)
     context.send(id, SlotDecision(id, member.ticket, pool_of_queue(member.queue).decode()))
-    return True

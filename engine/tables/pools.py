@@ -6,7 +6,7 @@
 | ``pool_turns`` | the same, number of a line, position | key of a branch, or id of an invocation |
 | ``pool_times`` | time in ms, pool | 0 |
 | ``pool_tickets`` | id of an invocation | ``PoolTicket`` |
-| ``pool_members`` | shared pool, id of an invocation | ``PoolMember`` |
+| ``pool_members`` | shared pool, id of an invocation; or a ``permit_key`` | ``PoolMember`` |
 
 ``pool_times`` says when a pool with a rate has to be looked at.
 
@@ -41,6 +41,13 @@ from perdure.engine.tables.keys import object_group
 STARTED = PRIORITY_LOWEST + 1
 """Branches have a line for each urgency, which is its number. With this added, it is the line for
 invocations that ran before. These need no start of a rate."""
+
+RUNNING = 2 * STARTED
+"""With this added, it is the line for running invocations that retry a step. These count towards
+rate limits, but need no slot."""
+
+STEPS_SUFFIX = "/steps"
+"""Follows a service's name in the key of the queue for those retries."""
 
 RETRIES_SUFFIX = "/retries"
 """Follows a service's name in the key of the queue for its rate-limited retries."""
@@ -111,7 +118,7 @@ class PoolTicket(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PoolMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An invocation that runs or waits in a shared pool, at the pool's home.
+    """An invocation that runs or waits in a shared pool, or its request for a permit in any pool.
 
     ``line`` and ``position``: in the queue, while it waits. ``since_ms``: when it began to.
     """
@@ -140,6 +147,11 @@ def path_of(pool: str) -> tuple[bytes, ...]:
     return tuple("/".join(parts[:length]).encode() for length in range(1, len(parts) + 1))
 
 
+def innermost_pools(flow: FlowControl) -> tuple[str, ...]:
+    """Returns the names of an invocation's innermost pools: in its scope, then the shared ones."""
+    return (pools_of(flow)[-1].decode(), *flow.pools) if flow.scope else flow.pools
+
+
 def is_shared(key: bytes) -> bool:
     """Returns whether a pool, branch or queue belongs to a shared pool."""
     return key.startswith(b"@")
@@ -159,6 +171,17 @@ def shared_queue(pool: str, service: str) -> bytes:
 def member_key(root: bytes, invocation: bytes) -> bytes:
     """Returns the key of an invocation in ``pool_members``. ``root``: such as ``@openai``."""
     return root + b"/" + invocation
+
+
+def permit_key(root: bytes, invocation: bytes) -> bytes:
+    """Returns the key in ``pool_members`` of an invocation's request to retry a step."""
+    return root + _QUEUE_MARK + invocation
+
+
+def is_permit_queue(key: bytes) -> bool:
+    """Returns whether a queue holds requests to retry steps, rather than waiting invocations."""
+    name = key.partition(_QUEUE_MARK)[2]
+    return name.endswith(STEPS_SUFFIX.encode()) and lock_of_queue(key) is None
 
 
 def queue_of(flow: FlowControl, target: Target) -> bytes:

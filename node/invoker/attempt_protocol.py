@@ -59,6 +59,7 @@ from perdure.proto.frames import (
 )
 from perdure.proto.journal_commands import COMMANDS, type_name
 from perdure.proto.pool_holds import HOLD, Hold, decode_hold
+from perdure.proto.rate_limits import PERMIT_REQUEST
 from perdure.proto.step_reports import REPORT, StepReport, decode_report, encode_report
 from perdure.proto.stream_frames import PUBLICATION
 from perdure.proto.worker_slots import RECALLED
@@ -145,6 +146,7 @@ class Attempt:
     report: StepReport | None = None  # the latest one, until it is taken
     labels: Labels | None = ()  # after the effects so far; None until all nodes are upgraded
     holds: tuple[Hold, ...] = ()  # until they are taken
+    permit_requests: tuple[str, ...] = ()  # step names, until they are taken
     _timers: dict[int, int] | None = None  # wake-up times by completion id
     has_reported_wait = False  # without a running step, and nothing has happened since
 
@@ -430,8 +432,8 @@ class Attempt:
             if type_code == SET_LABELS:
                 self._on_labels(payload, effects, flags)
                 return None
-            if type_code == HOLD:
-                self.holds += (decode_hold(payload),)
+            if type_code in (HOLD, PERMIT_REQUEST):
+                self._on_pool_frame(type_code, payload)
                 return None
             if type_code == MessageType.END or (type_code == RECALLED and self.takes_reports):
                 return Recalled() if type_code == RECALLED else Ended()
@@ -452,6 +454,12 @@ class Attempt:
         counts = encode_report(StepReport(failed_attempts=report.failed_attempts))
         effects.append(ReportSteps(RunningSteps(None, counts) if report.failed_attempts else None))
         flags.append(False)
+
+    def _on_pool_frame(self, type_code: int, payload: bytes) -> None:
+        if type_code == HOLD:
+            self.holds += (decode_hold(payload),)
+        else:
+            self.permit_requests += (payload[:EVENT_TEXT_CHARACTERS_MAX].decode(errors="replace"),)
 
     def _on_labels(self, payload: bytes, effects: list[Effect], flags: list[bool]) -> None:
         try:

@@ -25,7 +25,13 @@ from perdure.core.limits import (
     POOL_HOLD_MS_MAX,
 )
 from perdure.engine.commands.actions import Outcome, Recorded, Stale
-from perdure.engine.commands.apply_version import LABELS, POOL_HOLDS, STEP_OWNERS, STREAM_WRITERS
+from perdure.engine.commands.apply_version import (
+    LABELS,
+    POOL_HOLDS,
+    RATE_LIMITED_RETRIES,
+    STEP_OWNERS,
+    STREAM_WRITERS,
+)
 from perdure.engine.commands.effects import Append, AttemptFailed, Effect, HoldBack
 from perdure.engine.pools.rules import rule_of
 from perdure.engine.tables.invocations import FlowControl, HandlerKind, Invoked, Target
@@ -37,11 +43,12 @@ from perdure.node.invoker.effect_batches import batches, can_wait, is_lone_sleep
 from perdure.node.invoker.interfaces import CLOSED_STREAM, Session, Stream, StreamWriters
 from perdure.node.invoker.publications import ReceivedPublication, confirm
 from perdure.node.invoker.retries import retry_after_ms
-from perdure.node.invoker.start_message import rate_limit_frame, start_frame
+from perdure.node.invoker.start_message import pooled_frame, start_frame
 from perdure.node.registry.catalogue import Route
 from perdure.proto import service_pb2 as pb
 from perdure.proto import stream_frames
-from perdure.proto.frames import MessageType
+from perdure.proto.frames import MessageType, encode_frame
+from perdure.proto.rate_limits import PERMIT
 from perdure.proto.step_reports import StepReport
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import RequestStream, StreamFailure
@@ -211,7 +218,7 @@ class AttemptStream:
         id = self.session.id
         opening = start_frame(id, row, version, self.route, ports.store, retry, step_report)
         if row.spec.flow is not None:
-            opening += rate_limit_frame(row.spec.flow, self.route, ports.store)
+            opening += pooled_frame(row.spec.flow, self.route, ports.store)
         self.pump(opening)
 
     @property
@@ -256,6 +263,11 @@ class AttemptStream:
         """Asks the service to suspend now, without shortening the time until an abort."""
         self._is_suspending_early = True
         self._half_close()
+
+    def permit_retry(self) -> None:
+        """Allows the service to retry one step, unless the request has ended."""
+        if not (self._is_half_closed or self._has_ended):
+            self._send([encode_frame(PERMIT, b"")])
 
     def pump(self, opening: bytes = b"") -> None:
         """Sends ``opening`` and further entries, while the stream accepts them.
@@ -393,8 +405,8 @@ class AttemptStream:
         self._mark_active()
         if protocol.report is not None:
             self._take_report(protocol.report)
-        if protocol.holds:
-            self._take_holds()
+        if protocol.holds or protocol.permit_requests:
+            self._take_pool_frames()
         if protocol.publications:
             size = self._publish(size)
         if self.trace is not None:
@@ -485,12 +497,18 @@ class AttemptStream:
         self._has_steps = bool(report.step)
         self.session.on_report(report)
 
-    def _take_holds(self) -> None:
+    def _take_pool_frames(self) -> None:
+        """Proposes holds first, so that they apply to the retries that are requested with them."""
         holds, self.protocol.holds = self.protocol.holds, ()
-        if self.session.ports.store.apply_version >= POOL_HOLDS:
+        steps, self.protocol.permit_requests = self.protocol.permit_requests, ()
+        version, flow = self.session.ports.store.apply_version, self._row.spec.flow
+        if version >= POOL_HOLDS:
             for hold in holds:
                 duration_ms = min(max(hold.duration_ms, 0), POOL_HOLD_MS_MAX)
                 self.session.propose([HoldBack(hold.pool, duration_ms)], lambda outcome: None)
+        if version >= RATE_LIMITED_RETRIES and flow is not None and not self._is_half_closed:
+            for step in steps:
+                self.session.request_permit(flow, step)
 
     def _publish(self, size: int) -> int:
         """Publishes the stream messages received, and returns the size of the remaining data."""

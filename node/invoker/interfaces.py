@@ -13,7 +13,7 @@ from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import Effect
-from perdure.engine.tables.invocations import Worker
+from perdure.engine.tables.invocations import FlowControl, Worker
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.attempt_protocol import Terminal
 from perdure.node.invoker.attempt_stats import AttemptStats
@@ -274,6 +274,10 @@ class Session(Protocol):
 
     def on_report(self, report: StepReport) -> None:
         """Notes which steps the attempt's worker is running."""
+        ...
+
+    def request_permit(self, flow: FlowControl, step: str) -> None:
+        """Asks the invocation's pools to allow a step's retry. An empty name withdraws."""
         ...
 
     def is_worker_responsive(self) -> bool: ...

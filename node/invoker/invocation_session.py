@@ -40,7 +40,7 @@ from perdure.engine.commands.effects import (
 from perdure.engine.hook_events import RETRYING
 from perdure.engine.invocations.host_queues import has_begun
 from perdure.engine.outcomes import CANCELED, DEADLINE_EXCEEDED
-from perdure.engine.tables.invocations import Invocation, Invoked, Pin, Worker
+from perdure.engine.tables.invocations import FlowControl, Invocation, Invoked, Pin, Worker
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import deadline_key
@@ -66,6 +66,7 @@ from perdure.node.invoker.interfaces import SessionPorts
 from perdure.node.invoker.placement import Placement
 from perdure.node.invoker.priority import rank_of
 from perdure.node.invoker.retries import GiveUp, Retry, RetryState, back_off
+from perdure.node.invoker.retry_permits import RetryPermits
 from perdure.node.invoker.route_choice import choose_former, choose_route
 from perdure.node.invoker.session_statistics import SessionStatistics, label_text
 from perdure.node.invoker.session_waits import (
@@ -113,6 +114,7 @@ class InvocationSession:
     _needs_memory = False  # for a message that exceeded the receive budget
     _is_waiting_for_fence = False  # there is something to send
     waiting_steps: WaitingSteps | None = None  # of the latest attempt, if any has waited for a slot
+    permits: RetryPermits | None = None  # of the running attempt, once it has requested one
     host_queue = ""  # set by the invoker, unless the invocation is in its handler's own queue
 
     def __init__(
@@ -261,6 +263,7 @@ class InvocationSession:
             lacks_process=self.lacks_process,
             is_incompatible=self.is_incompatible,
             missing_host=self.missing_host,
+            awaited_permit=self.permits.awaited if self.permits is not None else None,
             steps=steps,
             is_behind_stopping_step=is_behind,
             is_worker_unresponsive=is_unresponsive,
@@ -467,6 +470,12 @@ class InvocationSession:
             self.waiting_steps.on_report(report)
         if self._is_winding_down:
             self._loop.call_soon(self._restart_if_cancelled)
+
+    def request_permit(self, flow: FlowControl, step: str) -> None:
+        if self.permits is None:
+            assert self._attempt is not None, "it has sent the request"
+            self.permits = RetryPermits(self, self._attempt, flow)
+        self.permits.request(step)
 
     def _on_step_failure(self, step_failure: StepFailure | None) -> None:
         self._step_failure, self._step_failed_at_ms = step_failure, self.ports.clock.now_ms()
@@ -824,6 +833,9 @@ class InvocationSession:
             self._placement.on_attempt_end(end)
         if self.waiting_steps is not None:
             self.waiting_steps.on_attempt_end()
+        if self.permits is not None:
+            self.permits.close()
+            self.permits = None
         if self._worker_slot is not None:
             (slots, worker), self._worker_slot = self._worker_slot, None
             slots.on_end(worker, self)

@@ -243,6 +243,12 @@ class Invoker:
         if session is not None:
             session.journal_grew(journal_length)
 
+    def on_permit(self, invocation: InvocationId, pool: str) -> None:
+        """Passes on a pool's permit to retry a step, if the invocation is still waiting for it."""
+        session = self._sessions.get(invocation)
+        if session is not None and session.permits is not None:
+            session.permits.on_granted(pool)
+
     def session_of(self, invocation: InvocationId) -> InvocationSession | None:
         """Returns the invocation's running session, for display only."""
         return self._sessions.get(invocation)

@@ -10,6 +10,15 @@ from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
 
 
+class AwaitedPermit(msgspec.Struct, frozen=True):
+    """A step's retry that is waiting for a pool. Without a rate limit, only a hold delays it."""
+
+    step: str
+    pool: str
+    has_rate_limit: bool
+    since_ms: int
+
+
 class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a session, for the admin API and queries.
 
@@ -45,6 +54,7 @@ class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
     is_worker_unresponsive: bool = False
     is_suspect: bool = False
     missing_host: str = ""
+    awaited_permit: AwaitedPermit | None = None
 
 
 def label_text(store: PartitionStore, id: InvocationId) -> str:

@@ -28,7 +28,7 @@ from perdure.node.registry.catalogue import Effective, Route
 from perdure.proto import runs
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, encode_frame
-from perdure.proto.rate_limits import RATE_LIMITED
+from perdure.proto.rate_limits import POOLED, RATE_LIMITED
 
 _FIRST_VERSION_WITH_SCOPES = 7  # and with the idempotency key
 
@@ -94,12 +94,11 @@ def start_frame(
     return encode_frame(MessageType.START, start.SerializeToString())
 
 
-def rate_limit_frame(flow: FlowControl, route: Route, store: PartitionStore) -> bytes:
-    """Returns the frame that announces a rate limit to perdure's SDK, if there is one."""
-    is_supported = route.takes_stream_frames and store.apply_version >= RATE_LIMITED_RETRIES
-    if is_supported and is_rate_limited(store.ruleset, flow):
-        return encode_frame(RATE_LIMITED, b"")
-    return b""
+def pooled_frame(flow: FlowControl, route: Route, store: PartitionStore) -> bytes:
+    """Returns the frame that tells perdure's SDK to request a permit for each retry."""
+    if not route.takes_stream_frames or store.apply_version < RATE_LIMITED_RETRIES:
+        return b""
+    return encode_frame(POOLED, RATE_LIMITED if is_rate_limited(store.ruleset, flow) else b"")
 
 
 def _will_expire(store: PartitionStore, id: InvocationId, row: Started | Completed) -> bool:

@@ -27,6 +27,7 @@ from perdure.engine.commands.actions import (
     LeaderAnnounced,
     MessageApplied,
     NotificationsAppended,
+    PermitGranted,
     QueueChanged,
     ScanLostCalls,
     ScanPools,
@@ -426,6 +427,8 @@ class Leader:
                     self.lost_call_scan.start()
                 case ScanPools():
                     self.pool_scan.start()
+                case PermitGranted():
+                    self.invoker.on_permit(action.id, action.pool)
                 case CallDecided():
                     self._undecided.decide(action.id, action.refusal)
                 case WorkflowDropped():

@@ -9,7 +9,16 @@ from perdure.core.ids import InvocationId, partition_of
 from perdure.engine.pools.rules import limit_of
 from perdure.engine.tables.invocations import modified_at_ms
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.pools import Pool, is_queue, is_shared, member_key, root_of, turn_key
+from perdure.engine.tables.pools import (
+    Pool,
+    is_permit_queue,
+    is_queue,
+    is_shared,
+    member_key,
+    permit_key,
+    root_of,
+    turn_key,
+)
 from perdure.node.partition.gateway import LocalPartition
 
 # Scopes and limit keys with metrics.
@@ -59,8 +68,9 @@ def _oldest_ms(store: PartitionStore, pool: bytes, now_ms: int) -> int:
             break
         for line in row.lines if is_queue(key) else ():
             value = store.pool_turns.get(turn_key(key, line.number, line.head))
-            if value is not None and is_shared(key):
-                member = store.pool_members.get(member_key(root_of(key), value))
+            if value is not None and (is_shared(key) or is_permit_queue(key)):
+                key_of = permit_key if is_permit_queue(key) else member_key
+                member = store.pool_members.get(key_of(root_of(key), value))
                 times += [member.since_ms] if member is not None else []
                 continue
             waiting = store.invocations.get(InvocationId(value)) if value is not None else None

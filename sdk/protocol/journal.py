@@ -14,7 +14,7 @@ import msgspec
 
 from perdure.core.limits import FRAME_BYTES_MAX, HANDLER_UNSENT_BYTES_HIGH
 from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode_frame, is_command
-from perdure.proto.rate_limits import RATE_LIMITED
+from perdure.proto.rate_limits import PERMIT, POOLED, RATE_LIMITED
 from perdure.proto.stream_frames import STORED
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
 from perdure.sdk.protocol import wire
@@ -84,7 +84,9 @@ class Notification(NamedTuple):
 class Journal:
     """Reads the server's messages and collects those to send."""
 
-    is_rate_limited = False  # retries count towards the rate limit of a pool
+    is_pooled = False  # each retry of a step needs a permit
+    is_rate_limited = False  # one of those pools has a rate limit
+    on_permit: Callable[[], None] | None = None
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
@@ -143,8 +145,10 @@ class Journal:
                 self._recorded.append(Command(kind, payload))
             elif kind == STORED:
                 self.on_stored(payload)
-            elif kind == RATE_LIMITED:
-                self.is_rate_limited = True
+            elif kind == POOLED:
+                self.is_pooled, self.is_rate_limited = True, payload == RATE_LIMITED
+            elif kind == PERMIT and self.on_permit is not None:
+                self.on_permit()
         if self._reader.oversize is not None:
             raise InvalidMessage("the server sent a message above the limit")
 

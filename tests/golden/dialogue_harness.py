@@ -24,6 +24,7 @@ from perdure.engine.commands.actions import (
     InvocationEnded,
     NotificationsAppended,
     Outcome,
+    PermitGranted,
     QueueChanged,
     SetTimer,
     StartAttempt,
@@ -297,6 +298,8 @@ class DialogueHarness:
                 self.invoker.wind_down(action.id, action.session)
             case NotificationsAppended():
                 self.invoker.journal_grew(action.id, action.journal_length)
+            case PermitGranted():
+                self.invoker.on_permit(action.id, action.pool)
             case InvocationEnded():
                 result = action.result
                 text = (

@@ -43,7 +43,8 @@ from perdure.engine.tables.invocations import (
     lock_of,
 )
 from perdure.engine.tables.journal import AttemptFailure, Event, EventKind
-from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.engine.tables.pools import is_shared
+from perdure.node.invoker.session_statistics import AwaitedPermit, SessionStatistics
 from perdure.proto.step_reports import StepReport
 
 OUTCOMES = ("succeeded", "failed", "cancelled", "killed")
@@ -368,12 +369,39 @@ def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
         text = "waiting for a free slot: the node is at its concurrency limit"
         return Reason(code="node_busy", short="node is busy", sentence=text, since=since)
     report, awaited = report_of(session.steps), facts.waiting.awaited
+    is_healthy = not (session.is_worker_unresponsive or report.is_stopping)
+    if session.awaited_permit is not None and is_healthy:
+        return _awaiting_permit(session.awaited_permit, report)
     if awaited and awaited[0].kind != "step" and not report.awaited_limit:
         return waits(facts.waiting, format_time(max(changed_at_ms, session.last_start_at_ms)))
     worker = session.steps.worker if session.steps is not None else None
     if worker is not None and report.step:
         return _running_step(session, worker, report, facts)
     return _working(session, changed_at_ms, facts)
+
+
+def _awaiting_permit(permit: AwaitedPermit, report: StepReport) -> Reason:
+    """Returns the reason of a running invocation that can't retry a step yet."""
+    short = f"{'rate limit of' if permit.has_rate_limit else 'hold on'} {permit.pool}"
+    text = f"waiting to retry step {_clip(permit.step, _SHORT_CHARACTERS)!r} because of the {short}"
+    if permit.has_rate_limit and is_shared(permit.pool.encode()):
+        text += ", or a hold on it"
+    return Reason(
+        code="limited",
+        short=short,
+        sentence=text + _step_failure(report),
+        since=format_time(permit.since_ms),
+        waits_for=[AwaitedStep(kind="pool", name=permit.pool)],
+        waits_for_count=1,
+    )
+
+
+def _step_failure(report: StepReport) -> str:
+    """Returns a remark about a step that keeps failing, or an empty string."""
+    if (failure := report.failure) is None:
+        return ""
+    name, message = (_clip(each, _SHORT_CHARACTERS) for each in (failure.name, failure.message))
+    return f" ({name!r} has failed at least {failure.count} times: {message})"
 
 
 def _held_back(row: Invoked, session: SessionStatistics, since: str) -> Reason:
@@ -421,9 +449,7 @@ def _running_step(
         text += f", and is on attempt {report.attempt}"
     if report.has_waiting_steps and not limit:
         text += "; other steps are waiting for a slot of the same worker"
-    if (failure := report.failure) is not None:
-        name, message = (_clip(each, _SHORT_CHARACTERS) for each in (failure.name, failure.message))
-        text += f" ({name!r} has failed at least {failure.count} times: {message})"
+    text += _step_failure(report)
     if session.is_worker_unresponsive:
         return Reason(
             code="worker_unresponsive",

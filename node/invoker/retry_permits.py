@@ -1,0 +1,68 @@
+"""Asks an invocation's pools for a permit when its worker wants to retry a step."""
+
+from perdure.core.timer import Timer
+from perdure.engine.commands.effects import RequestPermit
+from perdure.engine.pools.rules import has_rate_limit
+from perdure.engine.pools.shared_pools import entry_order
+from perdure.engine.tables.invocations import FlowControl
+from perdure.engine.tables.pools import innermost_pools
+from perdure.node.invoker.attempt_stream import AttemptStream
+from perdure.node.invoker.interfaces import Session
+from perdure.node.invoker.session_statistics import AwaitedPermit
+
+# A pool forgets its requests after a loss of records, so they are repeated this often.
+REPEAT_MS = 60_000
+# The delay before repeating a request that the log has rejected.
+REJECTED_MS = 1_000
+
+
+class RetryPermits:
+    """The pending request of one attempt. It passes through the pools one at a time."""
+
+    def __init__(self, session: Session, attempt: AttemptStream, flow: FlowControl) -> None:
+        self._session = session
+        self._attempt = attempt
+        self._flow = flow
+        self._pools: list[str] = []  # that have yet to grant the request
+        self._step = ""
+        self._since_ms = 0
+        self._timer = Timer()
+
+    @property
+    def awaited(self) -> AwaitedPermit | None:
+        if not self._pools:
+            return None
+        is_rated = has_rate_limit(self._session.ports.store.ruleset, self._pools[0])
+        return AwaitedPermit(self._step, self._pools[0], is_rated, self._since_ms)
+
+    def request(self, step: str) -> None:
+        """Starts a request for a step, or withdraws the pending one if ``step`` is empty."""
+        self._step = step
+        if not step:
+            self.close()
+        elif not self._pools:
+            flow, ruleset = self._flow, self._session.ports.store.ruleset
+            # A scope can't be put on hold, so it matters only if it has a rate limit.
+            scope = innermost_pools(flow)[:1] if flow.scope else ()
+            self._pools = [pool for pool in scope if has_rate_limit(ruleset, pool)]
+            self._pools += entry_order(ruleset, flow.pools)
+            self._since_ms = self._session.ports.clock.now_ms()
+            self._continue()
+
+    def on_granted(self, pool: str) -> None:
+        if self._pools and self._pools[0] == pool:
+            del self._pools[0]
+            self._continue()
+
+    def close(self) -> None:
+        self._pools = []
+        self._timer.cancel()
+
+    def _continue(self) -> None:
+        if not self._pools:
+            self._timer.cancel()
+            self._attempt.permit_retry()
+            return
+        self._timer.start(REPEAT_MS / 1000, self._continue)
+        if not self._session.propose([RequestPermit(self._pools[0])], lambda outcome: None):
+            self._timer.start(REJECTED_MS / 1000, self._continue)
