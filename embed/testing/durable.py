@@ -610,6 +610,7 @@ class Durable:
         self._failing_steps.append(failure)
         try:
             await asyncio.sleep(seconds)
+            await self._engine.wait_for_other_events()
         finally:
             self._failing_steps.remove(failure)
 

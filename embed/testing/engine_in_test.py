@@ -20,7 +20,9 @@ from perdure.embed.testing.runs import Stuck
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import InlineExecutor, VirtualClock, VirtualLoop
 from perdure.engine.tables.invocations import Completed
+from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.schedules import split_schedule_time_key
+from perdure.engine.tables.timers import TimerKind
 from perdure.node.config.model import Config, RetentionConfig, RetryConfig, WorkerConfig
 from perdure.node.invoker.journal_replay import read_replay
 from perdure.node.partition.gateway import LocalPartition
@@ -79,6 +81,7 @@ class EngineInTest:
         self._quiet: asyncio.Future[None] | None = None
         self._until_ms: int | None = None
         self._jumps = 0
+        self._has_other_events = asyncio.Event()  # clear while time is skipped for a pool
         self._repeats = Counter[tuple[str, ...]]()  # since time last advanced
         self._is_done: Callable[[], bool] = lambda: False
 
@@ -138,6 +141,7 @@ class EngineInTest:
         """Runs until ``is_done`` is true, or until nothing else is due before the end time."""
         self._is_done, self._until_ms, self._jumps = is_done, until_ms, 0
         self._repeats.clear()
+        self._has_other_events.set()
         self._quiet = self.loop.create_future()
         await self._quiet
 
@@ -150,6 +154,13 @@ class EngineInTest:
         finally:
             self._pauses.remove(due_ms)
             heapq.heapify(self._pauses)
+
+    async def wait_for_other_events(self) -> None:
+        """Waits while time is being skipped only because of a pool's rate limit or hold.
+
+        Each retry sets such a timer, so a step that always fails would keep time moving forever.
+        """
+        await self._has_other_events.wait()
 
     def note_repeat(self, *what: str) -> None:
         """Counts a repetition, so that an infinite loop without a timer is reported as ``Stuck``.
@@ -248,10 +259,21 @@ class EngineInTest:
             )
             return True
         assert due_ms is not None
+        if self._until_ms is None and _is_pool_due(self._node.node.partitions, due_ms):
+            self._has_other_events.clear()
+        else:
+            self._has_other_events.set()
         ahead_s = (due_ms - self.clock.now_ms()) / 1000
         self._repeats.clear()
         self.clock.skip(ahead_s if ahead_s > 0 else next_timer_s or 0.001)
         return True
+
+
+def _is_pool_due(partitions: Iterable[LocalPartition], at_ms: int) -> bool:
+    """Returns whether pools are the only reason for the durable timers up to this time."""
+    stores = (local.processor.store for local in partitions)
+    timers = (split_timer_key(key) for store in stores for key, _ in store.timers.scan(b"", 2))
+    return {kind for due_ms, kind, *_ in timers if due_ms <= at_ms} == {TimerKind.POOLS_DUE}
 
 
 def _next_event_at_ms(

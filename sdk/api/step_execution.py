@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from functools import cache, partial
+from math import inf
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar, cast
 
 from perdure.core.entropy import SystemEntropy
@@ -220,6 +221,8 @@ class StepExecution:
         is_quick = is_quick and _on_running is None and invocation.steps.crash is None
         if is_quick and invocation.slots is not None and invocation.slots.is_limited:
             is_quick = False  # it may have to wait for a slot
+        if self.failed_attempts and invocation.journal.is_rate_limited:
+            is_quick = False  # it needs a permit
         if not is_quick or not self._context.run(self._end_at_once):
             self.started_at_ms = invocation.clock.now_ms()
             self._task = loop.create_task(self._run(), context=self._context)
@@ -428,6 +431,9 @@ class StepExecution:
         crash = self._find_crash() if self.failed_attempts else None
         if crash and self._fails_by_crashing and retry.tries and crash.attempts >= retry.tries:
             return self._give_up(crash.attempts, f"its process {crash.cause}")
+        needs_permit = self.failed_attempts and self._invocation.journal.is_rate_limited
+        if needs_permit and not await self._wait_for_permit(None):
+            return None
         while True:
             tries = self.failed_attempts + 1
             raised: BaseException | None = None
@@ -466,10 +472,7 @@ class StepExecution:
                     self._fail_attempt(error, wait_s)
                     return None
                 if not self._invocation.is_over:
-                    self._report_failure(error, tries)
-                    await pause(wait_s, self._step, tries, error)
-                    await self._wait_if_expired(error)
-                    self._copy_arguments()
+                    await self._wait_for_retry(error, tries, wait_s)
             else:
                 return None if self._is_cancelled else self._encode(value)
             finally:
@@ -495,7 +498,7 @@ class StepExecution:
     def _is_for_server(self, delay_s: float) -> bool:
         """Returns whether the server should schedule the retry that follows this delay."""
         if self._invocation.journal.is_rate_limited:
-            return True
+            delay_s = inf  # the retry may have to queue for any length of time
         retry = self._step.options.retry
         if self._start.attempts_report is None and retry.tries is not None:
             # This server only counts the invocation's failures since its last new command.
@@ -505,6 +508,34 @@ class StepExecution:
             # If it will schedule any retry, it has to see all of them.
             delay_s = max(delay_s, retry.delay(retry.tries - 1))
         return delay_s * 1000 > STEP_WAIT_MS
+
+    async def _wait_for_retry(self, error: BaseException, tries: int, wait_s: float) -> None:
+        """Waits until the step may run again in this process, or the attempt is over."""
+        self._report_failure(error, tries)
+        await pause(wait_s, self._step, tries, error)
+        await self._wait_for_permit(error)
+        await self._wait_if_expired(error)
+        self._copy_arguments()
+
+    async def _wait_for_permit(self, error: BaseException | None) -> bool:
+        """Waits until the invocation's pools allow a retry. Returns False if the attempt is over.
+
+        ``error`` is None if the step last failed in an earlier attempt of the invocation.
+        """
+        reason = error or RetryLater(0, f"step {self.name} is waiting for a pool's rate limit")
+        end_attempt = partial(self._fail_attempt, reason, 0)
+        # A later attempt can adopt the step before it notices that its own attempt has ended.
+        while not (invocation := self._invocation).is_over:
+            if not invocation.journal.is_pooled:
+                return True
+            from perdure.sdk.runtime.retry_permits import RetryPermits  # rarely needed
+
+            permits = invocation.steps.permits = invocation.steps.permits or RetryPermits(
+                invocation
+            )
+            if await permits.wait(self.name, self.failed_attempts, error is None, end_attempt):
+                return not self._invocation.is_over
+        return False
 
     async def _wait_if_expired(self, error: BaseException) -> None:
         """Holds back a retry after the deadline, even if the server is slow to cancel the step."""

@@ -272,6 +272,14 @@ class Invocation:
         elif hold_pool(self.journal, error):
             self._flush()
 
+    def send_frame(self, kind: int, payload: bytes) -> None:
+        """Sends a message that isn't a journal entry, on behalf of a step."""
+        if self.loop.is_paused:
+            self._postponed.append(partial(self.send_frame, kind, payload))
+        elif not self.is_over:
+            self.journal.send(kind, payload)
+            self._flush()
+
     def resume(self) -> None:
         """Continues after the handler's thread has handed control back."""
         self.loop.is_paused = False

@@ -17,6 +17,7 @@ from perdure.sdk.runtime.waiting import is_awaited
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.retry_permits import RetryPermits
 
 
 class Step(Protocol):
@@ -52,6 +53,7 @@ class StepTable:
     # If the server doesn't store failed attempts, its retry count stands in for them. It applies
     # to the steps among this many recorded commands, because every new command resets it.
     retried_commands = 0
+    permits: "RetryPermits | None" = None  # once a step in a pool needs a retry
 
     def __init__(self, journal: Journal) -> None:
         self.streams = AttemptStreams()
@@ -69,6 +71,10 @@ class StepTable:
     @property
     def are_running(self) -> bool:
         return bool(self._running) or self.are_stopping
+
+    @property
+    def running_count(self) -> int:
+        return len(self._running)
 
     @property
     def are_stopping(self) -> bool:
@@ -148,6 +154,8 @@ class StepTable:
         step = self.live.steps.get(completion) if self.live is not None else None
         if step is not None and completion not in self._unrecorded:
             step.cancel()
+        if self.permits is not None:
+            self.permits.update_soon()
 
     def stop_all(self) -> None:
         """Cancels all steps that are still running."""
@@ -160,6 +168,8 @@ class StepTable:
         if step is None or self._journal.is_ended:
             return False
         self.streams.push()
+        if self.permits is not None:
+            self.permits.update_soon()
         if self.progress:
             self.progress.pop(completion, None)
         self._unrecorded[completion] = step
@@ -189,11 +199,16 @@ class StepTable:
     def end_input(self) -> None:
         """Notes that the server sends nothing more: no results, and no confirmations."""
         self._journal.is_input_closed = True
+        if self.permits is not None:
+            self.permits.update_soon()
         self.streams.end()
 
     def keep_unrecorded(self) -> None:
         """Keeps unacknowledged results when the attempt ends, in case the next one needs them."""
         self.streams.end()
+        if self.permits is not None:
+            self.permits.close()
+            self.permits = None
         while self._unrecorded:
             _, step = self._unrecorded.popitem()
             step.keep()

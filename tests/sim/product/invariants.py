@@ -637,7 +637,8 @@ def _check_concurrency(steps: Iterable[Execution], limit: int) -> Verdicts:
 
 
 @invariant(
-    "A tenant's invocations start no faster than the rate limit of its pool allows.",
+    "A tenant's invocations start, and retry their steps, no faster than the rate limit of its "
+    "pool allows.",
     _without_faults,
 )
 def pools_limit_rates(history: History) -> Verdicts:
@@ -652,6 +653,9 @@ def pools_limit_rates(history: History) -> Verdicts:
             and site.call.host != "late"  # a missing host holds them up too
         ]
         starts = _first_entries(history, *sites)
+        invocations = {event.invocation for event in starts}
+        retries = [each for each in history.find(Kind.RETRIED) if each.invocation in invocations]
+        starts = sorted([*starts, *retries], key=lambda event: event.at)
         for (first, earlier), (last, later) in combinations(enumerate(starts), 2):
             allowed = METERED_BURST + (later.at - earlier.at + _SLACK_S) / METERED_INTERVAL_S
             yield last - first + 1 <= allowed, (earlier, later)

@@ -33,6 +33,7 @@ class Kind(StrEnum):
     ATTEMPTED = auto()  # the step's idempotency key, and its attempt number
     GATE_FAILED = auto()  # the step's idempotency key
     GATE_PASSED = auto()  # the step's idempotency key
+    RETRIED = auto()  # (a flaky step has started its second attempt)
     NOTIFIED = auto()  # (the invocation is the one that a hook reported as failed)
 
     # The operator records these before a request, which may take effect even if it fails.

@@ -32,7 +32,9 @@ from perdure.engine.pools.queue import PoolTree
 from perdure.engine.tables.invocations import Lineage, Spec, Status
 from perdure.engine.tables.invoked_index import InvokedIndex
 from perdure.engine.tables.timers import TimerKind
+from perdure.node.invoker import retries as invoker_retries
 from perdure.node.invoker import step_owners
+from perdure.node.invoker.retry_permits import RetryPermits
 from perdure.node.partition import pending_admissions
 from perdure.node.registry import call_options, calls
 from perdure.node.workers import registration
@@ -133,6 +135,11 @@ def _scenario(call: s.Call, *later: s.Action, **setup: bool) -> s.Scenario:
 
 def _handler(*body: s.Operation) -> s.Call:
     return s.Call(1, body=body)
+
+
+def _three_metered_calls(*body: s.Operation) -> s.Scenario:
+    """Returns a scenario whose calls use up the burst of their pool."""
+    return s.Scenario((s.Story(s.Call(1, "metered", body), (s.Start(copies=3),)),))
 
 
 _SLOW_TO_STOP = s.Work(9, seconds=10, stop_seconds=3)
@@ -416,6 +423,18 @@ _DECLARATIONS = [
         "each start counts towards the rate",
         patch.object(rates, "_interval_us", _returning(0)),
         s.Scenario((s.Story(s.Call(1, "metered"), (s.Start(copies=4),)),)),
+    ),
+    Mutation(
+        "pools-limit-rates",
+        "a retry that the server schedules takes a start",
+        patch.object(invoker_retries, "_HANDLER_FAILURES", ()),
+        _three_metered_calls(s.Work(2, is_flaky=True)),
+    ),
+    Mutation(
+        "pools-limit-rates",
+        "a retry alongside other steps needs a permit",
+        patch.object(RetryPermits, "request", lambda self, _: self._continue()),
+        _three_metered_calls(s.Work(2, seconds=4, in_background=True), s.Work(3, is_flaky=True)),
     ),
     Mutation(
         "backfills-run-in-turn",

@@ -114,6 +114,8 @@ async def work(operation: s.Work, secret: str) -> str:
     if operation.is_flaky and key not in tried:
         tried.add(key)
         raise OSError(secret)
+    if operation.is_flaky and perdure.current_step().attempt == 2:
+        _worlds[-1].ledger.record(Kind.RETRIED, operation.token, _identify_step()[0])
     await _take_time(operation.token, operation.seconds, operation.stop_seconds)
     return secret
 

@@ -1,0 +1,98 @@
+"""Makes the retries of an attempt's steps wait for permits from the invocation's pools."""
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+from perdure.proto.rate_limits import PERMIT_REQUEST
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.invocation import Invocation
+
+
+class _Waiter(NamedTuple):
+    step: str
+    failed_attempts: int
+    is_resumed: bool
+    end_attempt: Callable[[], None]
+    is_permitted: "asyncio.Future[bool]"
+
+
+class RetryPermits:
+    """The steps that are waiting for a permit, in order. Permits are requested one at a time.
+
+    The attempt itself has taken a start from the pools, which pays for one of the retries that it
+    resumes. If the request has ended, that is the only way to get a permit, so the attempt ends as
+    soon as all of its steps are waiting.
+    """
+
+    def __init__(self, invocation: "Invocation") -> None:
+        self._invocation = invocation
+        self._loop = asyncio.get_running_loop()
+        self._waiters: list[_Waiter] = []
+        self._has_start = True
+        self._requested = ""  # the step that the pending request names
+        invocation.journal.on_permit = self._on_permit
+
+    async def wait(
+        self, step: str, failed_attempts: int, is_resumed: bool, end_attempt: Callable[[], None]
+    ) -> bool:
+        """Waits until a step may be retried. Returns False if the attempt ends first.
+
+        Args:
+            step: The name of the step.
+            failed_attempts: How often it has failed.
+            is_resumed: Whether it last failed in an earlier attempt of the invocation.
+            end_attempt: Fails the attempt on behalf of the step.
+        """
+        waiter = _Waiter(step, failed_attempts, is_resumed, end_attempt, self._loop.create_future())
+        self._waiters.append(waiter)
+        self.update_soon()
+        try:
+            return await waiter.is_permitted
+        finally:
+            if waiter.is_permitted.cancelled():
+                self.update_soon()
+
+    def update_soon(self) -> None:
+        """Reacts to a change. This is deferred, so that steps which resume together all compete."""
+        self._loop.call_soon_threadsafe(self._update)  # a handler's thread can cancel steps
+
+    def close(self) -> None:
+        """Called when the attempt is over."""
+        self._invocation.journal.on_permit = None
+        self._release_all(is_permitted=False)
+
+    def _on_permit(self) -> None:
+        self._requested = ""
+        if self._waiters:
+            self._release(self._waiters[0], is_permitted=True)
+        self.update_soon()
+
+    def _update(self) -> None:
+        invocation = self._invocation
+        if invocation.is_over:
+            return
+        self._waiters = [each for each in self._waiters if not each.is_permitted.cancelled()]
+        if self._has_start and (resumed := [each for each in self._waiters if each.is_resumed]):
+            self._has_start = False
+            # Otherwise a step that always fails could take the start of every attempt.
+            self._release(min(resumed, key=lambda each: each.failed_attempts), is_permitted=True)
+        if not invocation.journal.is_input_closed:
+            step = self._waiters[0].step if self._waiters else ""
+            if step != self._requested:
+                self._requested = step
+                invocation.send_frame(PERMIT_REQUEST, step.encode())
+        elif not invocation.journal.is_rate_limited:
+            self._release_all(is_permitted=True)
+        elif self._waiters and len(self._waiters) >= invocation.steps.running_count:
+            self._waiters[0].end_attempt()
+
+    def _release(self, waiter: _Waiter, *, is_permitted: bool) -> None:
+        self._waiters.remove(waiter)
+        if not waiter.is_permitted.done():
+            waiter.is_permitted.set_result(is_permitted)
+
+    def _release_all(self, *, is_permitted: bool) -> None:
+        while self._waiters:
+            self._release(self._waiters[0], is_permitted=is_permitted)
