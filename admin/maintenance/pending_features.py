@@ -23,7 +23,12 @@ FEATURES = {
         "reruns",
         "continue_as_new",
     ),
-    7: ("reruns of unfinished invocations", "reusable workflow keys", "calls to a named host"),
+    7: (
+        "reruns of unfinished invocations",
+        "reusable workflow keys",
+        "calls to a named host",
+        "rate-limited retries",
+    ),
 }
 """What began with each apply version, as users know it."""
 

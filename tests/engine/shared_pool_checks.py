@@ -4,10 +4,17 @@ from collections import Counter
 
 from tests.engine.engine_harness import EngineHarness
 
-from perdure.core.ids import InvocationId, partition_of
+from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId, partition_of
 from perdure.engine.pools.rules import limit_of
 from perdure.engine.tables.invocations import Inboxed, Invoked, Queued
-from perdure.engine.tables.pools import home_key, is_pool, is_shared, member_key, path_of
+from perdure.engine.tables.pools import (
+    home_key,
+    is_permit_queue,
+    is_pool,
+    is_shared,
+    member_key,
+    path_of,
+)
 
 
 def usage_of(harness: EngineHarness) -> Counter[bytes]:
@@ -51,6 +58,12 @@ def check_shared_pools(harness: EngineHarness) -> None:
             if is_pool(key) and is_shared(key) and (pool_row.usage or pool_row.waiting):
                 found[key] = (pool_row.usage, pool_row.waiting)
         for key, member in store.pool_members.scan(b"", 10_000):
+            if is_permit_queue(member.queue):
+                id = InvocationId(key[-INVOCATION_ID_BYTES:])
+                assert isinstance(harness.partition_for(id).store.invocations.get(id), Invoked)
+                if is_shared(key):
+                    waiting.update(path_of(member.queue.decode().partition("//")[0]))
+                continue
             known[partition.number, key] = (member.ticket, member.is_running)
             if not member.is_running:
                 names = path_of(member.queue.decode().partition("//")[0])

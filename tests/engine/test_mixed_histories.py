@@ -56,6 +56,7 @@ from perdure.engine.commands.effects import (
     Fail,
     HoldBack,
     PauseAttempt,
+    RequestPermit,
     SetLabels,
     Suspend,
 )
@@ -84,6 +85,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.journal import AttemptFailure, CallInfo, completion_suffix
 from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.labels import label_prefix
+from perdure.engine.tables.pools import innermost_pools
 from perdure.engine.tables.ruleset import Rule, hook_key, rule_key
 from perdure.engine.tables.schedules import Definition, Overlap, RunCause, Times, schedule_key
 from perdure.engine.tables.table_rows import TableId
@@ -281,6 +283,8 @@ class History:
             effects.insert(0, SetLabels((("stage", dice.choice(("", "late"))),)))
         if dice.random() < 0.1:
             effects.insert(0, HoldBack(dice.choice(("@p", "@p/x", "@q")), 300))
+        if row.spec.flow is not None:
+            effects += map(RequestPermit, innermost_pools(row.spec.flow))
         effects += dice.choice(endings)
         self._propose(partition_key_of(id), Effects(id, row.session, PIN, effects))
 
