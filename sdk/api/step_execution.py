@@ -221,7 +221,7 @@ class StepExecution:
         is_quick = is_quick and _on_running is None and invocation.steps.crash is None
         if is_quick and invocation.slots is not None and invocation.slots.is_limited:
             is_quick = False  # it may have to wait for a slot
-        if self.failed_attempts and invocation.journal.is_rate_limited:
+        if self.failed_attempts and invocation.journal.is_pooled:
             is_quick = False  # it needs a permit
         if not is_quick or not self._context.run(self._end_at_once):
             self.started_at_ms = invocation.clock.now_ms()
@@ -431,7 +431,7 @@ class StepExecution:
         crash = self._find_crash() if self.failed_attempts else None
         if crash and self._fails_by_crashing and retry.tries and crash.attempts >= retry.tries:
             return self._give_up(crash.attempts, f"its process {crash.cause}")
-        needs_permit = self.failed_attempts and self._invocation.journal.is_rate_limited
+        needs_permit = self.failed_attempts and self._invocation.journal.is_pooled
         if needs_permit and not await self._wait_for_permit(None):
             return None
         while True:

@@ -21,16 +21,16 @@ class _Waiter(NamedTuple):
 class RetryPermits:
     """The steps that are waiting for a permit, in order. Permits are requested one at a time.
 
-    The attempt itself has taken a start from the pools, which pays for one of the retries that it
-    resumes. If the request has ended, that is the only way to get a permit, so the attempt ends as
-    soon as all of its steps are waiting.
+    With a rate limit, the attempt itself has taken a start, which pays for one of the retries that
+    it resumes. If the request has ended, that is the only way to get a permit, so the attempt ends
+    as soon as all of its steps are waiting.
     """
 
     def __init__(self, invocation: "Invocation") -> None:
         self._invocation = invocation
         self._loop = asyncio.get_running_loop()
         self._waiters: list[_Waiter] = []
-        self._has_start = True
+        self._has_start = invocation.journal.is_rate_limited
         self._requested = ""  # the step that the pending request names
         invocation.journal.on_permit = self._on_permit
 

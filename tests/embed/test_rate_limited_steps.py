@@ -2,11 +2,12 @@
 
 import asyncio
 from collections import defaultdict
+from contextlib import suppress
 from itertools import pairwise
 
 import pytest
 
-from perdure import Pool, Retry, RetryLater, Service, current_step, step
+from perdure import Pool, Retry, RetryLater, Service, StepFailed, current_step, step, sync
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.sdk.api import step_execution
@@ -36,16 +37,23 @@ async def request_forever() -> None:
 
 
 @step
-async def throttled(seconds: int) -> None:
+async def throttled(seconds: float) -> None:
     if current_step().attempt == 1:
         raise RetryLater(seconds, hold=unlimited)
-    note_request(seconds)
+    note_request(0)
 
 
 @model.handler(pools=api)
 async def fan_out(count: int) -> list[str]:
     errors = await asyncio.gather(*map(request, range(count)), return_exceptions=True)
     return [str(error) for error in errors]
+
+
+@model.handler(pools=api)
+def fan_out_in_thread(count: int) -> None:
+    for pending in [request(number) for number in range(count)]:
+        with suppress(StepFailed):
+            sync.wait(pending)
 
 
 @model.handler(pools=api, deadline=15)
@@ -61,6 +69,12 @@ async def never_works(count: int) -> None:
 @model.handler(pools=unlimited)
 async def held() -> None:
     await asyncio.gather(throttled(1), throttled(600))
+
+
+@model.handler(pools=unlimited)
+async def throttle(seconds: float) -> None:
+    await asyncio.sleep(1)  # so that both have started before either fails
+    await throttled(seconds)
 
 
 @pytest.fixture(autouse=True)
@@ -86,6 +100,11 @@ def check_three_attempts_each(errors: list[str], count: int) -> None:
 def test_each_retry_takes_one_start(durable: Durable, as_in_production: None, count: int) -> None:
     check_three_attempts_each(durable.run(fan_out, count).result, count)
     assert times[-1] - times[0] < 2 * count * 10 + 5
+
+
+def test_synchronous_handler_is_limited_too(durable: Durable, as_in_production: None) -> None:
+    _ = durable.run(fan_out_in_thread, 3).result
+    check_three_attempts_each([], 3)
 
 
 def test_retries_are_limited_if_no_permit_can_be_sent(
@@ -128,6 +147,15 @@ def test_deadline_ends_the_wait(durable: Durable) -> None:
     durable.advance(seconds=16)
     assert run.has_ended
     assert len(times) == 6
+
+
+def test_retry_by_the_server_waits_for_a_hold(durable: Durable, as_in_production: None) -> None:
+    run = durable.start(throttle, 1.5)
+    durable.start(throttle, 600)
+    durable.advance(seconds=590)
+    assert not times
+    durable.advance(seconds=200)
+    assert run.has_ended
 
 
 def test_retry_waits_for_a_hold_from_another_step(durable: Durable) -> None:
