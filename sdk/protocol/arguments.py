@@ -16,8 +16,8 @@ from perdure.sdk.protocol.commands import Command
 from perdure.sdk.protocol.fingerprints import FINGERPRINT_BITS
 
 # Fingerprints can collide, so n matches count only if the probability of getting them by chance
-# is below this number divided by n². For any length of journal, these add up to less than 1e-5.
-_CHANCE_MAX = 5e-6
+# is below this number divided by n². For any length of journal, these add up to less than 1e-4.
+_CHANCE_MAX = 3e-5
 _INPUT_DIGEST_BYTES = 16
 
 Position = tuple[int, str, object]
@@ -60,13 +60,12 @@ class MixUp(NamedTuple):
     location: str
 
     def describe(self) -> str:
-        """Returns the lines of a journal mismatch that follow its headline."""
+        """Returns the lines of a journal mismatch between its headline and its advice."""
         where = f"   {self.location}" if self.location != "?" else ""
         return (
             f"  recorded #{self.recorded_command}  {self.description}\n"
             f"  now          its arguments have moved to #{self.command}{where}\n"
-            "  so results would be mixed up. Is this a loop over a set, or a reordered list?\n"
-            "Restore the recorded order, or rerun the invocation. Iterate over sets with sorted()."
+            "  so results would be mixed up. Is this a loop over a set, or a reordered list?"
         )
 
 
@@ -83,11 +82,13 @@ class _Group:
         self._recorded: dict[bytes, int] = {}
         self._replayed: dict[bytes, Position] = {}
         self._moved: set[bytes] = set()
+        self._last_recorded = 0  # the number of the last command in `_recorded`
 
     def add(self, recorded: bytes, now: bytes, position: Position) -> MixUp | None:
         """Adds a command. A digest is empty if it is unknown, or if the command is a new one."""
         if recorded:
             self._recorded.setdefault(recorded, position[0])
+            self._last_recorded = position[0]
         if now:
             self._replayed.setdefault(now, position)
         moved = [
@@ -96,13 +97,16 @@ class _Group:
             if digest in self._recorded and digest in self._replayed
         ]
         self._moved.update(moved)
-        if not moved or self._may_be_chance():
+        if not moved or self._may_be_chance(position[0]):
             return None
         number, location, _ = self._replayed[moved[0]]
         return MixUp(self._description, self._recorded[moved[0]], number, location)
 
-    def _may_be_chance(self) -> bool:
+    def _may_be_chance(self, number: int) -> bool:
         """Bounds the probability of n collisions by ``expected ** n / n!``."""
+        # Few commands come right after the last difference, so one match among them is enough.
+        if 0 < len(self._recorded) * (number - self._last_recorded) < _CHANCE_MAX * 2**self._bits:
+            return False
         expected = len(self._recorded) * len(self._replayed) / 2**self._bits
         matches = len(self._moved)
         return matches * log(expected) - lgamma(matches + 1) > log(_CHANCE_MAX / matches**2)
@@ -113,6 +117,7 @@ class ArgumentComparison:
 
     def __init__(self, codec: ArgumentCodec | None, last_retained: int) -> None:
         self.differences: list[ArgumentDifference] = []
+        self.changed_steps: set[int] = set()  # their completion IDs
         self._reported = 0  # the number of differences
         self._codec = codec
         self._last_retained = last_retained
@@ -129,6 +134,7 @@ class ArgumentComparison:
             if before is None or before == fingerprint != b"":
                 return None
             digests = before, fingerprint
+            self.changed_steps.add(commands.read_completion(recorded))
         else:
             stored = commands.read_input(recorded), commands.read_input(now)
             hosts = commands.read_host(recorded), commands.read_host(now)

@@ -169,6 +169,12 @@ def has_arguments(command: Command) -> bool:
     return is_call or is_run(command)
 
 
+def read_completion(command: Command) -> int:
+    """Returns the completion ID of a command's result."""
+    completion: int = dict(wire.fields(command.payload)).get(_RESULT_COMPLETION, 0)
+    return completion
+
+
 def read_input(command: Command) -> bytes:
     """Returns the input of a call or send."""
     return _value(command)

@@ -17,7 +17,7 @@ from perdure.proto.frames import REQUESTED_ACK, FrameReader, MessageType, encode
 from perdure.proto.rate_limits import PERMIT, POOLED, RATE_LIMITED
 from perdure.proto.stream_frames import STORED
 from perdure.sdk.errors import AttemptOver, Failure, JournalMismatch
-from perdure.sdk.protocol import wire
+from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import (
     CANCEL_SIGNAL,
     FINGERPRINT_KEY,
@@ -42,6 +42,12 @@ _PROPOSAL_ACK = int(MessageType.PROPOSE_RUN_COMPLETION_ACK)
 _NOTIFICATION_FIRST = 0x8000
 _PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
 _FIRST_SIGNAL = 17  # lower ones are reserved
+# The name of a step that no code calls, so that every replay stops at it, even in older releases.
+_MIX_UP_MARKER = "results were mixed up"
+_RERUN_ADVICE = (
+    "An interrupted step was repeated with another's arguments, so no order is right any more. "
+    "Rerun the invocation from before the loop."
+)
 
 
 class Start(msgspec.Struct, frozen=True, gc=False):
@@ -91,6 +97,7 @@ class Journal:
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
     arguments: "ArgumentComparison | None" = None  # set once a replayed command differs at all
+    _has_foreign_result = False  # a step has finished with other arguments than its entry's
 
     def __init__(self, version: int, codec: "ArgumentCodec | None" = None) -> None:
         self.version = version
@@ -266,7 +273,14 @@ class Journal:
         """Raises a mismatch for a mix-up, and for every command that other tasks add after it."""
         if mix_up is not None and self.mismatch is None:
             self.take_output()  # unsent commands may be based on the wrong results
-            self.mismatch = JournalMismatch(f"{self._headline()}\n{mix_up.describe()}")
+            advice = "Restore the recorded order, or rerun the invocation."
+            if self._has_foreign_result:  # the recorded order would silently receive it
+                self.send(*commands.run(self.next_completion(), _MIX_UP_MARKER))
+                advice = _RERUN_ADVICE
+            self.mismatch = JournalMismatch(
+                f"{self._headline()}\n{mix_up.describe()}\n"
+                f"{advice} Iterate over sets with sorted()."
+            )
         if self.mismatch is not None:
             raise self.mismatch
 
@@ -332,6 +346,8 @@ class Journal:
         kind = int(MessageType.PROPOSE_RUN_COMPLETION)
         self._output.append(encode_frame(kind, payload, REQUESTED_ACK if is_awaited else 0))
         self.has_unsent_value = True
+        if self.arguments is not None and completion in self.arguments.changed_steps:
+            self._has_foreign_result = True
 
     def send(self, kind: int, payload: bytes = b"") -> None:
         """Sends a message that isn't an entry."""
@@ -363,7 +379,10 @@ class Journal:
         ]
         if self.last_place:
             lines.append(f"  before that  #{self._commands - 1}, {self.last_place}")
-        lines.append('Restore the old steps, or branch with perdure.changed("...").')
+        if recorded == describe(commands.run(0, _MIX_UP_MARKER)):
+            lines.append(_RERUN_ADVICE)
+        else:
+            lines.append('Restore the old steps, or branch with perdure.changed("...").')
         self.mismatch = JournalMismatch("\n".join(lines))
         return self.mismatch
 

@@ -4,12 +4,14 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from perdure import AesGcmCodec, App, Retry, Service, step
+from perdure import AesGcmCodec, App, Gather, Retry, Service, step
 from perdure.core.clock import SystemClock
+from perdure.embed.check import journals
 from perdure.proto.frames import FrameReader, MessageType, encode_frame, is_command
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.arguments import ArgumentComparison
@@ -28,6 +30,10 @@ async def deploy(region: str) -> None: ...
 async def deploy_soon(region: str) -> None: ...
 
 
+@step(process=True)
+def deploy_in_process(region: str) -> None: ...
+
+
 @dataclass
 class Region:
     name: str
@@ -40,11 +46,18 @@ class Region:
 async def other(region: str) -> None: ...
 
 
+@Service("Batches", elsewhere=True).handler(gather=Gather(count=10, within="1s"))
+async def batch(regions: list[str]) -> None: ...
+
+
 WAYS: dict[str, Callable[[str], Any]] = {
     "step": deploy,
     "keyword": lambda name: deploy(region=name),
     "timed": deploy_soon,
     "once": step(once=object)(lambda db, region: None),
+    "using": lambda name: deploy.using(timeout=5)(name),
+    "method using": lambda name: Region(name).deploy.using(timeout=5)(),
+    "process": deploy_in_process,
     "method": lambda name: Region(name).deploy(),
     "closure": lambda name: step(lambda: name)(),
     "default": lambda name: step(lambda region=name: region)(),
@@ -53,6 +66,7 @@ WAYS: dict[str, Callable[[str], Any]] = {
     "send": other.send,
     "call to a host": lambda name: other.using(host=name)("same"),
     "send to a host": lambda name: other.using(host=name).send("same"),
+    "batch": lambda name: batch.send([name]),
 }
 
 
@@ -118,6 +132,17 @@ def test_only_moved_arguments_are_a_mismatch(way: str, codec: Any) -> None:
         assert result.differences[0].location.startswith("test_mix_ups.py")
 
 
+@pytest.mark.parametrize(("names", "fails"), [("ba", True), ("xy", False)])
+def test_check_of_saved_journal_fails_only_for_a_mix_up(
+    tmp_path: Path, names: str, fails: bool
+) -> None:
+    program = Program().record("ab")
+    journals.save(tmp_path, "inv_1test", Recording("Fleet", "run", 7, program.frames))
+    program.names, comparison = names, journals.Comparison(program.app)
+    asyncio.run(comparison.add(*next(journals.load(tmp_path))))
+    assert [not each.is_harmless for each in comparison.differences] == [fails]
+
+
 def test_mix_up_records_nothing() -> None:
     assert len(Program().record("a").record("bca").entries) == 1
 
@@ -152,5 +177,16 @@ def test_one_collision_among_many_changes_is_no_mix_up() -> None:
         now = take_fingerprint((number, "v2"), {})
         assert not comparison.compare(run._replace(payload=recorded), run, now, (number, "", None))
     first, second = (take_fingerprint((number, "v1"), {}) for number in (1, 2))
-    assert not comparison.check_new(run, first, (200, "", None))
-    assert comparison.check_new(run, second, (201, "", None))
+    assert not comparison.check_new(run, first, (300, "", None))
+    assert comparison.check_new(run, second, (301, "", None))
+
+
+def test_first_new_step_reveals_a_long_reversed_list() -> None:
+    names = "".join(map(chr, range(256, 656)))
+    assert is_mix_up(Program().record(names[:200]).replay(names[::-1][:201]))
+
+
+def test_old_value_of_a_constant_is_a_mix_up_only_in_a_new_or_changed_step() -> None:
+    assert Program().record("aa").replay("xab").problem is None
+    assert Program().record("ab").replay("xbb").problem is None
+    assert is_mix_up(Program().record("a").replay("xa"))  # the same as inserting an item
