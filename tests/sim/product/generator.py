@@ -32,6 +32,7 @@ FEATURES = {
     "send": Feature(),
     "gate": Feature(0.25),
     "exhaust": Feature(),
+    "loop": Feature(0.1, needs=("deploy",)),
     "saga": Feature(0.25),
     "timeout": Feature(),
     "continue": Feature(0.4),
@@ -179,6 +180,8 @@ class _Generator:
             body = (*self._body(position, 2), s.Continue(), *self._body(position, 2))
         else:
             body = self._body(position, 4)
+        if self._maybe("loop"):  # first, because a mismatch keeps a saga from compensating
+            body = (s.Loop(self._token(), self._dice.choice((3, 8))), *body)
         lingers = self._dice.random() < 0.4  # so that more actions find it unfinished
         return (*body, s.Sleep(8)) if lingers else body
 

@@ -222,6 +222,18 @@ def steps_count_their_attempts(history: History) -> Verdicts:
 
 
 @invariant(
+    "If a replay swaps the arguments of two recorded steps, it stops rather than mix up their "
+    "results. A deploy that only changes a constant argument doesn't stop it."
+)
+def results_are_not_mixed_up(history: History) -> Verdicts:
+    for event in history.find(Kind.LOOPED):
+        items, results = event.detail
+        yield items == results, event
+    for event in history.find(Kind.CONFIGURED):
+        yield event.detail, event
+
+
+@invariant(
     "When an invocation is cancelled or killed, the steps of all its runs are asked to stop.",
     _without_faults,
 )

@@ -22,6 +22,8 @@ class Kind(StrEnum):
     RAISED = auto()  # the message of the terminal error
     SENT = auto()  # (the invocation is the one that was started)
     EXHAUSTED = auto()  # (all steps of the operation have run out of attempts)
+    LOOPED = auto()  # the items of a loop, and the results that the handler received for them
+    CONFIGURED = auto()  # whether the journal accepted a step's constant argument
     SAGA_BEGAN = auto()
     SAGA_ENDED = auto()  # (it succeeded, or ran all compensations)
     AWAITS_SIGNAL = auto()

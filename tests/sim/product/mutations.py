@@ -38,6 +38,7 @@ from perdure.node.invoker.retry_permits import RetryPermits
 from perdure.node.partition import pending_admissions
 from perdure.node.registry import call_options, calls
 from perdure.node.workers import registration
+from perdure.sdk.protocol.arguments import ArgumentComparison
 from perdure.sdk.protocol.journal import Notification
 from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.runtime.payloads import Payloads
@@ -235,6 +236,12 @@ _STEPS = [
         "failed attempts are reported to the server",
         patch.object(Invocation, "on_failed_attempts", _nothing),
         _scenario(_handler(s.Exhaust(2, 2, 0.2), s.Exhaust(3, 3, 2), s.Exhaust(4, 3, 2, steps=2))),
+    ),
+    Mutation(
+        "results-are-not-mixed-up",
+        "a replay compares the arguments of steps",
+        patch.object(ArgumentComparison, "compare", _nothing),
+        s.Scenario((s.Story(_handler(s.Loop(2, 8)), (s.Start(),)),), (s.Deploy(after=2),)),
     ),
     Mutation(
         "steps-stop-with-their-invocation",

@@ -147,6 +147,10 @@ class _Repair:
         if any(record.status == "paused" for record in records.values()):
             with operator.request():
                 await operator.client.list(status="paused").resume()
+        for record in records.values():
+            if record.outcome is None and "journal mismatch" in record.reason:
+                with operator.request():  # otherwise, it may wait for another deploy
+                    await operator.admin("PATCH", f"/invocations/{record.id}/resume")
         questions = [each for each in self._ledger.find(*QUESTIONS) if each not in self._answered]
         # A replay asks again. One answer serves all copies of a question.
         for question in {each[1:]: each for each in questions}.values():

@@ -19,6 +19,8 @@ from tests.sim.product.ledger import Execution, Kind, Ledger
 import perdure
 from perdure import Gather, Pool, Service, TerminalError, Unique, handler, step
 from perdure.sdk.api.handlers import declared
+from perdure.sdk.errors import JournalMismatch
+from perdure.sdk.runtime.invocation import running_invocation
 
 SECRET = "secret-of-"
 SHARED = "everyone"
@@ -66,6 +68,7 @@ class World:
     ledger: Ledger
     fixed_tenants: set[str] = field(default_factory=set)
     flaky_steps_tried: set[str] = field(default_factory=set)
+    settled_loops: set[int] = field(default_factory=set)  # their order no longer changes
 
 
 _worlds: list[World] = []
@@ -131,6 +134,15 @@ def step_options(operation: s.Exhaust) -> dict[str, Any]:
     """Returns the options for ``using``."""
     retry = perdure.Retry(tries=operation.tries, first=operation.delay, factor=1)
     return {"retry": retry, "timeout": 60}
+
+
+@step
+async def echo(item: str) -> str:
+    return item
+
+
+@step
+async def configure(token: int, release: int) -> None: ...
 
 
 @step
@@ -212,6 +224,8 @@ class _Interpreter:
                 await self._work(operation)
             case s.Exhaust():
                 await self._exhaust(operation)
+            case s.Loop():
+                await self._loop(operation)
             case s.Gate(token):
                 await gate(token, job.tenant, job.secret)
             case s.Sleep(seconds, catches_cancellation):
@@ -252,6 +266,28 @@ class _Interpreter:
         calls = [limited(operation.token, self._job.secret) for _ in range(operation.steps)]
         await asyncio.gather(*calls, return_exceptions=True)
         _record(Kind.EXHAUSTED, operation.token)
+
+    async def _loop(self, loop: s.Loop) -> None:
+        await self._configure(loop.token)
+        items, settled = [f"{loop.token}a", f"{loop.token}b"], _worlds[-1].settled_loops
+        # Only one replay differs, as if on another worker, so that the invocation can still end.
+        is_recorded = running_invocation().journal.commands_to_replay >= len(items)
+        if is_recorded and loop.token not in settled:
+            settled.add(loop.token)
+            items.reverse()
+        results = await asyncio.gather(*map(echo, items))
+        await asyncio.sleep(loop.seconds)
+        await self._configure(loop.token)
+        settled.add(loop.token)
+        _record(Kind.LOOPED, loop.token, (tuple(items), tuple(results)))
+
+    async def _configure(self, token: int) -> None:
+        try:
+            await configure(token, self._program.release.number)
+        except JournalMismatch:
+            _record(Kind.CONFIGURED, token, False)
+            raise
+        _record(Kind.CONFIGURED, token, True)
 
     async def _await_approval(self, token: int) -> None:
         if self._job.is_approved:
@@ -332,6 +368,7 @@ class Program:
     """The services of one release."""
 
     def __init__(self, setup: s.Setup, release: Release) -> None:
+        self.release = release
         self.codec = CODEC if setup.has_codec else None
         options = handler_options(setup, release)
         self._jobs = Service("Jobs", **SERVICE_OPTIONS)

@@ -38,6 +38,16 @@ class Exhaust(Value):
     steps: int = 1
 
 
+class Loop(Value):
+    """Runs a step for each of two items, and sleeps. One replay may see the items reversed.
+
+    Before and after that, another step receives a constant that changes with each release.
+    """
+
+    token: int
+    seconds: int = 0
+
+
 class Gate(Value):
     """Runs a step that fails with a terminal error until the operator has fixed its bug."""
 
@@ -138,7 +148,7 @@ class Call(Value):
 
 Operation = (
     Work | Gate | Sleep | Ask | Receive | Approval | Store | Publish | Continue | Timeout
-    | Compensated | Call | Exhaust
+    | Compensated | Call | Exhaust | Loop
 )  # fmt: skip
 Operations = tuple[Operation, ...]
 
