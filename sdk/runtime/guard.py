@@ -54,6 +54,7 @@ _FILE_MODULES = (
     *("gzip", "io", "lzma", "multiprocessing", "os", "pathlib", "posixpath", "shelve", "shutil"),
     *("tarfile", "tempfile", "threading", "xml", "zipfile"),
 )
+_THREAD_WRAPPERS = ("start_watched", "submit_for_step")  # see ``api/step_threads.py``
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
 _QUIET_MODULES = ("logging", "platform")  # their I/O doesn't affect the handler
 # Functions that have no audit event. These too are rejected only if user code calls them.
@@ -171,7 +172,7 @@ def _is_called_by(modules: tuple[str, ...]) -> bool:
 def _opens_for_user() -> bool:
     """Returns whether user code is opening the file, rather than an import or a library."""
     frame: FrameType | None = sys._getframe(2)
-    while frame is not None and _module(frame) in _FILE_MODULES:
+    while frame and (_module(frame) in _FILE_MODULES or frame.f_code.co_name in _THREAD_WRAPPERS):
         if frame.f_code.co_name in _SYMBOLIC:
             return False
         frame = frame.f_back

@@ -8,6 +8,7 @@ import socket
 import time
 import uuid
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from threading import Thread
@@ -17,6 +18,7 @@ import pytest
 from pydantic import BaseModel, Field
 from tests.sdk.test_handlers import make, run
 
+from perdure.sdk.api.step_threads import track_threads
 from perdure.sdk.runtime import guard
 
 
@@ -56,6 +58,10 @@ def _compress() -> None:
     ZipFile("none.zip", "w")
 
 
+def _submit_job() -> None:
+    ThreadPoolExecutor(1).submit(int)
+
+
 def _start_thread() -> None:
     Thread(target=print).start()
 
@@ -92,6 +98,7 @@ class Bill(BaseModel):
         (_look_up, "looks up an address.*@step"),
         (_compress, "opens none.zip.*@step"),
         (_start_thread, "starts a thread.*@step"),
+        (_submit_job, "starts a thread.*@step"),
         (_fill_in, r"not deterministic.*perdure.uuid4\(\)"),
         (_fill_in_model, r"not deterministic.*perdure.uuid4\(\)"),
         (_list, "lists .*tests/sdk.*@step"),
@@ -108,6 +115,7 @@ def test_what_a_replay_does_in_another_way_is_refused(
     async def main() -> None:
         function()
 
+    track_threads()  # as declaring any step does
     for kind in (main, function):  # one without ``await`` has a thread
         with pytest.raises(AssertionError) as found:
             run(make(kind), cut=0, close=0)
