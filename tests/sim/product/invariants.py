@@ -252,8 +252,11 @@ def steps_end_with_their_run(history: History) -> Verdicts:
         entries = history.find(Kind.ENTERED, token=history.site_of(step.token).token)
         runs = [event for event in entries if event.invocation == step.invocation]
         current = [event.detail for event in runs if event.at <= step.began][-1]
+        # A workflow's rerun has the same ID, but its runs don't follow those of the original.
+        reruns = history.find(Kind.RERUN, token=history.site_of(step.token).token)
+        rerun_at = min((event.detail for event in reruns if event.detail > step.began), default=inf)
         for event in runs:
-            if event.at > step.began and event.detail > current:
+            if step.began < event.at < rerun_at and event.detail > current:
                 yield step.ended <= event.at, (step, event)
 
 
