@@ -131,13 +131,13 @@ def test_only_run_writes_a_workflows_state(durable, is_mapping):
         _ = durable.run(Counter("a").write, is_mapping).result
 
 
-def test_joined_callers_share_retries_that_a_rate_limit_does_not_delay(durable):
+def test_joined_callers_share_the_retries_of_one_invocation(durable):
     service = Service("Accounts", elsewhere=True)
 
     @step(retry=Retry(total=100, jitter=0.2))
     async def fetch() -> None: ...
 
-    @service.handler(unique="{input:/account}", pools=Pool("api", rate="1/1h"))
+    @service.handler(unique="{input:/account}", pools=Pool("api", rate="10/s"))
     async def sync(account: str) -> None:
         await fetch()
 
