@@ -4,11 +4,14 @@ A ``TerminalError`` completes the invocation and is passed to its caller. Any ot
 retryable: the server starts a new attempt, which replays the journal.
 """
 
+from types import UnionType
 from typing import Any, ClassVar, NamedTuple, Protocol, get_origin, get_type_hints
 
 from perdure.sdk.options import Duration, to_seconds
 
 COMMON_ATTRIBUTES = ("message", "code", "metadata")
+
+ExceptionClasses = type[BaseException] | tuple[type[BaseException], ...] | UnionType
 
 
 class Failure(NamedTuple):
@@ -139,9 +142,17 @@ class StepFailed(TerminalError):
 
     _original = OriginalError()
 
-    def caused_by(self, *classes: type[BaseException]) -> bool:
-        """Returns whether the original exception was an instance of any of these classes."""
-        return any(identify_class(kind) in self._original.classes for kind in classes)
+    def caused_by(self, *classes: ExceptionClasses) -> bool:
+        """Returns whether the original exception was an instance of any of these classes.
+
+        Like ``isinstance``, it also accepts tuples and unions of classes.
+        """
+        return any(
+            identify_class(kind) in self._original.classes
+            if isinstance(kind, type)
+            else self.caused_by(*(kind if isinstance(kind, tuple) else kind.__args__))
+            for kind in classes
+        )
 
     @property
     def exception_type(self) -> str:

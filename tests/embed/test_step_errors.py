@@ -62,7 +62,7 @@ async def explain(name: str) -> list[object]:
             error.exception_message,
             error.exception_location.partition(" in ")[2],
             'fields["total"]' in error.exception_traceback,
-            error.caused_by(OSError, LookupError),
+            error.caused_by(OSError, LookupError) and error.caused_by((OSError | KeyError,)),
         ]
 
 
