@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from perdure.sdk.api.mappings import MappingField
 from perdure.sdk.api.promises import PromiseField
 from perdure.sdk.api.states import StateField
+from perdure.sdk.api.steps import Step
 from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iter
     but may be a cache.
 
     Raises:
-        TypeError: A state field uses a reserved name.
+        TypeError: A state field uses a reserved name, or a method is a step in a process.
     """
     owner = kind.__name__
     for name, each in vars(kind).items():
@@ -79,6 +80,12 @@ def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iter
                 f"process exits. Use `{name} = state(factory={what})`"
             )
             warnings.warn(text, RuntimeWarning, stacklevel=3)
+    for name, member in members.items():
+        if isinstance(member, Step) and member.options.process:
+            raise TypeError(
+                f"{owner}.{name} can't use process=True, because `self` holds live state that "
+                "can't be sent to a process. Make it a function, and pass it the values it needs"
+            )
     fields = {name: each for name, each in members.items() if isinstance(each, StateField)}
     for name in _RESERVED:
         if name in fields:

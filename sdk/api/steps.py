@@ -73,9 +73,10 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
             Defaults to 30 seconds.
         thread: Whether a synchronous function runs in a thread. Defaults to True. Set it to False
             only for quick functions that never block the event loop.
-        process: If True, each attempt runs in a new process, which can be killed. The function must
-            be defined at the top level of a module, and its arguments and result must be picklable.
-            It can't be combined with ``once`` or ``thread=False``. Defaults to False.
+        process: If True, each attempt runs in a new process, which can be killed. The step must be
+            declared when its module is imported, and its arguments and result must be picklable. It
+            can't be a method of an object or workflow, or be combined with ``once`` or
+            ``thread=False``. Defaults to False.
         once: A function that opens a session or connection to your database. The step's result is
             then committed in the same transaction as your own rows, so its writes happen exactly
             once. Off by default.

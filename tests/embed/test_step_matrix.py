@@ -19,7 +19,7 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
 import perdure
-from perdure import Embedded, Retry, TerminalError, current_step, sync
+from perdure import Embedded, Object, Retry, TerminalError, current_step, sync
 from perdure.sdk.api.propagation import propagated
 from perdure.sdk.runtime.logs import ReplayFilter
 
@@ -292,3 +292,9 @@ def test_shutdown_uses_up_no_attempt(cell):
         cell.wait_for("started")
     with Embedded(cell.folder / "data", service) as engine:
         assert engine.invocation(cell.handler, invocation_id).result() == "attempt 1"
+
+
+@pytest.mark.parametrize("declare", [perdure.step, sync.step])
+def test_method_of_an_object_is_refused_as_a_process_step(declare):
+    with pytest.raises(TypeError, match=r"Album\.resize can't use process=True"):
+        type("Album", (Object,), {"resize": declare(process=True)(abs)})
