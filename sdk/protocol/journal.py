@@ -273,7 +273,7 @@ class Journal:
         """Raises a mismatch for a mix-up, and for every command that other tasks add after it."""
         if mix_up is not None and self.mismatch is None:
             self.take_output()  # unsent commands may be based on the wrong results
-            advice = "Restore the recorded order, or rerun the invocation."
+            advice = "Restore the old order or, if steps have run since, rerun the invocation."
             if self._has_foreign_result:  # the recorded order would silently receive it
                 self.send(*commands.run(self.next_completion(), _MIX_UP_MARKER))
                 advice = _RERUN_ADVICE
