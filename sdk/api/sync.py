@@ -35,9 +35,9 @@ from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.options import Duration, make_options, to_seconds
 from perdure.sdk.retries import Retry
-from perdure.sdk.runtime.awaited import note_waiting
+from perdure.sdk.runtime.awaited import watch_handle
 from perdure.sdk.runtime.invocation import is_in_handler
-from perdure.sdk.runtime.pending import PendingResult, is_in_sync_handler
+from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync_handler
 from perdure.sdk.runtime.threads import wait
 from perdure.sdk.source_location import find_user_code
 
@@ -48,7 +48,7 @@ S = TypeVar("S", bound=Object)
 T = TypeVar("T")
 
 
-class Pending(PendingResult, Generic[R]):
+class Pending(PendingHandle, Generic[R]):
     """A call or step that is in progress, as returned by ``start``.
 
         calls = [Stock(item).reserve.start(1) for item in items]  # run concurrently
@@ -57,11 +57,11 @@ class Pending(PendingResult, Generic[R]):
     In an async handler, you can await it instead of calling ``result``.
     """
 
-    _advice = "Call its `result()` method, or test whether there is one with `is not None`"
+    _advice = "Call its `result()` method"
 
     def __init__(self, future: Awaitable[R]) -> None:
         self._future = future
-        note_waiting(future)  # with `start`, not waiting for the result is intentional
+        watch_handle(future)
 
     def result(self) -> R:
         """Waits for the call or step to complete and returns its result."""

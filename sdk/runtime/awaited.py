@@ -1,7 +1,7 @@
 """Warns about steps, calls and tasks that are never awaited, in development and in tests.
 
 Such code appears to work, but silently loses results and errors. The futures of a synchronous
-handler are watched in production too, and the handler fails with the errors that it never saw.
+handler are watched in production too, and it fails with the errors of those that it discarded.
 """
 
 import asyncio
@@ -14,11 +14,12 @@ from typing import Any, NamedTuple
 
 from perdure.sdk import strict_mode
 from perdure.sdk.own_log import log as _log
+from perdure.sdk.runtime.discards import is_discarded
 from perdure.sdk.runtime.loop import DurableFuture, DurableLoop, DurableTask
-from perdure.sdk.runtime.pending import PendingResult
+from perdure.sdk.runtime.pending import PendingFuture
 from perdure.sdk.source_location import find_user_code, is_users
 
-# How long a synchronous handler that has returned waits for the steps and calls that it ignored.
+# How long a synchronous handler that has returned waits for the steps and calls that it discarded.
 # The wait is bounded, because a call may never end, or may need the key that the handler holds.
 UNAWAITED_WAIT_MS = 10_000
 
@@ -63,13 +64,18 @@ class _Watched(_AwaitTracker, DurableFuture[Any]):
         return super().done()
 
 
-class _Guarded(PendingResult, _Watched):
+class _Guarded(PendingFuture, _Watched):
     """A future that a synchronous handler has created."""
 
     is_work = False  # a step or call, rather than a value such as a signal
+    is_discarded = False  # the handler took it for a synchronous call, and didn't store it
 
     def _is_unawaited(self) -> bool:
         return hash(self) in self.durable_loop.unawaited
+
+    def cancel(self, msg: Any = None) -> bool:
+        note_waiting(self)
+        return super().cancel(msg)
 
 
 class WatchedTask(_AwaitTracker, DurableTask[Any]):
@@ -93,7 +99,8 @@ class WatchedTask(_AwaitTracker, DurableTask[Any]):
 
 @cache
 def _watched(kind: type[DurableFuture[Any]], mixin: type = _Watched) -> type[DurableFuture[Any]]:
-    return type(kind.__name__, (mixin, kind), {})
+    # Other libraries' errors quote this name, from which ``describe_error`` derives the fix.
+    return type("PendingResult" if mixin is _Guarded else kind.__name__, (mixin, kind), {})
 
 
 def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = False) -> None:
@@ -103,7 +110,8 @@ def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = F
         text = f"{future.place} calls {name} without waiting for it. {advice}"
         if can_be_sent:
             text += f". To start it in the background, write `{name}.send(...)`"
-        guard_future(future, name, _advice=advice, is_work=True)
+        discarded = is_discarded(sys._getframe(1))
+        guard_future(future, name, _advice=advice, is_work=True, is_discarded=discarded)
         future.durable_loop.unawaited[hash(future)] = Unawaited(future, text)
         return
     text = (
@@ -136,27 +144,56 @@ def guard_future(future: DurableFuture[Any], subject: str, **attributes: object)
             setattr(future, name, value)
 
 
+def watch_handle(future: object) -> None:
+    """Notes that the handler has called ``start``, so it knows that the result is pending."""
+    if isinstance(future, DurableFuture):
+        future.has_handle = True
+    if isinstance(future, _Guarded) and future.is_work:
+        future.is_discarded = False
+        text = (
+            f"{future.place} starts {future._subject} without waiting for it, so an error would be "
+            "lost. Call `.result()` or `.cancel()` on the handle before the handler ends"
+        )
+        future.durable_loop.unawaited[hash(future)] = Unawaited(future, text)
+    else:
+        note_waiting(future)
+
+
 async def check_unawaited(invocation: Any) -> None:
-    """Waits for the steps and calls that a synchronous handler never waited for.
+    """Waits for the steps and calls whose results a synchronous handler has discarded.
 
     Raises:
         TerminalError: One of them has failed.
     """
-    ignored = {
+    loop = invocation.loop
+    discarded = {
         future: text
-        for future, text in invocation.loop.unawaited.values()
-        if isinstance(future, _Guarded) and future.is_work and not future.cancelled()
+        for future, text in loop.unawaited.values()
+        if isinstance(future, _Guarded) and future.is_discarded
     }
-    if unfinished := [future for future in ignored if not future.done()]:
+    if unfinished := [future for future in discarded if not future.done()]:
         invocation.steps.check_awaited(invocation._completions_before)
         await asyncio.wait(unfinished, timeout=UNAWAITED_WAIT_MS / 1000)
-    for future, text in ignored.items():
-        note_waiting(future)
-        if invocation.runs_steps:
-            _log.warning("%s", text)
-    for future in ignored:
-        if future.done():
-            future.result()
+    failed = [future for future in discarded if future._log_traceback]
+    loop.unseen_failures += failed[1:]  # only the first error can be raised
+    # Waiting has marked them as awaited, but the handler still needs the warning.
+    loop.unawaited |= {hash(future): Unawaited(future, text) for future, text in discarded.items()}
+    if failed and (error := failed[0].exception()):
+        raise error
+
+
+def log_unawaited(loop: DurableLoop) -> None:
+    """Logs a warning for the steps and calls that a finished synchronous handler has ignored."""
+    texts = [
+        text
+        for future, text in loop.unawaited.values()
+        if isinstance(future, _Guarded)
+        and future.is_work
+        and not future._log_traceback  # the loop logs its failure
+        and not (future.has_handle and future.done())  # it has lost nothing
+    ]
+    for text in dict.fromkeys(texts):
+        _log.warning("%s", text)
 
 
 def _watch(future: DurableFuture[Any], text: str) -> None:
@@ -175,6 +212,8 @@ def warn_of_unawaited(loop: DurableLoop, *, is_replay: bool) -> None:
     for result, text in () if is_replay else loop.unawaited.values():
         if isinstance(result, WatchedTask) and result.done():
             continue  # it has lost nothing
+        if isinstance(result, _Guarded) and result.is_work:
+            continue  # see ``log_unawaited``
         if result.cancelled() or result._log_traceback:  # the loop logs its failure
             continue
         warnings.warn(text, RuntimeWarning, stacklevel=2)

@@ -29,6 +29,7 @@ from perdure.sdk.errors import AttemptOver, OutsideStep, TerminalError
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks
 from perdure.sdk.runtime.coroutines import pass_as_coroutine
+from perdure.sdk.runtime.pending import guard_gather
 from perdure.sdk.source_location import (
     describe_function,
     find_raising_line,
@@ -99,6 +100,8 @@ class NumberedFuture(asyncio.Future[T]):
 
 class DurableFuture(NumberedFuture[T]):
     """A future that is resolved by a journal entry: either a command's result or a signal."""
+
+    has_handle = False  # the handler has received it as a ``sync.Pending``
 
     def __init__(
         self, loop: "DurableLoop", completion: int | None, signal: int | str | None = None
@@ -407,6 +410,8 @@ class DurableLoop(asyncio.AbstractEventLoop):
         return None
 
     def get_debug(self) -> bool:
+        if self.is_paused:  # ``gather`` bypasses ``create_future``, but every new future calls this
+            guard_gather(sys._getframe(1))
         return False
 
     def set_debug(self, enabled: bool) -> None:

@@ -8,8 +8,9 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
-from functools import wraps
+from functools import cache, wraps
 from opcode import opmap
+from types import FrameType
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
 
 from perdure.sdk.errors import AttemptOver
@@ -31,8 +32,11 @@ def is_in_sync_handler() -> bool:
     return getattr(asyncio._get_running_loop(), "is_paused", False)
 
 
-class PendingResult:
-    """A mixin for objects that stand for a result. It has no effect in async code."""
+class PendingHandle:
+    """A mixin for explicit handles, which only adds the fix to errors that any object would raise.
+
+    A handle is true, comparable and printable, because its owner knows that it isn't the result.
+    """
 
     _subject = "a step or call"
     _advice = "Wait for it with `sync.wait(...)`, or use its equivalent from `perdure.sync`"
@@ -42,6 +46,20 @@ class PendingResult:
             f"{find_user_code()} uses the pending result of {self._subject} as a value in a "
             f"synchronous handler. {self._advice}"
         )
+
+    if not TYPE_CHECKING:  # type checkers must keep reporting these mistakes
+
+        def __bool__(self) -> bool:
+            return True  # or Python would call ``__len__``
+
+        def __getattr__(self, name: str) -> NoReturn:
+            if is_in_sync_handler() and not name.startswith("_"):
+                raise AttributeError(self._explain())
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+
+
+class PendingResult(PendingHandle):
+    """A mixin for objects that could be mistaken for a result. It has no effect in async code."""
 
     def _refuse(self) -> None:
         """Fails the attempt, unless the journal shows that an earlier release has continued here.
@@ -107,20 +125,41 @@ class PendingResult:
                 self._refuse()
             return super().__repr__()
 
-        def __getattr__(self, name: str) -> NoReturn:
-            if is_in_sync_handler() and not name.startswith("_"):
-                raise AttributeError(self._explain())
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
-
-def _unsupported(self: PendingResult, *_: object) -> NoReturn:
+def _unsupported(self: PendingHandle, *_: object) -> NoReturn:
     if is_in_sync_handler():
         raise TypeError(self._explain())
     raise TypeError(f"{find_user_code()} uses {self._subject} as a value. Is an `await` missing?")
 
 
 for _name in _UNSUPPORTED:
-    setattr(PendingResult, f"__{_name}__", _unsupported)
+    setattr(PendingHandle, f"__{_name}__", _unsupported)
+
+
+class PendingFuture(PendingResult, asyncio.Future[Any]):
+    """A mixin for the futures that a synchronous handler creates."""
+
+    def result(self) -> Any:
+        if is_in_sync_handler() and not self.done():
+            raise asyncio.InvalidStateError(
+                f"{find_user_code()} calls `result()` before {self._subject} has completed, but "
+                f"this method doesn't wait. {self._advice}"
+            )
+        return super().result()
+
+
+@cache
+def _guarded_gather(kind: type) -> type:
+    return type("PendingResult", (PendingFuture, kind), {"_subject": "`asyncio.gather`"})
+
+
+def guard_gather(creator: FrameType) -> None:
+    """Guards the future that a frame is initializing, if it is the result of ``asyncio.gather``."""
+    if creator.f_code.co_qualname == "_GatheringFuture.__init__":
+        future = creator.f_locals["self"]
+        kind: type = type(future)
+        future.__class__ = _guarded_gather(kind)
+        future._advice = "Write `sync.wait(asyncio.gather(...))`"
 
 
 class _PendingCoroutine(PendingResult, Coroutine[Any, Any, Any]):

@@ -1,0 +1,52 @@
+"""Detects that the result of a call is discarded on the spot, as in the statement ``charge()``.
+
+The answer depends only on the caller's bytecode, so every replay gets the same one. Reference
+counts wouldn't do, because debuggers and tracebacks change them.
+"""
+
+import dis
+from functools import lru_cache
+from types import CodeType, FrameType
+
+# When these call a function, its result goes to the iterator's consumer instead of the statement.
+_MAPPERS = ("map", "starmap")
+
+
+def is_discarded(frame: FrameType | None) -> bool:
+    """Returns whether the code that has called the SDK discards the result without storing it.
+
+    If that code returns the result immediately, as a decorator does, its own caller decides.
+    """
+    while frame is not None and frame.f_globals.get("__name__", "").startswith("perdure."):
+        frame = frame.f_back
+    while frame is not None:
+        consumer = _find_consumers(frame.f_code).get(frame.f_lasti)
+        if consumer != "RETURN_VALUE":
+            return consumer == "POP_TOP"
+        frame = frame.f_back
+    return False
+
+
+@lru_cache(maxsize=1024)
+def _find_consumers(code: CodeType) -> dict[int, str]:
+    """Maps each offset within a call to the name of the instruction that receives its result."""
+    instructions = [*dis.get_instructions(code)]
+    indexes = {instruction.offset: index for index, instruction in enumerate(instructions)}
+    consumers = dict[int, str]()
+    has_mapper = False
+    for index, instruction in enumerate(instructions):
+        name = instruction.opname
+        if name == "POP_TOP" or name.startswith(("STORE_", "RETURN_")):  # a statement ends
+            has_mapper = False
+        elif name.startswith("LOAD_") and instruction.opcode in dis.hasname:
+            has_mapper |= instruction.argval in _MAPPERS
+        elif name.startswith("CALL") and not has_mapper:
+            # Once the interpreter has optimized a call, the frame may point at the call's inline
+            # cache or, in Python 3.11, at its PRECALL.
+            previous, following = instructions[index - 1], instructions[index + 1]
+            start = previous.offset if previous.opname == "PRECALL" else instruction.offset
+            consumer = following
+            while consumer.opname == "JUMP_FORWARD":  # out of a conditional expression
+                consumer = instructions[indexes[consumer.argval]]
+            consumers |= dict.fromkeys(range(start, following.offset, 2), consumer.opname)
+    return consumers
