@@ -26,8 +26,16 @@ MISMATCH, PROTOCOL_VIOLATION, FAILED = 570, 571, 500
 NEEDS_CORRECTION = 572
 """The error code that makes the server respond to clients that are waiting for the invocation."""
 _PAUSE = 1
-_UNAWAITED = re.compile(r"('|of type )(StepResult|Call|DurableFuture|coroutine)\b")
+_UNAWAITED = re.compile(
+    r"('|of type )(StepResult|Call|DurableFuture|coroutine"
+    r"|PendingResult|_PendingCoroutine|Pending)\b"
+)
 """Matches Python's error messages for using a result without awaiting it."""
+_MISSING_WAITS = {
+    "PendingResult": "`sync.wait(...)`",
+    "_PendingCoroutine": "`sync.wait(...)`",
+    "Pending": "`.result()` or an `await`",
+}
 
 
 class CommandPlace(NamedTuple):
@@ -139,8 +147,8 @@ def describe_error(error: BaseException) -> str:
     primary = find_fault(error)
     has_own_text = isinstance(primary, RetryLater | PauseForPeople)
     message = text_of(primary) if has_own_text else name_error(primary)
-    if isinstance(primary, AttributeError | TypeError) and _UNAWAITED.search(message):
-        message += ". Is an `await` missing?"
+    if isinstance(primary, AttributeError | TypeError) and (match := _UNAWAITED.search(message)):
+        message += f". Is {_MISSING_WAITS.get(match[2], 'an `await`')} missing?"
     origin = find_raising_line(primary) or find_raising_line(error)
     if origin not in message:
         message += f" ({origin})"

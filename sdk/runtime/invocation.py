@@ -39,7 +39,7 @@ from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import CANCEL_SIGNAL
 from perdure.sdk.protocol.journal import Journal, Notification, Start
 from perdure.sdk.protocol.output import ClosedOutput, Output
-from perdure.sdk.runtime.awaited import warn_of_unawaited
+from perdure.sdk.runtime.awaited import log_unawaited, warn_of_unawaited
 from perdure.sdk.runtime.causes import drop_tracebacks, find_fault
 from perdure.sdk.runtime.failures import (
     FAILED,
@@ -775,6 +775,8 @@ class Invocation:
         self.journal.add(output, location)
         self.journal.check_complete("the end of the handler")
         if self.runs_steps:
+            if self.loop.unawaited:
+                log_unawaited(self.loop)
             self.loop.log_unseen_failures()
             if self.journal.arguments is not None:
                 self._warn_of_changed_arguments()

@@ -224,6 +224,12 @@ class StepTable:
         """
         for step in (*self._new.values(), *self._held.values()):
             if step.completion > last_completion and not is_awaited(step.result):
+                if step.result.has_handle:
+                    raise RuntimeError(
+                        f"{step.place} starts step {step.name} without waiting for it before the "
+                        "handler returns, so the step would never run. Write "
+                        f"`{step.name}.start(...).result()`, or await it in an async handler"
+                    )
                 raise RuntimeError(
                     f"{step.place} calls step {step.name} without awaiting it before the handler "
                     f"returns, so the step would never run. Write `await {step.name}(...)`, or "

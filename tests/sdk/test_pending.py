@@ -1,6 +1,7 @@
 """Pending results in synchronous handlers, and sagas that mix the two APIs."""
 
 import asyncio
+import json
 from contextlib import suppress
 
 import pytest
@@ -32,8 +33,7 @@ SOURCES = {
     "call": lambda: echo(1),
     "signal": lambda: perdure.signal("paid", bool),
     "awakeable": lambda: perdure.awakeable(bool),
-    "sync awakeable": lambda: sync.awakeable(bool),
-    "start": lambda: store.start(1),
+    "gather": lambda: asyncio.gather(is_duplicate()),
 }
 USES = {
     "truth": bool,
@@ -49,6 +49,8 @@ USES = {
     "attribute": lambda result: result.total,
     "step argument": lambda result: store({"nested": [result]}),
     "call argument": echo,
+    "result method": lambda result: result.result(),
+    "json": json.dumps,
     "returned in a list": lambda result: [result],
 }
 
@@ -62,7 +64,38 @@ def test_use_as_a_value_shows_the_fix(source, use):
     def consume() -> object:
         return USES[use](SOURCES[source]())
 
-    with pytest.raises(AssertionError, match=r"sync\.wait|result\(\)"):
+    with pytest.raises(AssertionError, match=r"sync\.wait"):
+        run(consume, cut=0)
+
+
+@pytest.mark.parametrize("use", ["order", "iteration", "index", "attribute", "json"])
+def test_unsupported_use_of_a_handle_shows_the_fix(use):
+    @make
+    def consume() -> object:
+        return USES[use](store.start(1))
+
+    with pytest.raises(AssertionError, match=r"result\(\)"):
+        run(consume, cut=0)
+
+
+def test_handle_is_true_comparable_and_printable():
+    @make
+    def consume() -> bool:
+        first, second = store.start(1), store.start(2)
+        checks = [first, first != second, first not in (0, "a"), f"{first}" == repr(first)]
+        first.result()
+        second.result()
+        return all(checks)
+
+    assert run(consume, cut=0).value.content == b"true"
+
+
+def test_started_step_that_would_never_run_shows_the_fix():
+    @make
+    def consume() -> None:
+        store.start(1)
+
+    with pytest.raises(AssertionError, match=r"store\.start\(\.\.\.\)\.result\(\)"):
         run(consume, cut=0)
 
 
@@ -137,7 +170,7 @@ def test_journal_that_has_passed_the_mistake_replays(monkeypatch):
 
 
 @pytest.mark.parametrize("is_call", [False, True], ids=["step", "call"])
-def test_error_that_nobody_waited_for_fails_the_handler(is_call):
+def test_error_of_a_discarded_result_fails_the_handler(is_call):
     service = perdure.Service("Forgetful", elsewhere=True)
 
     async def charge() -> None:
@@ -153,6 +186,67 @@ def test_error_that_nobody_waited_for_fails_the_handler(is_call):
 
     with perdure.Embedded(None, service) as engine, pytest.raises(TerminalError, match="declined"):
         engine.call(buy)
+
+
+@perdure.step
+async def decline() -> None:
+    raise TerminalError("declined")
+
+
+@perdure.step
+async def hang() -> None:
+    await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize(
+    ("start", "message"),
+    [
+        (decline, "declined"),
+        (hang, "calls hang without waiting"),
+        (sync.step(hang.function).start, "starts hang without waiting"),
+    ],
+    ids=["failed", "slow", "slow handle"],
+)
+def test_stored_result_is_only_logged(start, message, caplog, monkeypatch):
+    monkeypatch.setattr("perdure.sdk.runtime.awaited.UNAWAITED_WAIT_MS", None)  # waiting would fail
+
+    @make
+    def buy() -> str:
+        _backup = start()
+        store(1)
+        store(2)
+        return "bought"
+
+    assert run(buy, cut=0, close=0).value.content == b'"bought"'
+    [logged] = caplog.messages
+    assert message in logged
+    assert "in buy" in logged
+
+
+def test_handler_that_catches_the_first_failure_succeeds():
+    @make
+    def buy() -> str:
+        try:
+            for result in [decline(), decline()]:
+                sync.wait(result)
+        except TerminalError:
+            return "rolled back"
+        return "bought"
+
+    assert run(buy, cut=0.3).value.content == b'"rolled back"'
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("test", [lambda result: result is None, lambda result: result in {0, 1}])
+def test_use_that_cannot_be_intercepted_is_logged(test, fails, caplog):
+    @make
+    def consume() -> None:
+        store(test(is_duplicate()))
+        if fails:
+            raise TerminalError("duplicate")
+
+    run(consume, cut=0, close=0)
+    assert "in consume calls is_duplicate without waiting" in caplog.text
 
 
 def test_async_saga_runs_a_synchronous_compensation():
