@@ -8,6 +8,7 @@ Payloads are MessagePack; new fields are appended with a default.
 """
 
 import msgspec
+from msgspec.structs import replace
 
 REPORT = 0x03F2
 """The type of the frame that carries a ``StepReport``, in the response of an attempt."""
@@ -36,11 +37,15 @@ class StepFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FailedAttempts(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How many attempts of an unfinished step have failed. ``completion`` identifies the step."""
+    """How many attempts of an unfinished step have failed. ``completion`` identifies the step.
+
+    ``retry_at_ms``: when its next attempt is due, by the worker's clock. 0 if it needn't wait.
+    """
 
     completion: int
     name: str
     count: int
+    retry_at_ms: int = 0
 
 
 class StepCrash(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -89,3 +94,12 @@ NO_STEPS = StepReport()
 
 encode_report = msgspec.msgpack.Encoder().encode
 decode_report = msgspec.msgpack.Decoder(StepReport).decode
+
+
+def without_delays(encoded: bytes) -> bytes:
+    """Returns an encoded report in which every retry is due."""
+    report = decode_report(encoded) if encoded else NO_STEPS
+    if not any(each.retry_at_ms for each in report.failed_attempts):
+        return encoded
+    counts = tuple(replace(each, retry_at_ms=0) for each in report.failed_attempts)
+    return encode_report(replace(report, failed_attempts=counts))

@@ -100,6 +100,8 @@ HOST_QUEUES = 7
 """A call can name its host, and the ``invoked`` index has a queue for each host."""
 RATE_LIMITED_RETRIES = 7
 """A retry after a failure counts towards the rate limits of the invocation's pools."""
+STEP_RETRY_TIMES = 7
+"""Resuming an invocation clears the times at which the retries of its steps are due."""
 
 
 def version_of_release(release: str) -> int:

@@ -9,6 +9,7 @@ from perdure.engine.commands.actions import (
     OperatorResult,
     StartAttempt,
 )
+from perdure.engine.commands.apply_version import STEP_RETRY_TIMES
 from perdure.engine.invocations.cancellation import rejection_for
 from perdure.engine.invocations.host_queues import update_queue
 from perdure.engine.invocations.journal_writer import (
@@ -32,6 +33,7 @@ from perdure.engine.tables.invocations import (
     Suspended,
 )
 from perdure.engine.tables.journal import AttemptFailure, EventKind
+from perdure.proto.step_reports import without_delays
 
 
 def pause(context: ApplyContext, target: InvocationId) -> OperatorResult:
@@ -77,6 +79,8 @@ def set_paused(
 def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) -> OperatorResult:
     """Resumes a paused or suspended invocation. ``pin`` replaces an existing pin."""
     row = _find_started(context, target)
+    if not isinstance(row, OperatorResult):
+        row = _skip_step_delays(context, target, row)
     match row:
         case OperatorResult():
             return row
@@ -116,6 +120,17 @@ def move(context: ApplyContext, target: InvocationId, host: str) -> OperatorResu
         update_queue(context, target, row)
         context.actions.append(StartAttempt(target, row.session))
     return OperatorResult.DONE
+
+
+def _skip_step_delays(context: ApplyContext, target: InvocationId, row: Started) -> Started:
+    """Makes the retries of an invocation's steps due, and returns its updated row."""
+    steps, replace = row.progress.steps, msgspec.structs.replace
+    if steps is None or context.store.apply_version < STEP_RETRY_TIMES:
+        return row
+    if (report := without_delays(steps.report)) != steps.report:
+        row = replace(row, progress=replace(row.progress, steps=replace(steps, report=report)))
+        context.store.invocations.put(target, row)
+    return row
 
 
 def _find_started(context: ApplyContext, target: InvocationId) -> Started | OperatorResult:

@@ -138,6 +138,8 @@ class Invoker:
         known = self._sessions.get(invocation)
         if known is not None:
             if known.session == number:
+                if self._owners is not None:
+                    self._owners.follow_resume(invocation)
                 known.retry_now()
                 return
             known.abort()

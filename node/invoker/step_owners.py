@@ -29,7 +29,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.interfaces import StartFence, Workers, WorkerState
-from perdure.proto.step_reports import NO_STEPS, StepReport, encode_report
+from perdure.proto.step_reports import NO_STEPS, StepReport, encode_report, without_delays
 
 
 class _Owner(NamedTuple):
@@ -173,6 +173,16 @@ class StepOwners:
         ownerless = RunningSteps(None, steps.report if steps is not None else b"")
         self._owners[invocation] = _Owner(ownerless, is_recorded=self._is_recorded(invocation, row))
         self.stop_steps(worker, invocation, b"")  # in case it recovers
+
+    def follow_resume(self, invocation: InvocationId) -> None:
+        """Clears the retry delays in the last report, if a resume has cleared those in the row."""
+        owner, row = self._owners.get(invocation), self._store.invocations.get(invocation)
+        if owner is None or owner.steps is None or not isinstance(row, Invoked):
+            return
+        stored = row.progress.steps
+        if stored is not None and stored.report == without_delays(stored.report):
+            steps = RunningSteps(owner.steps.worker, without_delays(owner.steps.report))
+            self._owners[invocation] = owner._replace(steps=steps)
 
     def forget(self, invocation: InvocationId) -> None:
         """Called when a session ends. Anything that still matters is in the invocation's row."""

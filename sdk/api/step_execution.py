@@ -116,6 +116,8 @@ class StepExecution:
     # Class-level defaults, which most executions never change.
     started_at_ms = slot_taken_at_ms = 0
     failed_attempts = 0  # including those in other processes
+    retry_at_ms = 0
+    is_awaiting_retry = False
     give_up_at_ms = 0  # if its retry has a total time
     awaited_limit: Limit | None = None
     progress: bytes | None = None
@@ -213,7 +215,7 @@ class StepExecution:
             try:
                 self.progress = invocation.payloads.decode(recorded.value)
             except UndecodablePayload as error:
-                loop.call_soon(self._fail_attempt, error, None)
+                loop.call_soon(self.fail_attempt, error, None)
                 return
         if self._has_copies:
             self._copy_arguments()
@@ -221,8 +223,8 @@ class StepExecution:
         is_quick = is_quick and _on_running is None and invocation.steps.crash is None
         if is_quick and invocation.slots is not None and invocation.slots.is_limited:
             is_quick = False  # it may have to wait for a slot
-        if self.failed_attempts and invocation.journal.is_pooled:
-            is_quick = False  # it needs a permit
+        if self.failed_attempts:
+            is_quick = False  # it may have to wait for its delay or a permit
         if not is_quick or not self._context.run(self._end_at_once):
             self.started_at_ms = invocation.clock.now_ms()
             self._task = loop.create_task(self._run(), context=self._context)
@@ -233,8 +235,12 @@ class StepExecution:
         stored = steps.failed_attempts.get(self.completion)
         if stored is not None and stored.name == self.name:
             self.failed_attempts = stored.count
+            if self._invocation.keeps_retry_times:
+                self.retry_at_ms = stored.retry_at_ms
         if earlier is not None and earlier.name == self.name:
             counts.append(earlier.failed_attempts)
+            if earlier.failed_attempts > self.failed_attempts:
+                self.retry_at_ms = earlier.retry_at_ms
         if (crash := self._find_crash()) is not None:
             counts.append(crash.attempts)
         if self._number <= steps.retried_commands:
@@ -274,13 +280,17 @@ class StepExecution:
         live.remove(self)
 
     def withdraw(self) -> None:
-        live, task, attempt = self._live, self._task, self._attempt
-        assert live is not None and task is not None and attempt is not None, "it is queued"
+        assert self._live is not None and self._attempt is not None, "it is queued"
+        self._attempt.withdraw()
+        self.stop_waiting()
+        self._live.remove(self)
+
+    def stop_waiting(self) -> None:
+        live, task = self._live, self._task
+        assert live is not None and task is not None, "it waits in its task"
         self._is_cancelled = True
-        attempt.withdraw()
         task.add_done_callback(partial(self._on_stopped, live))
         task.cancel()
-        live.remove(self)
 
     def when_ended(self, callback: Callable[[], None]) -> None:
         if self._task is None:
@@ -431,8 +441,7 @@ class StepExecution:
         crash = self._find_crash() if self.failed_attempts else None
         if crash and self._fails_by_crashing and retry.tries and crash.attempts >= retry.tries:
             return self._give_up(crash.attempts, f"its process {crash.cause}")
-        needs_permit = self.failed_attempts and self._invocation.journal.is_pooled
-        if needs_permit and not await self._wait_for_permit(None):
+        if self.failed_attempts and not await self._wait_for_retry(None):
             return None
         while True:
             tries = self.failed_attempts + 1
@@ -466,20 +475,20 @@ class StepExecution:
                 self._invocation.on_step_error(fault)
                 if is_last:
                     return self._give_up(tries, name_error(fault), fault)
+                self.retry_at_ms = self._invocation.clock.now_ms() + round(wait_s * 1000)
                 self._count_failure(tries)
                 is_for_server = isinstance(fault, PauseForPeople) or self._is_for_server(delay_s)
                 if is_for_server and self._invocation.steps.is_single:
-                    self._fail_attempt(error, wait_s)
+                    self.fail_attempt(error, wait_s)
                     return None
-                if not self._invocation.is_over:
-                    await self._wait_for_retry(error, tries, wait_s)
+                if not await self._wait_for_retry(error, wait_s):
+                    return None
+                self._copy_arguments()
             else:
                 return None if self._is_cancelled else self._encode(value)
             finally:
                 if raised is not None:
                     drop_tracebacks(raised)
-            if self._invocation.is_over:
-                return None
 
     async def _hand_over(self, error: BaseException, earlier_signals: int) -> bool:
         """Leaves the step to the next worker, uncounted, if a shutdown has caused its error."""
@@ -497,6 +506,8 @@ class StepExecution:
 
     def _is_for_server(self, delay_s: float) -> bool:
         """Returns whether the server should schedule the retry that follows this delay."""
+        if self._invocation.is_over:
+            return False  # only the next attempt can tell it about the failure
         if self._invocation.journal.is_rate_limited:
             delay_s = inf  # the retry may have to queue for any length of time
         retry = self._step.options.retry
@@ -509,39 +520,45 @@ class StepExecution:
             delay_s = max(delay_s, retry.delay(retry.tries - 1))
         return delay_s * 1000 > STEP_WAIT_MS
 
-    async def _wait_for_retry(self, error: BaseException, tries: int, wait_s: float) -> None:
-        """Waits until the step may run again in this process, or the attempt is over."""
-        self._report_failure(error, tries)
-        await pause(wait_s, self._step, tries, error)
-        await self._wait_for_permit(error)
-        await self._wait_if_expired(error)
-        self._copy_arguments()
-
-    async def _wait_for_permit(self, error: BaseException | None) -> bool:
-        """Waits until the invocation's pools allow a retry. Returns False if the attempt is over.
+    async def _wait_for_retry(self, error: BaseException | None, wait_s: float = 0) -> bool:
+        """Waits until the step may run again in this process. Returns False if the attempt is over.
 
         ``error`` is None if the step last failed in an earlier attempt of the invocation.
         """
-        reason = error or RetryLater(0, f"step {self.name} is waiting for a pool's rate limit")
-        end_attempt = partial(self._fail_attempt, reason, 0)
-        # A later attempt can adopt the step before it notices that its own attempt has ended.
-        while not (invocation := self._invocation).is_over:
-            if not invocation.journal.is_pooled:
-                return True
-            from perdure.sdk.runtime.retry_permits import RetryPermits  # rarely needed
+        from perdure.sdk.runtime.retry_delays import RetryDelays  # rarely needed
 
-            permits = invocation.steps.permits = invocation.steps.permits or RetryPermits(
-                invocation
-            )
-            if await permits.wait(self.name, self.failed_attempts, error is None, end_attempt):
-                return not self._invocation.is_over
-        return False
+        invocation, steps = self._invocation, self._invocation.steps
+        if invocation.is_over:
+            return False
+        if error is None:
+            wait_s = (self.retry_at_ms - invocation.clock.now_ms()) / 1000
+        else:
+            self._report_failure(error, self.failed_attempts)
+        reason = error or RetryLater(0, f"step {self.name} is waiting for its next attempt")
+        steps.delays = steps.delays or RetryDelays(invocation, STEP_WAIT_MS)
+        with steps.delays.waiting(self, reason):
+            if error is not None or wait_s > 0:
+                await pause(wait_s, self._step, self.failed_attempts, reason)
+            if invocation.journal.is_pooled:
+                await self._wait_for_permit(error)
+            await self._wait_if_expired(reason)
+        return not invocation.is_over
+
+    async def _wait_for_permit(self, error: BaseException | None) -> None:
+        """Waits until the invocation's pools allow a retry, or the attempt is over."""
+        from perdure.sdk.runtime.retry_permits import RetryPermits  # rarely needed
+
+        reason = error or RetryLater(0, f"step {self.name} is waiting for a pool's rate limit")
+        end_attempt = partial(self.fail_attempt, reason, 0)
+        steps = self._invocation.steps
+        steps.permits = steps.permits or RetryPermits(self._invocation)
+        await steps.permits.wait(self.name, self.failed_attempts, error is None, end_attempt)
 
     async def _wait_if_expired(self, error: BaseException) -> None:
         """Holds back a retry after the deadline, even if the server is slow to cancel the step."""
         while self._invocation.expects_cancel:
             if self._invocation.journal.is_input_closed:  # only the next attempt can receive it
-                self._fail_attempt(error, 0)
+                self.fail_attempt(error, 0)
             await asyncio.sleep(STEP_PROGRESS_MS / 1000)
 
     def _plan_retry(self, error: BaseException, tries: int) -> tuple[float, float, bool]:
@@ -698,7 +715,7 @@ class StepExecution:
             self.slot_taken_at_ms = self._invocation.clock.now_ms()
         self._invocation.update_report()
 
-    def _fail_attempt(self, error: BaseException, delay_s: float | None) -> None:
+    def fail_attempt(self, error: BaseException, delay_s: float | None) -> None:
         """Ends the invocation's attempt, so that the server schedules the step's next one."""
         if self.progress is not None:
             self._invocation.on_progress(self, self.progress)
@@ -719,7 +736,7 @@ class StepExecution:
         except Exception as error:  # bulkhead: pauses the invocation and reports it
             fault = self._ask_for_result("has run, but", error)
             log_fault(self._start.name, fault)
-            self._fail_attempt(fault, None)
+            self.fail_attempt(fault, None)
             return None
 
     def _encode_in_transaction(self, value: Any) -> bytes:

@@ -159,7 +159,24 @@ class Invocation:
     def expects_cancel(self) -> bool:
         """True if the deadline has passed, and the server's cancellation has yet to arrive."""
         is_expired = 0 < self.start.deadline_ms <= self.clock.now_ms()
-        return is_expired and not (self._is_cancelled or self._holds_cancel or self.is_over)
+        return is_expired and not (self.is_cancelling or self.is_over)
+
+    @property
+    def is_cancelling(self) -> bool:
+        return self._is_cancelled or self._holds_cancel
+
+    @property
+    def keeps_retry_times(self) -> bool:
+        """True if the server stores when steps are due, and clears that on a resume."""
+        # Both that and named hosts need apply version 7.
+        return self.start.attempts_report is not None and self.start.supports_hosts
+
+    @property
+    def awaits_only_running_steps(self) -> bool:
+        """True if no timer, call, signal or recorded result could let the handler continue."""
+        futures = (future for waiting in self._signals.values() for future in waiting)
+        has_others = len(self._results) > self.steps.running_count
+        return not has_others and all(future.done() for future in futures)
 
     @property
     def description(self) -> str:
@@ -358,7 +375,9 @@ class Invocation:
     def on_failed_attempts(self, step: LiveStep) -> None:
         """Notes how many attempts of a step have failed, which the next report carries."""
         if self.start.attempts_report is not None and not self.is_over:
-            count = FailedAttempts(step.completion, step.name, step.failed_attempts)
+            count = FailedAttempts(
+                step.completion, step.name, step.failed_attempts, step.retry_at_ms
+            )
             self.steps.failed_attempts[step.completion] = count
             self._report_counts()
 
@@ -838,6 +857,8 @@ class Invocation:
             # They keep their order in the journal, and are only sent later.
             self._add_report()
             return
+        if self.steps.delays is not None:
+            self.steps.delays.update_soon()
         if data := self.journal.take_output():
             self._output.write(data)
         if self.is_over:

@@ -25,6 +25,8 @@ class LiveStep(Protocol):
     awaited_limit: Limit | None
     failure: StepFailure | None
     failed_attempts: int
+    retry_at_ms: int  # when the attempt after the last failed one is due
+    is_awaiting_retry: bool
     history: tuple[int, int]  # what the handler had received when it called the step
     outcome: bytes | Failure | None
 
@@ -157,10 +159,10 @@ class KeptResult:
     """Replaces a finished step until a later attempt records its result, for a limited time.
 
     Unlike the step, it refers neither to the arguments nor to the attempt that has ended. Without
-    an outcome, it only holds the count of failed attempts, which the server may have missed.
+    an outcome, it only holds the count and the retry time, which the server may have missed.
     """
 
-    is_running = is_queued = False
+    is_running = is_queued = is_awaiting_retry = False
     slot_taken_at_ms = 0
     awaited_limit: Limit | None = None
     failure: StepFailure | None = None
@@ -169,6 +171,7 @@ class KeptResult:
         self.completion, self.name, self.history = step.completion, step.name, step.history
         self.invocation_id, self.started_at_ms = step.invocation_id, step.started_at_ms
         self.outcome, self.failed_attempts = step.outcome, step.failed_attempts
+        self.retry_at_ms = step.retry_at_ms
         self.blocked_limits: list[Limit] = []
         self._live = live
         loop.call_later(STEP_RESULT_KEPT_MS / 1000, _expire, weakref.ref(self))
@@ -197,6 +200,8 @@ def make_report(
     if live is not None:
         steps = [*live.steps.values()]  # a handler's thread may be cancelling one
         running = [*live.stopping, *(step for step in steps if step.is_running)]
+    if is_failing:  # a step that is waiting for a retry ends with the attempt
+        running = [step for step in running if not step.is_awaiting_retry]
     values = tuple(progress.values())
     if live is None or not running:
         return StepReport(

@@ -17,6 +17,7 @@ from perdure.sdk.runtime.waiting import is_awaited
 
 if TYPE_CHECKING:
     from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.retry_delays import RetryDelays
     from perdure.sdk.runtime.retry_permits import RetryPermits
 
 
@@ -54,6 +55,7 @@ class StepTable:
     # to the steps among this many recorded commands, because every new command resets it.
     retried_commands = 0
     permits: "RetryPermits | None" = None  # once a step in a pool needs a retry
+    delays: "RetryDelays | None" = None  # once a step waits for a retry
 
     def __init__(self, journal: Journal) -> None:
         self.streams = AttemptStreams()
@@ -206,6 +208,9 @@ class StepTable:
     def keep_unrecorded(self) -> None:
         """Keeps unacknowledged results when the attempt ends, in case the next one needs them."""
         self.streams.end()
+        if self.delays is not None:
+            self.delays.close()
+            self.delays = None
         if self.permits is not None:
             self.permits.close()
             self.permits = None

@@ -1,0 +1,91 @@
+"""Leaves the retry delays of an attempt's steps to the server, once all of the steps wait."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.invocation import Invocation
+
+
+class WaitingStep(Protocol):
+    """A step between two of its attempts."""
+
+    retry_at_ms: int
+    is_awaiting_retry: bool
+
+    def stop_waiting(self) -> None:
+        """Ends the step in this process. A later attempt of the invocation will start it again."""
+        ...
+
+    def keep(self) -> None: ...
+
+    def forget(self) -> None: ...
+
+    def fail_attempt(self, error: BaseException, delay_s: float | None) -> None: ...
+
+
+class RetryDelays:
+    """The steps that are waiting for a retry. Delays of up to ``wait_ms_max`` stay in place."""
+
+    def __init__(self, invocation: "Invocation", wait_ms_max: float) -> None:
+        self._invocation = invocation
+        self._wait_ms_max = wait_ms_max
+        self._loop = asyncio.get_running_loop()
+        self._errors: dict[WaitingStep, BaseException] = {}  # in the order of the failures
+        self._is_update_due = False
+
+    @contextmanager
+    def waiting(self, step: WaitingStep, error: BaseException) -> Iterator[None]:
+        """Registers a step while it waits. If the attempt ends meanwhile, the step is stopped."""
+        self._errors[step], step.is_awaiting_retry = error, True
+        self.update_soon()
+        try:
+            yield
+        finally:
+            self._errors.pop(step, None)
+            step.is_awaiting_retry = False
+
+    def update_soon(self) -> None:
+        """Reacts to a change. This is deferred, so that steps which are due can start first."""
+        if self._errors and not self._is_update_due:
+            self._is_update_due = True
+            self._loop.call_soon_threadsafe(self._update)
+
+    def close(self) -> None:
+        """Called when the attempt is over. The server may have missed the steps' last failures."""
+        while self._errors:
+            step, _ = self._errors.popitem()
+            step.stop_waiting()
+            step.keep()
+
+    def _update(self) -> None:
+        self._is_update_due = False
+        invocation = self._invocation
+        are_all_waiting = 0 < len(self._errors) == invocation.steps.running_count
+        if not are_all_waiting or not invocation.can_be_recalled:
+            return
+        due_ms = min(step.retry_at_ms for step in self._errors)
+        delay_ms = max(due_ms - invocation.clock.now_ms(), 0)
+        if delay_ms > self._wait_ms_max and invocation.keeps_retry_times and self._is_idle:
+            self._hand_over(delay_ms)
+
+    @property
+    def _is_idle(self) -> bool:
+        """True if the handler would miss nothing during a backoff, which only a cancel ends."""
+        invocation = self._invocation
+        is_cut_off = invocation.journal.is_input_closed and invocation.start.step_report is None
+        if is_cut_off and not invocation.steps.are_being_recorded:
+            return True  # at an address, nothing reaches this attempt any more
+        # The server ends a cancelled invocation that fails as before, even if it is cleaning up.
+        return invocation.awaits_only_running_steps and not invocation.is_cancelling
+
+    def _hand_over(self, delay_ms: int) -> None:
+        """Ends the attempt with the latest failure, and drops the steps."""
+        errors, self._errors = self._errors, {}
+        for step in errors:
+            step.stop_waiting()
+            step.forget()
+        step, error = errors.popitem()
+        step.fail_attempt(error, delay_ms / 1000)

@@ -1,0 +1,117 @@
+"""A step's next attempt starts when it is due, whatever happens to the invocation's attempt."""
+
+import asyncio
+from collections import defaultdict
+from typing import Any
+
+import pytest
+
+from perdure import Retry, RetryLater, Service, current_step, step
+from perdure.core.limits import STEP_WAIT_MS
+from perdure.node.invoker.invocation_session import InvocationSession
+from perdure.node.workers.workers import Workers
+from perdure.sdk.api import step_execution
+from perdure.testing import Durable
+
+api = Service("DelayedApi", elsewhere=True)
+attempts = defaultdict[int, list[int]](list)  # by the delay of the step
+
+
+@step(retry=Retry(tries=3))
+async def throttled(delay: int) -> None:
+    attempts[delay].append(current_step().attempt)
+    raise RetryLater(delay)
+
+
+@api.handler
+async def call_all(delays: list[int]) -> None:
+    await asyncio.gather(*map(throttled, delays), return_exceptions=True)
+
+
+@api.handler
+async def call_with_timeout(delays: list[int]) -> str:
+    try:
+        async with asyncio.timeout(100):
+            await asyncio.gather(*map(throttled, delays))
+    except TimeoutError:
+        return "timed out"
+    return "done"
+
+
+@pytest.fixture(autouse=True)
+def sessions(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> list[InvocationSession]:
+    """Collects the session of each attempt."""
+    sessions, start = list[InvocationSession](), InvocationSession.open_attempt
+
+    def open_attempt(session: InvocationSession, *args: Any) -> None:
+        sessions.append(session)
+        start(session, *args)
+
+    monkeypatch.setattr(InvocationSession, "open_attempt", open_attempt)
+    # As in production, a long delay ends the attempt. The fixture would wait within it.
+    monkeypatch.setattr(step_execution, "STEP_WAIT_MS", STEP_WAIT_MS)
+    attempts.clear()
+    durable.serve(api)
+    return sessions
+
+
+@pytest.fixture(params=["worker", "address"])
+def any_service(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.param == "address":
+        monkeypatch.setattr(Workers, "serve", lambda *_: False)
+
+
+@pytest.mark.usefixtures("any_service")
+@pytest.mark.parametrize("delays", [[600], [600, 900]])
+def test_early_attempt_of_the_invocation_keeps_the_delays(
+    durable: Durable, sessions: list[InvocationSession], delays: list[int]
+) -> None:
+    durable.client.send(call_all, delays)
+    for _ in range(3):
+        durable.advance(seconds=100)
+        assert sessions[-1].is_backing_off
+        durable.loop.call_soon(sessions[-1].retry_now)  # as a new leader would
+    durable.advance(seconds=299)
+    assert attempts == {delay: [1] for delay in delays}
+    durable.advance(seconds=2)
+    assert attempts == {delay: [1, 2] if delay == 600 else [1] for delay in delays}
+
+
+def test_lost_connection_keeps_the_delays(
+    durable: Durable, sessions: list[InvocationSession]
+) -> None:
+    durable.client.send(call_with_timeout, [20, 30])
+    durable.advance(seconds=5)
+    durable.loop.call_soon(sessions[-1].abort_attempt)
+    durable.advance(seconds=14)
+    assert attempts == {20: [1], 30: [1]}
+    durable.advance(seconds=2)
+    assert attempts == {20: [1, 2], 30: [1]}
+
+
+@pytest.mark.usefixtures("any_service")
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_resume_skips_the_delays(durable: Durable, is_paused: bool) -> None:
+    run = durable.client.send(call_all, [600, 900])
+    durable.advance(seconds=5)
+    if is_paused:
+        run.pause()
+        durable.advance(seconds=5)
+    run.resume()
+    durable.advance(seconds=5)
+    assert attempts == {600: [1, 2], 900: [1, 2]}
+
+
+def test_cancellation_ends_the_delays(durable: Durable) -> None:
+    run = durable.client.send(call_all, [600, 900])
+    durable.advance(seconds=5)
+    run.cancel()
+    durable.advance(seconds=1)
+    assert [each.id for each in durable.client.list(status="cancelled")] == [run.id]
+    assert attempts == {600: [1], 900: [1]}
+
+
+def test_timeout_ends_the_delays(durable: Durable) -> None:
+    started_at = durable.now
+    assert durable.run(call_with_timeout, [600, 900]).result == "timed out"
+    assert (durable.now - started_at).total_seconds() < 110
