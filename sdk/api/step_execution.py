@@ -542,6 +542,8 @@ class StepExecution:
             if invocation.journal.is_pooled:
                 await self._wait_for_permit(error)
             await self._wait_if_expired(reason)
+            if invocation.is_draining:
+                await asyncio.Event().wait()  # the end of the attempt stops the step
         return not invocation.is_over
 
     async def _wait_for_permit(self, error: BaseException | None) -> None:

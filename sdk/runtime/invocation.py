@@ -85,6 +85,7 @@ class Invocation:
     slots: HandlerSlots | None = None  # limits the concurrency of its steps
     on_end: Callable[[Any], None] | None = None  # called with the handler's task once all tasks end
     labels: LabelState | None = None
+    is_draining = False  # this process is stopping, so it retries no step
     _reported = NO_STEPS  # what the server knows about the steps
     _report_timer: asyncio.Handle | None = None
     _report_due_at = inf  # uvloop's handles for delays below 1 ms have no `when`
@@ -211,6 +212,11 @@ class Invocation:
         self.steps.end_input()
         if self.journal.is_complete and not self.is_over:
             self.drive()
+
+    def drain(self) -> None:
+        """Lets running steps finish, and leaves everything else to the next worker."""
+        self.is_draining = True
+        self.end_input()
 
     def on_connection_lost(self) -> None:
         """Ends the attempt after the connection was lost. The server will start a new one."""

@@ -27,7 +27,10 @@ class WaitingStep(Protocol):
 
 
 class RetryDelays:
-    """The steps that are waiting for a retry. Delays of up to ``wait_ms_max`` stay in place."""
+    """The steps that are waiting for a retry.
+
+    Delays of up to ``wait_ms_max`` are waited out in place, unless the process is draining.
+    """
 
     def __init__(self, invocation: "Invocation", wait_ms_max: float) -> None:
         self._invocation = invocation
@@ -68,7 +71,11 @@ class RetryDelays:
             return
         due_ms = min(step.retry_at_ms for step in self._errors)
         delay_ms = max(due_ms - invocation.clock.now_ms(), 0)
-        if delay_ms > self._wait_ms_max and invocation.keeps_retry_times and self._is_idle:
+        if invocation.is_draining:
+            # If the handler may have more to do, the next worker waits out the delay instead.
+            has_more = invocation.keeps_retry_times and not invocation.awaits_only_running_steps
+            self._hand_over(0 if has_more else delay_ms)
+        elif delay_ms > self._wait_ms_max and invocation.keeps_retry_times and self._is_idle:
             self._hand_over(delay_ms)
 
     @property

@@ -67,7 +67,8 @@ async def wait_for_other_steps(step: LiveStep, live: LiveSteps) -> None:
     """Gives the other steps of an interrupted step's invocation their grace period."""
 
     def are_done() -> bool:
-        return all(each in _interrupted for each in [*live.steps.values()] if each.is_running)
+        running = [each for each in [*live.steps.values()] if each.is_running]
+        return all(each in _interrupted or each.is_awaiting_retry for each in running)
 
     _interrupted.add(step)
     try:

@@ -128,7 +128,7 @@ class Endpoint:
         drained = self._drain(server)
         self._offers.answer_all()
         for attempt in [*self._attempts]:
-            attempt.invocation.end_input()
+            attempt.invocation.drain()
         with suppress(TimeoutError):
             async with asyncio.timeout(None if grace_s == inf else grace_s):
                 await self._wait_for_attempts_in_transit(drained)
@@ -360,7 +360,7 @@ class Endpoint:
             streams.offer_channel(attempt.invocation.journal, attempt.write, self._publishing)
         self.watch(attempt)
         if self._is_stopping:  # the request was already in flight
-            attempt.invocation.end_input()
+            attempt.invocation.drain()
         return attempt
 
 

@@ -11,6 +11,7 @@ from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.workers.workers import Workers
 from perdure.sdk.api import step_execution
+from perdure.sdk.runtime.invocation import Invocation
 from perdure.testing import Durable
 
 api = Service("DelayedApi", elsewhere=True)
@@ -36,6 +37,29 @@ async def call_with_timeout(delays: list[int]) -> str:
     except TimeoutError:
         return "timed out"
     return "done"
+
+
+@step
+async def work() -> None:
+    """Tests replace it."""
+
+
+@api.handler
+async def call_and_work(delays: list[int]) -> None:
+    await asyncio.gather(work(), *map(throttled, delays), return_exceptions=True)
+
+
+@pytest.fixture
+def invocations(monkeypatch: pytest.MonkeyPatch) -> list[Invocation]:
+    """Collects the worker's side of each attempt."""
+    invocations, init = list[Invocation](), Invocation.__init__
+
+    def collect(invocation: Invocation, *args: Any, **kwargs: Any) -> None:
+        init(invocation, *args, **kwargs)
+        invocations.append(invocation)
+
+    monkeypatch.setattr(Invocation, "__init__", collect)
+    return invocations
 
 
 @pytest.fixture(autouse=True)
@@ -115,3 +139,38 @@ def test_timeout_ends_the_delays(durable: Durable) -> None:
     started_at = durable.now
     assert durable.run(call_with_timeout, [600, 900]).result == "timed out"
     assert (durable.now - started_at).total_seconds() < 110
+
+
+def test_draining_worker_hands_over_waiting_steps(
+    durable: Durable, invocations: list[Invocation]
+) -> None:
+    durable.client.send(call_with_timeout, [20, 30])
+    durable.advance(seconds=5)
+    draining = invocations[-1]
+    durable.loop.call_soon(draining.drain)
+    durable.advance(seconds=1)
+    assert draining.is_over
+    durable.advance(seconds=13)
+    assert attempts == {20: [1], 30: [1]}
+    durable.advance(seconds=2)
+    assert attempts == {20: [1, 2], 30: [1]}
+
+
+def test_draining_worker_finishes_a_running_step_but_starts_no_retry(
+    durable: Durable, invocations: list[Invocation]
+) -> None:
+    used = list[tuple[str, int]]()
+
+    async def drain_and_work() -> None:
+        invocations[0].drain()
+        await asyncio.sleep(0.05)
+        used.append(("work", len(invocations)))
+
+    async def fail(delay: int) -> None:
+        used.append((f"attempt {current_step().attempt}", len(invocations)))
+        raise RetryLater(delay)
+
+    durable.stub(work, drain_and_work)
+    durable.stub(throttled, fail)
+    assert durable.run(call_and_work, [0]).result is None
+    assert used == [("attempt 1", 1), ("work", 1), ("attempt 2", 2), ("attempt 3", 2)]
