@@ -237,13 +237,20 @@ def _fact(name: str, value: object) -> tuple[str, object]:
         return words, "; ".join(f"{each['step']}: {each['value']}" for each in reported)
     if name == "step_attempts":
         counts = cast(list[Document], value)
-        return words, "; ".join(f"{each['step']}: {each['failed']} failed" for each in counts)
+        return words, "; ".join(map(_step_attempts, counts))
     return words, _text(value)
+
+
+def _step_attempts(count: Document) -> str:
+    position = f" (step {count['command_index']})" if "command_index" in count else ""
+    return f"{count['step']}{position}: {count['failed']} failed"
 
 
 def _running_step(step: Document) -> str:
     state = "waiting for a slot " if step.get("is_waiting_for_slot") else ""
     text = f"{step['name']}, {state}since {step['started_at']}"
+    if "retry_at" in step:
+        text += f", retry due at {step['retry_at']}"
     if worker := cast(Document | None, step.get("worker")):
         pid = f" (pid {worker['pid']})" if "pid" in worker else ""
         text += f", on worker {worker.get('machine', worker['id'])}{pid}"

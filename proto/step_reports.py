@@ -40,12 +40,14 @@ class FailedAttempts(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """How many attempts of an unfinished step have failed. ``completion`` identifies the step.
 
     ``retry_at_ms``: when its next attempt is due, by the worker's clock. 0 if it needn't wait.
+    ``command``: its position among the journal's commands, which tells apart steps with one name.
     """
 
     completion: int
     name: str
     count: int
     retry_at_ms: int = 0
+    command: int = 0
 
 
 class StepCrash(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -75,6 +77,7 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
         has_waiting_steps: Whether any step is waiting for a slot, even if others are running.
         failed_attempts: The counts of the steps that have failed and have no recorded result yet.
         attempt: The number of the running or next attempt of ``step``. 0 if it is unknown.
+        retry_at_ms: When that attempt is or was due, if it is a retry. No report marks its start.
     """
 
     step: str = ""
@@ -88,6 +91,7 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     has_waiting_steps: bool = False
     failed_attempts: tuple[FailedAttempts, ...] = ()
     attempt: int = 0
+    retry_at_ms: int = 0
 
 
 NO_STEPS = StepReport()

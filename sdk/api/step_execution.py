@@ -257,7 +257,7 @@ class StepExecution:
     def _count_failure(self, attempt: int) -> None:
         """Uses up the step's attempts up to this number."""
         self.failed_attempts = max(self.failed_attempts, attempt)
-        self._invocation.on_failed_attempts(self)
+        self._invocation.on_failed_attempts(self, self._number)
 
     def _adopt(self, invocation: Invocation) -> None:
         """Hands this running execution over to a later attempt."""

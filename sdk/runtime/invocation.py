@@ -378,11 +378,11 @@ class Invocation:
             self._progress_sent_at = max(now, self._progress_sent_at + STEP_PROGRESS_MS / 1000)
             self._report_later(self._progress_sent_at - now)
 
-    def on_failed_attempts(self, step: LiveStep) -> None:
+    def on_failed_attempts(self, step: LiveStep, command: int) -> None:
         """Notes how many attempts of a step have failed, which the next report carries."""
         if self.start.attempts_report is not None and not self.is_over:
             count = FailedAttempts(
-                step.completion, step.name, step.failed_attempts, step.retry_at_ms
+                step.completion, step.name, step.failed_attempts, step.retry_at_ms, command
             )
             self.steps.failed_attempts[step.completion] = count
             self._report_counts()

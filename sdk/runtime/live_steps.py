@@ -207,7 +207,7 @@ def make_report(
         return StepReport(
             is_lasting=bool(values or counts), progress=values, failed_attempts=counts
         )
-    oldest = min(running, key=lambda step: (step.awaited_limit is not None, step.started_at_ms))
+    oldest = min(running, key=_rank)
     is_stopping = bool(live.stopping)
     is_old = now_ms - min(step.started_at_ms for step in running) >= STEP_LASTING_MS
     is_lasting = is_old or is_stopping or is_failing or bool(values or counts)
@@ -224,7 +224,14 @@ def make_report(
         has_waiting_steps=any(step.awaited_limit is not None for step in running),
         failed_attempts=counts,
         attempt=oldest.failed_attempts + 1,
+        retry_at_ms=oldest.retry_at_ms,
     )
+
+
+def _rank(step: LiveStep) -> tuple[bool, int, int]:
+    """Orders steps for a report: those that run, the next to be retried, those without a slot."""
+    retry_at_ms = step.retry_at_ms if step.is_awaiting_retry else 0
+    return step.awaited_limit is not None, retry_at_ms, step.started_at_ms
 
 
 def _expire(kept: "weakref.ref[KeptResult]") -> None:

@@ -2,6 +2,8 @@
 
 import asyncio
 from collections import defaultdict
+from datetime import datetime
+from math import inf
 from typing import Any
 
 import pytest
@@ -174,3 +176,19 @@ def test_draining_worker_finishes_a_running_step_but_starts_no_retry(
     durable.stub(throttled, fail)
     assert durable.run(call_and_work, [0]).result is None
     assert used == [("attempt 1", 1), ("work", 1), ("attempt 2", 2), ("attempt 3", 2)]
+
+
+@pytest.mark.usefixtures("any_service")
+def test_status_says_when_a_waiting_step_is_retried(
+    durable: Durable, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(step_execution, "STEP_WAIT_MS", inf)  # the steps wait in the worker
+    run = durable.client.send(call_all, [30, 20])
+    durable.advance(seconds=5)
+    detail = durable._do(durable._read(f"/perdure/invocations/{run.id}"))
+    due = detail["reason"]["next_at"]
+    assert 10 < (datetime.fromisoformat(due) - durable.now).total_seconds() < 20
+    assert detail["reason"]["sentence"] == (
+        f"waiting to retry step 'throttled': attempt 2 starts at {due}"
+    )
+    assert [each["command_index"] for each in detail["step_attempts"]] == [1, 2]

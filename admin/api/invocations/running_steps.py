@@ -1,11 +1,13 @@
 """An invocation's running step, its worker and its progress, as the admin API shows them. Pure."""
 
+from collections import Counter
+
 import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.engine.tables.invocations import RunningSteps, Worker
-from perdure.proto.step_reports import NO_STEPS, StepReport, decode_report
+from perdure.proto.step_reports import NO_STEPS, FailedAttempts, StepReport, decode_report
 
 
 class StepWorker(msgspec.Struct, kw_only=True):
@@ -23,13 +25,14 @@ class RunningStep(msgspec.Struct, kw_only=True):
     `started_at` uses the worker's clock. `is_stopping` is true while a cancelled step of the
     invocation is still running. `worker` is absent if the step runs in the server's own process.
     `is_waiting_for_slot` is true if the step hasn't started because the worker is at a concurrency
-    limit.
+    limit. `retry_at` is when its attempt is due, if that is a retry. Until then, the step waits.
     """
 
     name: str
     started_at: Time
     is_stopping: bool
     is_waiting_for_slot: Given[bool] = UNSET
+    retry_at: Given[Time] = UNSET
     worker: Given[StepWorker] = UNSET
 
 
@@ -41,10 +44,15 @@ class ReportedProgress(msgspec.Struct, kw_only=True):
 
 
 class StepAttempts(msgspec.Struct, kw_only=True):
-    """How many attempts of an unfinished step have failed."""
+    """How many attempts of an unfinished step have failed.
+
+    If several of these steps have one name, `command_index` is the position of each among the
+    journal's commands.
+    """
 
     step: str
     failed: Count
+    command_index: Given[Count] = UNSET
 
 
 def report_of(steps: RunningSteps | None) -> StepReport:
@@ -61,6 +69,7 @@ def running_step(steps: RunningSteps | None, *, is_responsive: bool) -> Given[Ru
         name=report.step, started_at=format_time(report.since_ms), is_stopping=report.is_stopping
     )
     step.is_waiting_for_slot = bool(report.awaited_limit) or UNSET
+    step.retry_at = format_time(report.retry_at_ms) if report.retry_at_ms else UNSET
     if (worker := steps.worker).id:
         step.worker = StepWorker(
             id=worker.id,
@@ -81,13 +90,27 @@ def progress_of(report: StepReport) -> list[ReportedProgress]:
 
 def attempts_of(report: StepReport) -> list[StepAttempts]:
     """Returns the count of each unfinished step that has failed."""
-    return [StepAttempts(step=each.name, failed=each.count) for each in report.failed_attempts]
+    names = Counter(each.name for each in report.failed_attempts)
+    return [
+        StepAttempts(
+            step=each.name,
+            failed=each.count,
+            command_index=each.command if names[each.name] > 1 else UNSET,
+        )
+        for each in sorted(report.failed_attempts, key=lambda each: each.completion)
+    ]
 
 
 def count_failures(steps: RunningSteps | None, name: str | None) -> int:
     """Returns how often the unfinished step with this name has failed, or 0 if that is unknown."""
     counts = report_of(steps).failed_attempts
     return next((each.count for each in reversed(counts) if each.name == name), 0)
+
+
+def find_next_retry(report: StepReport, name: str | None) -> FailedAttempts | None:
+    """Returns the failed step with this name whose retry is due first."""
+    named = (each for each in report.failed_attempts if each.name == name)
+    return min(named, key=lambda each: each.retry_at_ms, default=None)
 
 
 def worker_name(worker: Worker) -> str:

@@ -20,6 +20,7 @@ from perdure.admin.api.invocations.cancel_reasons import (
 from perdure.admin.api.invocations.pool_wait import PoolWait
 from perdure.admin.api.invocations.running_steps import (
     count_failures,
+    find_next_retry,
     progress_of,
     report_of,
     worker_name,
@@ -376,8 +377,24 @@ def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
         return waits(facts.waiting, format_time(max(changed_at_ms, session.last_start_at_ms)))
     worker = session.steps.worker if session.steps is not None else None
     if worker is not None and report.step:
+        if report.retry_at_ms > facts.now_ms and is_healthy and not report.awaited_limit:
+            reason = _awaiting_retry(report.step, report.attempt, report.retry_at_ms, session)
+            reason.sentence += _step_failure(report)
+            return reason
         return _running_step(session, worker, report, facts)
     return _working(session, changed_at_ms, facts)
+
+
+def _awaiting_retry(name: str, attempt: int, due_ms: int, session: SessionStatistics) -> Reason:
+    """Returns the reason of a running invocation whose step is waiting out its retry delay."""
+    step, at = f"step {_clip(name, _SHORT_CHARACTERS)!r}", format_time(due_ms)
+    return Reason(
+        code="failing",
+        short=_clip(f"waiting to retry {step}", _SHORT_CHARACTERS),
+        sentence=f"waiting to retry {step}: attempt {attempt} starts at {at}",
+        since=format_time(report_of(session.steps).since_ms or session.last_start_at_ms),
+        next_at=at,
+    )
 
 
 def _awaiting_permit(permit: AwaitedPermit, report: StepReport) -> Reason:
@@ -516,6 +533,9 @@ def _working(session: SessionStatistics, changed_at_ms: int, facts: ReasonInputs
     started = format_time(session.last_start_at_ms)
     step = next((f", step {each.name!r}" for each in facts.waiting.awaited), "")
     name = next((each.name or None for each in facts.waiting.awaited), None)
+    retry = find_next_retry(report_of(session.steps), name)
+    if retry is not None and retry.retry_at_ms > facts.now_ms:
+        return _awaiting_retry(retry.name, retry.count + 1, retry.retry_at_ms, session)
     failures = count_failures(session.steps, name)
     label = f"attempt {session.attempts}"
     if step and session.attempts > 1:

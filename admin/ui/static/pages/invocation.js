@@ -109,6 +109,7 @@ function Facts({ of, times }) {
     ...{ from: String(Date.parse(of.created_at)), to: String(of.completed_at ? Date.parse(of.completed_at) : Date.now()) },
   });
   const step = of.running_step;
+  const isAwaitingRetry = step?.retry_at && Date.parse(step.retry_at) > Date.now();
   /** @type {[string, any][]} */
   const facts = [
     ["ID", html`<${Id} id=${of.id} />`],
@@ -123,8 +124,9 @@ function Facts({ of, times }) {
     ["Run", of.run_number],
     ["Rerun as", of.rerun_as && html`<a href=${address(["invocations", of.rerun_as])}><code>${of.rerun_as.slice(0, 12)}…</code></a>`],
     ["Attempts", !of.step_attempts && of.attempt_count],
-    ["Failed attempts", of.step_attempts?.map((/** @type {any} */ each) => html`<div>${each.step}: ${each.failed}</div>`)],
-    [step?.is_waiting_for_slot ? "Waiting for a slot" : "Running step", step && html`<code>${step.name}</code> <span class="muted">(${step.is_waiting_for_slot ? "queued" : "started"} <${Ago} at=${step.started_at} />)</span>`],
+    ["Failed attempts", of.step_attempts?.map((/** @type {any} */ each) => html`<div>${each.step}${each.command_index && ` (step ${each.command_index})`}: ${each.failed}</div>`)],
+    ["Waiting to retry", isAwaitingRetry && html`<code>${step.name}</code> <span class="muted">(at <${At} at=${step.retry_at} />)</span>`],
+    [step?.is_waiting_for_slot ? "Waiting for a slot" : "Running step", step && !isAwaitingRetry && html`<code>${step.name}</code> <span class="muted">(${step.is_waiting_for_slot ? "queued" : "started"} <${Ago} at=${step.started_at} />)</span>`],
     ["Sticky host", of.sticky_host],
     ["Worker", step?.worker && workerName(step.worker)],
     ["Progress", of.step_progress?.map((/** @type {any} */ each) => html`<div>${each.step}: <code>${each.value}</code></div>`)],
