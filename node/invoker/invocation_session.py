@@ -24,6 +24,7 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import NoOutput, Outcome, Recorded
+from perdure.engine.commands.apply_version import STEP_RETRY_TIMES
 from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import (
     Append,
@@ -857,6 +858,8 @@ class InvocationSession:
     def _retry_in(self, delay_ms: float) -> None:
         if self._has_ended:
             return
+        if delay_ms > 0 and self._may_have_missed_cancel():
+            delay_ms = 0.0
         self._last_server = self.last_server
         self._attempt = self._step_failure = None
         if self._placement is not None:
@@ -871,6 +874,19 @@ class InvocationSession:
         self._wait_until(self.ports.clock.monotonic() + delay_ms / 1000)
         if delay_ms > 0:
             self._on_back_off(self)
+
+    def _may_have_missed_cancel(self) -> bool:
+        """Returns whether a cancellation arrived during an attempt that a step has ended.
+
+        An early attempt is harmless then, because perdure's SDK enforces the step's delay itself.
+        """
+        attempt, failed, store = self._attempt, self.last_failure, self.ports.store
+        if attempt is None or failed is None or not failed.failure.command_name:
+            return False
+        if not attempt.protocol.takes_attempt_counts or store.apply_version < STEP_RETRY_TIMES:
+            return False
+        signal_index = cancelled_at(store, self.id)
+        return signal_index is not None and signal_index >= attempt.protocol.known_entries
 
     def _wait_until(self, due: float) -> None:
         """Ends the backoff at ``due``. It rechecks often, as timers stop while a machine sleeps."""

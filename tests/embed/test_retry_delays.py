@@ -10,6 +10,7 @@ import pytest
 
 from perdure import Retry, RetryLater, Service, current_step, step
 from perdure.core.limits import STEP_WAIT_MS
+from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.invocation_session import InvocationSession
 from perdure.node.workers.workers import Workers
 from perdure.sdk.api import step_execution
@@ -135,6 +136,20 @@ def test_cancellation_ends_the_delays(durable: Durable) -> None:
     durable.advance(seconds=1)
     assert [each.id for each in durable.client.list(status="cancelled")] == [run.id]
     assert attempts == {600: [1], 900: [1]}
+
+
+def test_cancellation_that_crosses_a_failure_ends_the_delay(
+    durable: Durable, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def cancel_and_fail(delay: int) -> None:
+        monkeypatch.setattr(AttemptStream, "journal_grew", lambda *_: None)  # it is in transit
+        await durable.send_cancel(current_step().invocation_id)
+        raise RetryLater(delay)
+
+    durable.stub(throttled, cancel_and_fail)
+    run = durable.client.send(call_all, [600])
+    durable.advance(seconds=5)
+    assert [each.id for each in durable.client.list(status="cancelled")] == [run.id]
 
 
 def test_timeout_ends_the_delays(durable: Durable) -> None:
