@@ -203,7 +203,8 @@ def steps_run_once(history: History) -> Verdicts:
 
 @invariant(
     "A step that keeps failing gets all its attempts, whatever other steps do. Without faults, it "
-    "gets no more than that, and they are numbered consecutively."
+    "gets no more than that, they are numbered consecutively, and none starts before it is due, "
+    "unless the invocation is resumed."
 )
 def steps_count_their_attempts(history: History) -> Verdicts:
     for token, operation in history.tree.operations.items():
@@ -219,6 +220,17 @@ def steps_count_their_attempts(history: History) -> Verdicts:
         if not history.has_faults and not history.is_deleted(history.site_of(token)):
             for numbers in by_step.values():
                 yield numbers == expected[: len(numbers)], (operation, numbers)
+            yield from _retries_are_due(history, operation)
+
+
+def _retries_are_due(history: History, operation: s.Exhaust) -> Verdicts:
+    if history.find(Kind.UPGRADED, Kind.MANAGING, Kind.BULK):
+        return  # a pause leads to a resume, and an older apply version keeps no delays
+    failed_at: dict[str, float] = {}
+    for event in history.find(Kind.ATTEMPTED, token=operation.token):
+        if (key := event.detail[0]) in failed_at:
+            yield event.at - failed_at[key] > operation.delay - 0.01, (operation, event)
+        failed_at[key] = event.at
 
 
 @invariant(
