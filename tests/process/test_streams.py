@@ -64,7 +64,7 @@ class EventReader(Reader):
         target = f"{self._path}?offset={self.offset}&live=sse&rewind=true"
         writer.write(f"GET {target} HTTP/1.1\r\nhost: test\r\n\r\n".encode())
         try:
-            status = (await reader.readline()).split()[1]
+            status = (await reader.readuntil(b"\n")).split()[1]
             if status != b"200":
                 raise NoResponse(f"status {status!r}")
             kind, data = "", ""
