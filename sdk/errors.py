@@ -145,7 +145,8 @@ class StepFailed(TerminalError):
     def caused_by(self, *classes: ExceptionClasses) -> bool:
         """Returns whether the original exception was an instance of any of these classes.
 
-        Like ``isinstance``, it also accepts tuples and unions of classes.
+        Args:
+            classes: Exception classes, or tuples or unions of them, as for ``isinstance``.
         """
         return any(
             identify_class(kind) in self._original.classes
