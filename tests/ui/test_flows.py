@@ -22,7 +22,13 @@ def test_stranger_finds_why_an_order_is_stuck_and_resumes_it(
     page.get_by_role("option", name=f"Checkout/{order}/run").click()
     chain = page.get_by_role("region", name="Waiting for", exact=True)
     chain.get_by_text("connection refused").first.wait_for()
-    running.shop.call("Payments/repair", True)
+
+    def repair_first(route):
+        # Any earlier, a scheduled retry could complete the payment before the click.
+        running.shop.call("Payments/repair", True)
+        route.continue_()
+
+    page.route(re.compile("/resume"), repair_first)
     chain.get_by_role("button", name="Retry now").click()
     page.get_by_role("heading", level=1).filter(has_text="Succeeded after").wait_for()
 
