@@ -127,7 +127,8 @@ class _Repair:
                 records = await operator.list_all()
             except Unreachable:
                 continue
-            current = len(ledger.executions), [(id, each.outcome) for id, each in records.items()]
+            attempts = len(ledger.executions) + len(ledger.find(Kind.ATTEMPTED))
+            current = attempts, [(id, each.outcome) for id, each in records.items()]
             is_quiet = all(step.ended < ledger.now() for step in ledger.executions)
             if current != progress:
                 progress, progressed_at = current, ledger.now()
