@@ -454,7 +454,9 @@ def reruns_start_afresh(history: History) -> Verdicts:
             or history.may_be_cancelled_by_caller(site)
             or history.has_unknown_outcome(site)
         )
-        if record and not is_excused:
+        # After a purge, a new start of the workflow has the rerun's ID.
+        is_new_start = record and history.is_deleted(site) and not record.is_rerun
+        if record and not is_excused and not is_new_start:
             yield record.outcome != "cancelled" and record.deadline == inf, record
 
 
