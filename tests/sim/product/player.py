@@ -127,7 +127,8 @@ class _Repair:
                 records = await operator.list_all()
             except Unreachable:
                 continue
-            attempts = len(ledger.executions) + len(ledger.find(Kind.ATTEMPTED))
+            numbered = {event.detail for event in ledger.find(Kind.ATTEMPTED)}  # without repeats
+            attempts = len(ledger.executions) + len(numbered)
             current = attempts, [(id, each.outcome) for id, each in records.items()]
             is_quiet = all(step.ended < ledger.now() for step in ledger.executions)
             if current != progress:
