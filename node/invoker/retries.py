@@ -32,7 +32,7 @@ RETRY_DELAY_MS_MAX = 100 * 365 * 24 * 3600 * 1000
 # Servers close connections as they like. So many losses in a row are retried at once, uncounted.
 _SILENT_RETRIES_MAX = 3
 _RETRY_AFTER_DIGITS_MAX = 12
-# Only failures of the handler's code count towards rate limits, not those of the connection.
+# A retry counts towards rate limits if the handler failed, but not after a connection error.
 _HANDLER_FAILURES = (HandlerFailed.code, AbortTimeout.code)
 
 

@@ -90,8 +90,8 @@ def find_bound_values(function: Any, scope: CodeType | None) -> tuple[Any, ...]:
 def find_origin(function: Any, scope: CodeType | None) -> CodeType | None:
     """Returns the code of a function that captures variables from ``scope``.
 
-    Editing its body can change what it captures, and all lambdas have the same name. Its
-    fingerprint is therefore only compared with those of the same code.
+    Editing its body can change what it captures, and all lambdas have the same name. Two
+    fingerprints are therefore compared only if they come from the same code object.
     """
     return function.__code__ if scope is not None else None
 

@@ -264,7 +264,7 @@ def steps_end_with_their_run(history: History) -> Verdicts:
         entries = history.find(Kind.ENTERED, token=history.site_of(step.token).token)
         runs = [event for event in entries if event.invocation == step.invocation]
         current = [event.detail for event in runs if event.at <= step.began][-1]
-        # A workflow's rerun has the same ID, but its runs don't follow those of the original.
+        # Stop at the next rerun, which reuses the workflow's ID but starts a new series of runs.
         reruns = history.find(Kind.RERUN, token=history.site_of(step.token).token)
         rerun_at = min((event.detail for event in reruns if event.detail > step.began), default=inf)
         for event in runs:
