@@ -91,13 +91,19 @@ class LiveSteps:
 
     @property
     def are_running(self) -> bool:
-        return bool(self.stopping) or any(step.is_running for step in self.steps.values())
+        if self.stopping or self.unattended:
+            return True
+        return any(step.is_running for step in self.steps.values())
 
     def remove(self, step: LiveStep) -> None:
         if self.steps.get(step.completion) is step:
             del self.steps[step.completion]
-            if self.attempt is None:
-                self._leave_if_empty()
+        elif step in self.unattended:
+            del self.unattended[step]
+        else:
+            return
+        if self.attempt is None:
+            self._leave_if_empty()
 
     def detach(self, attempt: Attempt, is_finished: bool) -> None:
         """Called when an attempt is over. ``is_finished``: no other attempt will follow."""
@@ -106,7 +112,7 @@ class LiveSteps:
             while is_finished and self.steps:
                 _, step = self.steps.popitem()
                 self.unattended[step] = None
-                step.when_ended(partial(self._on_unattended_end, step))
+                step.when_ended(partial(self.remove, step))
             self._leave_if_empty()
 
     def stop_all(self, done: Callable[[], None]) -> None:
@@ -122,7 +128,7 @@ class LiveSteps:
 
     def stop_gracefully(self, done: Callable[[], None]) -> None:
         """Like ``stop_all``, but ends the attempt last, because the server retries it at once."""
-        for step in [*self.steps.values()]:
+        for step in [*self.steps.values(), *self.unattended]:
             step.cancel()
         if self.stopping:
             self._on_stopped.append(partial(self.stop_all, done))
@@ -142,11 +148,6 @@ class LiveSteps:
         if self.attempt is not None:
             self.attempt.on_steps_stopped()
         else:
-            self._leave_if_empty()
-
-    def _on_unattended_end(self, step: LiveStep) -> None:
-        del self.unattended[step]
-        if self.attempt is None:
             self._leave_if_empty()
 
     def _leave_if_empty(self) -> None:

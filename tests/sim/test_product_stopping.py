@@ -90,6 +90,13 @@ def test_kill_that_overtakes_the_handlers_result_stops_its_background_step() -> 
     assert not report.violations, report.ledger.format()
 
 
+@pytest.mark.slow
+def test_draining_worker_finishes_a_step_that_its_handler_left_running() -> None:
+    story = Story(Call(1, body=(Work(2, 8, in_background=True),)), (Start(),))
+    report = simulate(Scenario((story,), (Deploy(),)), 700009, Cluster)
+    assert [step.is_complete for step in report.ledger.executions] == [True]
+
+
 def test_program_does_not_await_an_answer_to_a_question_that_timed_out() -> None:
     slow_to_stop = Timeout(3, (Work(2, 8, stop_seconds=4),))
     ledger = play(Story(Call(1, body=(Timeout(5, (slow_to_stop, Ask(3))),)), (Start(),)))
