@@ -1,0 +1,69 @@
+"""The report that a worker returns after replaying an invocation for inspection.
+
+It travels as JSON, which the program's codec encrypts if there is one. Values are text that the
+worker has formatted, because only the worker has the program's classes.
+"""
+
+from typing import Literal
+
+import msgspec
+
+
+class SourceLine(msgspec.Struct, frozen=True):
+    """A numbered line of source code."""
+
+    number: int
+    text: str
+
+
+class CodeLocation(msgspec.Struct, frozen=True, kw_only=True):
+    """A line of the program. `source` has the lines around it, if the file is available."""
+
+    file: str
+    line: int
+    function: str
+    source: tuple[SourceLine, ...] = ()
+
+
+class InspectedArgument(msgspec.Struct, frozen=True, kw_only=True):
+    """An argument, with the name of its parameter. Long values are truncated."""
+
+    name: str
+    value: str
+
+
+class InspectedCommand(msgspec.Struct, frozen=True, kw_only=True):
+    """A step or call, with the arguments that the replay has recomputed.
+
+    `index` is its journal entry, or null if the handler makes a call that isn't in the journal.
+    `has_changed` is true if the arguments differ from the recorded fingerprint.
+    """
+
+    index: int | None
+    kind: Literal["step", "call", "send"]
+    name: str
+    arguments: tuple[InspectedArgument, ...]
+    location: CodeLocation | None = None
+    has_changed: bool = False
+
+
+class InspectedStack(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a task is waiting, or where an exception was raised. The innermost frame is last."""
+
+    kind: Literal["waiting", "failed"]
+    title: str
+    frames: tuple[CodeLocation, ...]
+    task_count: int = 1  # tasks that wait at the same place share one stack
+
+
+class InspectionReport(msgspec.Struct, frozen=True, kw_only=True):
+    """What a replay has recovered.
+
+    `commands` is one page, and `next_from` is the journal index at which the next page starts.
+    `warnings` says why the report may differ from what happened in production.
+    """
+
+    commands: tuple[InspectedCommand, ...]
+    stacks: tuple[InspectedStack, ...]
+    warnings: tuple[str, ...] = ()
+    next_from: int | None = None
