@@ -102,6 +102,8 @@ RATE_LIMITED_RETRIES = 7
 """A retry after a failure counts towards the rate limits of the invocation's pools."""
 STEP_RETRY_TIMES = 7
 """Resuming an invocation clears the times at which the retries of its steps are due."""
+CODE_MOVES = 7
+"""An invocation's row records its latest move to another deployment."""
 
 
 def version_of_release(release: str) -> int:

@@ -15,12 +15,13 @@ from perdure.core.limits import (
 )
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import NotificationsAppended, StartAttempt
-from perdure.engine.commands.apply_version import INVOKED_INDEX
+from perdure.engine.commands.apply_version import CODE_MOVES, INVOKED_INDEX
 from perdure.engine.invocations.await_tree import Arrival, Lookup, evaluate_notification, node_count
 from perdure.engine.invocations.host_queues import update_queue
 from perdure.engine.pools.shared_pools import request_first_slot
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import (
+    CodeMove,
     Invoked,
     Paused,
     Pin,
@@ -59,6 +60,7 @@ class JournalWriter:
     """Appends to a journal. ``progress()`` returns the counters for the invocation's row."""
 
     __slots__ = (
+        "_code_move",
         "_commands",
         "_context",
         "_events",
@@ -86,6 +88,7 @@ class JournalWriter:
         self.steps = progress.steps
         self.host = progress.host
         self.cancellation = progress.cancellation
+        self._code_move = progress.code_move
 
     def append(self, type_code: int, payload: bytes, call: CallInfo | None = None) -> int:
         """Appends an entry and returns its index."""
@@ -154,10 +157,20 @@ class JournalWriter:
             self.steps,
             self.host,
             self.cancellation,
+            self._code_move,
         )
 
-    def set_pin(self, pin: Pin) -> None:
-        """Pins the invocation to a deployment."""
+    def set_pin(self, pin: Pin, *, is_requested: bool = False) -> None:
+        """Pins the invocation to a deployment. ``is_requested`` means that an operator chose it."""
+        former = self.pin
+        if (
+            former is not None
+            and former.deployment_id != pin.deployment_id
+            and self._context.store.apply_version >= CODE_MOVES
+        ):
+            self._code_move = CodeMove(
+                former.deployment_id, self._context.now_ms, self.length - 1, is_requested
+            )
         self.pin = pin
         self.modified_at_ms = self._context.now_ms
 

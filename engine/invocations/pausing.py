@@ -87,7 +87,9 @@ def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) 
         case Paused() | Suspended():
             progress = msgspec.structs.replace(row.progress, modified_at_ms=context.now_ms)
             if pin is not None and progress.pin is not None:
-                progress = msgspec.structs.replace(progress, pin=pin)
+                journal = JournalWriter(context, target, progress)
+                journal.set_pin(pin, is_requested=True)
+                progress = journal.progress()
             running = Invoked(row.spec, progress, context.lsn)
             start_session(context, target, running, STATUS_OF[type(row)])
             return OperatorResult.DONE

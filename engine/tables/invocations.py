@@ -296,13 +296,25 @@ class Cancellation(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_awaited: bool = False
 
 
+class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A change of an invocation's pinned deployment, after journal entry ``after_index``.
+
+    ``is_requested`` is true if an operator resumed the invocation on the other deployment.
+    """
+
+    from_deployment: str
+    at_ms: int
+    after_index: int
+    is_requested: bool
+
+
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Progress of an invocation that has started.
 
     ``journal_length`` counts all entries, while ``command_count`` counts only commands, including
     the input. ``modified_at_ms`` changes when entries are stored, and when the invocation is
     pinned, suspended or resumed. ``host`` is where all attempts of a sticky invocation run, and is
-    otherwise empty.
+    otherwise empty. ``code_move`` is the latest move to another deployment.
     """
 
     journal_length: int
@@ -315,6 +327,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     steps: RunningSteps | None = None
     host: str = ""
     cancellation: Cancellation | None = None
+    code_move: CodeMove | None = None
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
