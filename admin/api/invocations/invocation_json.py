@@ -7,6 +7,7 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
 from perdure.admin.api.invocations.cancel_reasons import CancelReasonName, cancel_reason_of
+from perdure.admin.api.invocations.code_moves import DeploymentMove, move_of
 from perdure.admin.api.invocations.running_steps import (
     ReportedProgress,
     RunningStep,
@@ -134,6 +135,7 @@ class Invocation(msgspec.Struct, kw_only=True):
     labels: Given[dict[str, str]] = UNSET
     deadline_at: Given[Time] = UNSET
     reason: Given[Reason] = UNSET
+    moved: Given[DeploymentMove] = UNSET
 
 
 class Invocations(msgspec.Struct, kw_only=True):
@@ -237,6 +239,7 @@ def summary(
     )
     if not isinstance(row, Scheduled | Inboxed):
         _add_progress(invocation, row.progress)
+        invocation.moved = move_of(row.progress, session)
     if isinstance(row, Invoked) and session is not None:
         _add_session(invocation, session)
     elif last_event is not None and last_event.failure is not None:
