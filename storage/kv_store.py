@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import lmdb
 
@@ -41,6 +41,8 @@ _META_PAGES = 2
 # Readers that snapshots must leave free: for the store itself, for backups, and for transactions
 # that the library keeps open.
 _READERS_RESERVED = 8
+
+T = TypeVar("T")
 
 
 class MapFull(Exception):
@@ -91,6 +93,13 @@ class KeyValueStore(Protocol):
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the value of a key, as of the last ``refresh``."""
+        ...
+
+    def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
+        """Passes the value of a key to ``read`` without copying it, and returns the result.
+
+        The view is valid only during that call. It may show a commit before its ``refresh``.
+        """
         ...
 
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -180,6 +189,12 @@ class LmdbStore:
 
     def get(self, key: bytes) -> bytes | None:
         return self._reader.get(key)
+
+    def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
+        # The lock keeps the map from growing and the file from being replaced.
+        with self._snapshots_lock, self._env.begin(buffers=True) as txn:
+            value = txn.get(key)
+            return None if value is None else read(value)
 
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
         with self._reader.cursor() as cursor:

@@ -6,14 +6,16 @@ these.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import NamedTuple, TypeVar
 
 from perdure.core.ids import PartitionId
 from perdure.storage.disk import Disk, File
 from perdure.storage.kv_store import KeyValueStore, Snapshot
 
 _FREE_BYTES = 1 << 40  # the memory of the machine is the limit
+
+T = TypeVar("T")
 
 
 class MemoryFile:
@@ -144,6 +146,10 @@ class MemoryStore:
 
     def get(self, key: bytes) -> bytes | None:
         return self._visible.values.get(key)
+
+    def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
+        value = self.get(key)
+        return None if value is None else read(memoryview(value))
 
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
         values, keys = self._visible

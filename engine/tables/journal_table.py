@@ -14,12 +14,15 @@ The partition key keeps the chunks of an object together, so a flush changes few
 """
 
 from collections.abc import Callable
+from typing import TypeVar
+
+import msgspec
 
 from perdure.core.invariant import InvariantViolation
 from perdure.engine.commands.apply_version import CHUNKED_STATE
 from perdure.engine.tables.chunking import children_of, is_leaf, join_value, split_value
 from perdure.engine.tables.journal import Entry
-from perdure.engine.tables.keys import PARTITION_KEY_BYTES
+from perdure.engine.tables.keys import PARTITION_KEY_BYTES, index_suffix
 from perdure.engine.tables.table_rows import Groups, Layers, Rows, TableId
 from perdure.proto.frames import MessageType
 
@@ -36,6 +39,15 @@ _CHUNKED_TYPES = frozenset(
         MessageType.SET_STATE_COMMAND,
     }
 )
+
+T = TypeVar("T")
+
+
+class _EntryView(msgspec.Struct, array_like=True):
+    """The first fields of an encoded ``Entry``, whose payload isn't copied."""
+
+    type: int
+    payload: memoryview
 
 
 class JournalTable:
@@ -55,6 +67,19 @@ class JournalTable:
         if entry is None or entry.root is None:
             return entry
         return restore_entry(invocation, entry, self._chunks.get)
+
+    def peek_input(self, invocation: bytes, read: Callable[[memoryview], T]) -> T | None:
+        """Passes the payload of a journal's first entry to ``read``, without copying it.
+
+        The view is valid only during that call. Returns None if there is no journal.
+        """
+
+        def read_row(row: Entry | memoryview) -> T:
+            if isinstance(row, Entry):
+                return read(memoryview(row.payload))
+            return read(msgspec.msgpack.decode(row, type=_EntryView).payload)
+
+        return self._entries.peek(invocation, index_suffix(0), read_row)
 
     def scan(self, invocation: bytes) -> list[tuple[bytes, Entry]]:
         """Returns all entries of a journal in order."""

@@ -16,6 +16,7 @@ from perdure.engine.tables.memtable import MISSING, ROW_OVERHEAD_BYTES, Group, M
 from perdure.storage.kv_store import KeyValueStore
 
 V = TypeVar("V")
+T = TypeVar("T")
 
 
 class TableId(IntEnum):
@@ -268,6 +269,18 @@ class Groups(Generic[V]):
             memtable = self._store.frozen if memtable is self._store.active else None
         raw = self._store.kv_store.get(self._prefix + self._encode_key(group) + suffix)
         return None if raw is None else self._decode(raw)
+
+    def peek(self, group: bytes, suffix: bytes, read: Callable[[V | memoryview], T]) -> T | None:
+        """Passes a row to ``read``, or a view of its encoding if it is only in LMDB.
+
+        Unlike ``get``, this never copies a large row. The view is valid only during the call.
+        """
+        for memtable in (self._store.active, self._store.frozen):
+            rows = None if memtable is None else memtable.groups[self._table].get(group)
+            if rows is not None and (rows.cleared or suffix in rows.rows):
+                row = self.get(group, suffix)
+                return None if row is None else read(row)
+        return self._store.kv_store.peek(self._prefix + self._encode_key(group) + suffix, read)
 
     def put(self, group: bytes, suffix: bytes, row: V, payload_bytes: int = 0) -> None:
         """Writes a row. ``payload_bytes`` is the size of its large fields."""
