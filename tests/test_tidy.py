@@ -90,6 +90,7 @@ PURE = (
     "admin/api/openapi/admin_document.py",
     "admin/api/openapi/schema_names.py",
     "admin/api/invocations/cancel_reasons.py",
+    "admin/api/invocations/code_moves.py",
     "admin/api/invocations/invocation_json.py",
     "admin/api/http/audit_target.py",
     "admin/api/openapi/service_document.py",

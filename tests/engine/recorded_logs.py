@@ -19,6 +19,7 @@ from tests.engine import (
     test_cancellation,
     test_chunked_state,
     test_coalescing,
+    test_code_moves,
     test_deadlines,
     test_erasure,
     test_hooks,
@@ -52,6 +53,7 @@ _SEEDS = 3
 """So many histories are recorded of each test that plays random ones."""
 _MODULES = (
     test_cancellation,
+    test_code_moves,
     test_chunked_state,
     test_reruns,
     test_deadlines,
