@@ -19,9 +19,17 @@ from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.core.ids import InvocationId, format_invocation_id, parse_invocation_id
 from perdure.core.labels import parse_labels
 from perdure.core.limits import LABELS_MAX
+from perdure.core.status_words import SYNONYMS, resolve_synonyms
 from perdure.engine.outcomes import OUTCOME_NAMES, guess_outcome, outcome_of
 from perdure.engine.tables import invocations
-from perdure.engine.tables.invocations import Completed, Failure, Inboxed, Invoked, Scheduled
+from perdure.engine.tables.invocations import (
+    FROM_SERVICES,
+    Completed,
+    Failure,
+    Inboxed,
+    Invoked,
+    Scheduled,
+)
 from perdure.engine.tables.streams import STREAMS_SERVICE as STREAMS
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
@@ -31,6 +39,7 @@ from perdure.node.streams.subscription_names import SERVICE as SUBSCRIPTIONS
 _ATTENTION_STATUSES = frozenset({"paused", "backing-off", "ready", "pending"})
 _FAILURES_MIN = 3
 _WAIT_MS = 600_000
+_STATUS_CHOICES = ", ".join((*STATUSES, *SYNONYMS, *ALIASES))
 
 
 class Filter(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,6 +63,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     not_handlers: frozenset[str] = frozenset()
     deployment: str | None = None
     caller: InvocationId | None = None
+    hides_children: bool = False
     error: str | None = None
     created_after_ms: int | None = None
     created_before_ms: int | None = None
@@ -78,6 +88,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and target.service not in self.not_services
             and target.handler not in self.not_handlers
             and (self.caller is None or row.spec.source.invocation == self.caller)
+            and not (self.hides_children and row.spec.source.kind in FROM_SERVICES)
             and (self.outcomes is None or self._may_match_outcome(row))
             and (self.error is None or _may_have_failed(row))
             and (self.created_after_ms is None or created_at_ms >= self.created_after_ms)
@@ -116,6 +127,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             and (
                 self.caller is None or invocation.invoked_by_id == format_invocation_id(self.caller)
             )
+            and not (self.hides_children and invocation.invoked_by == "service")
             and (not self.needs_completion or self._admits_completion(_completed_at_ms(invocation)))
             and self.labels.issubset((invocation.labels or {}).items())
             and invocation.service not in self.not_services
@@ -215,10 +227,10 @@ def _error_text(invocation: Invocation) -> str:
 
 
 def _parse_statuses(text: str) -> frozenset[str]:
-    names = _parse_names(text.lower())
+    names = resolve_synonyms(_parse_names(text.lower()))
     statuses = frozenset(shown for name in names for shown in ALIASES.get(name, (name,)))
     if unknown := statuses - set(STATUSES):
-        raise ValueError(f"{min(unknown)!r}: expected {', '.join((*STATUSES, *ALIASES))}")
+        raise ValueError(f"{min(unknown)!r}: expected {_STATUS_CHOICES}")
     return statuses
 
 
@@ -250,7 +262,7 @@ STATUS: Parameter[frozenset[str] | None] = Parameter(
     "status",
     {
         "type": "string",
-        "description": f"Comma-separated statuses: {', '.join((*STATUSES, *ALIASES))}.",
+        "description": f"Comma-separated statuses: {_STATUS_CHOICES}.",
     },
     _parse_statuses,
     None,
@@ -302,10 +314,17 @@ ATTENTION = parameters.flag(
     "Return only invocations that are paused, have failed three times, or have waited ten minutes "
     "to start.",
 )
+CHILDREN = parameters.choice(
+    "children",
+    "Use `hide` to omit invocations that another invocation called or sent.",
+    ("show", "hide"),
+    "show",
+)
 
 FILTERS = (
     *(STATUS, RESULT, SERVICE, HANDLER, KEY, NOT_SERVICE, NOT_HANDLER, DEPLOYMENT, CALLER, ERROR),
     *(CREATED_AFTER, CREATED_BEFORE, COMPLETED_AFTER, COMPLETED_BEFORE, ATTENTION, LABEL),
+    CHILDREN,
 )
 
 
@@ -330,6 +349,7 @@ def filter_of(request: Request, now_ms: int) -> Filter:
         not_handlers=request.get(NOT_HANDLER),
         deployment=request.get(DEPLOYMENT),
         caller=request.get(CALLER),
+        hides_children=request.get(CHILDREN) == "hide",
         error=error.lower() if error is not None else None,
         created_after_ms=request.get(CREATED_AFTER),
         created_before_ms=request.get(CREATED_BEFORE),
@@ -338,6 +358,14 @@ def filter_of(request: Request, now_ms: int) -> Filter:
         attention_before_ms=now_ms - _WAIT_MS if needs_attention else None,
         viewer=limited_viewer(request.caller),
     )
+
+
+def forwarded_query(request: Request) -> dict[str, str]:
+    """Returns the query of a request with statuses that leaders of older releases accept."""
+    query = dict(request.query)
+    if statuses := request.get(STATUS):
+        query[STATUS.name] = ",".join(sorted(statuses))
+    return query
 
 
 def is_timer(row: invocations.Invocation) -> bool:

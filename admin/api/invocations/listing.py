@@ -29,7 +29,13 @@ from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.http.table_scan import Position, behind, scan, store_of
 from perdure.admin.api.invocations import invocation_json
-from perdure.admin.api.invocations.filters import FILTERS, Filter, filter_of, is_visible
+from perdure.admin.api.invocations.filters import (
+    FILTERS,
+    Filter,
+    filter_of,
+    forwarded_query,
+    is_visible,
+)
 from perdure.admin.api.invocations.index_merge import (
     START_SORT_KEY,
     Index,
@@ -168,7 +174,8 @@ async def _list_newest(context: Context, request: Request, criteria: Filter) -> 
             encoded = EncodedRows(count, len(sources))
             return await _read_run(context, criteria, (local, before), encoded, deadline, is_brief)
         (partition,) = sources[source]
-        query = {**request.query, "order": _NEWEST, "cursor": before.hex(), "limit": str(count)}
+        query = forwarded_query(request)
+        query.update(order=_NEWEST, cursor=before.hex(), limit=str(count))
         try:
             page = await context.forwarder.get_part(
                 partition, _LISTED_AT, query, wait_for_leader=not is_partial, viewer=criteria.viewer
@@ -373,7 +380,8 @@ async def _list_parts(
     """Makes a page of partitions that several nodes lead, one after the other."""
     limit = request.get(LIMIT)
     matches: list[object] = []
-    query = {name: text for name, text in request.query.items() if name not in ("limit", "order")}
+    query = forwarded_query(request)
+    query.pop("order", None)
     for partition in partitions:
         parameters = {**query, "limit": str(limit - len(matches))}
         page = await context.forwarder.get_part(

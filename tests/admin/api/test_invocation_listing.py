@@ -290,3 +290,15 @@ def test_objects_that_wait_for_each_other_are_named(server: RunningNode) -> None
         )
     server.admin("PATCH", f"/invocations/{holders[0]}/kill")
     server.wait_status(holders[1], "completed")
+
+
+def test_hidden_children_are_neither_listed_nor_changed(server: RunningNode) -> None:
+    parent = server.send("/Probe/ask/send", "x", **{"x-perdure-labels": "family=hidden"})
+    server.wait_status(parent, "completed")
+    query = "label=family=hidden&limit=1"
+    wait_for(lambda: len(pages(server, f"{query}&status=completed")), lambda count: count == 3)
+    assert [row["id"] for row in pages(server, f"{query}&children=hide")] == [parent]
+    job = {"verb": "purge", "filter": {"label": "family=hidden", "children": "hide"}}
+    assert server.admin("POST", "/perdure/jobs", job).json()["total"] == 1
+    left = wait_for(lambda: pages(server, query), lambda rows: len(rows) == 2)
+    assert {row["invoked_by_id"] for row in left} == {parent}

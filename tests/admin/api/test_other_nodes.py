@@ -14,6 +14,7 @@ from perdure.admin.api.http.requests import Request, error_response
 from perdure.admin.api.invocations import explanation
 from perdure.admin.api.invocations.awaited import AwaitedStep
 from perdure.admin.api.invocations.explanation import Why
+from perdure.admin.api.invocations.input_previews import preview_inputs
 from perdure.admin.api.invocations.listing import list_invocations, look_up_invocations
 from perdure.admin.api.invocations.status_reason import Reason
 from perdure.admin.api.invocations.wait_graph import Link
@@ -109,6 +110,43 @@ def test_other_leaders_hide_schedules_that_a_caller_may_not_see() -> None:
         asyncio.run(list_schedules(context, msgspec.structs.replace(request(), caller=caller)))
         assert viewers == [asked] * COUNT  # None: for a caller that may see all
         viewers.clear()
+
+
+@pytest.mark.parametrize("order", ["none", "newest"])
+def test_children_are_hidden_although_the_leader_ignores_the_filter(order: str) -> None:
+    def respond(asked: ForwardRequest) -> Document:
+        rows = [row(0, 9, invoked_by="service"), row(0, 8), row(0, 7, invoked_by="schedule")]
+        return {"invocations": rows if asked.partition == 0 else []}
+
+    listed = page(node(respond), request(order=order, children="hide"))["invocations"]
+    assert [each["invoked_by"] for each in listed] == ["ingress", "schedule"]
+
+
+def test_other_leaders_receive_status_names_instead_of_displayed_words() -> None:
+    async def get_part(partition: int, path: str, query: Any, **_: object) -> Document:
+        assert query["status"] == "backing-off,pending,ready"
+        return {"invocations": []}
+
+    context = node(without_leader)
+    context.forwarder.get_part = get_part
+    assert page(context, request(status="Failing,queued")) == {"invocations": []}
+
+
+def test_other_leaders_preview_inputs_with_the_permissions_of_the_caller() -> None:
+    caller = Caller("key/a", [make_grant("viewer"), make_grant(None, ["read"], ["Shop"])])
+    ids = [row(partition, 10)["id"] for partition in (0, 2)]
+
+    async def get_part(partition: int, path: str, query: Any, **options: object) -> Document:
+        assert options["viewer"] is caller
+        if partition == 2:
+            raise NotImplementedHere("its release doesn't support this request")
+        return {"previews": {query["ids"]: {"kind": "binary", "size": 3}}, "missing": []}
+
+    context = node(without_leader)
+    context.forwarder.get_part = get_part
+    asked = msgspec.structs.replace(request(ids=",".join(ids)), caller=caller)
+    response = asyncio.run(preview_inputs(context, asked))
+    assert ([*response.previews], response.missing) == ([ids[0]], [2])
 
 
 @pytest.mark.parametrize(

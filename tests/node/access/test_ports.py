@@ -267,6 +267,8 @@ def test_limited_callers_see_only_their_objects(closed_node: RunningNode) -> Non
     looked_up = {"ids": [own, other]}
     rows = _admin(closed_node, "limited", "POST", "/perdure/invocations/lookup", looked_up).json()
     assert [row["id"] for row in rows["invocations"]] == [own]
+    previews = _admin(closed_node, "limited", "GET", f"/perdure/input-previews?ids={own},{other}")
+    assert other not in previews.body.decode()
     listed = _admin(closed_node, "limited", "GET", "/services").json()["services"]
     assert listed == []  # the key is for some objects of a service, not for the whole of it
 
