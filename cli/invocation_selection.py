@@ -12,6 +12,7 @@ from perdure.cli.options import CliContext, confirm, identifier
 from perdure.cli.output import print_error, print_message
 from perdure.core.labels import check_label, format_labels, parse_labels
 from perdure.core.limits import BATCH_INVOCATIONS_MAX
+from perdure.core.status_words import SYNONYMS, resolve_synonyms
 
 # The statuses of the admin API. "inboxed" and "invoked" each include several others.
 STATUSES = (
@@ -25,6 +26,7 @@ STATUSES = (
     "completed",
     "inboxed",
     "invoked",
+    *SYNONYMS,
 )
 # How a completed invocation has ended. The admin API has a separate filter for these.
 OUTCOMES = ("succeeded", "failed", "cancelled", "killed")
@@ -85,6 +87,8 @@ def matching_rows(page: Document, query: dict[str, str]) -> list[Document]:
     for row in rows:
         if not wanted <= cast(dict[str, str], row.get("labels", {})).items():
             raise click.ClickException("--label requires a node of perdure 0.6 or later")
+    if query.get("children") == "hide":  # older nodes ignore this filter
+        return [row for row in rows if row.get("invoked_by") != "service"]
     return rows
 
 
@@ -117,9 +121,9 @@ def selection_options(command: Callable[..., None]) -> Callable[..., None]:
         label_option,
         click.option(
             "--status",
-            type=click.Choice(STATUSES, case_sensitive=False),
+            type=click.Choice((*STATUSES, *OUTCOMES), case_sensitive=False),
             multiple=True,
-            help="Select invocations with this status. May be repeated.",
+            help="Select invocations with this status or outcome. May be repeated.",
         ),
         click.option(
             "--key", metavar="KEY", help="Select invocations with this object or workflow key."
@@ -151,7 +155,7 @@ def filters(
     outcomes = [each for each in status if each in OUTCOMES]
     if outcomes and len(outcomes) < len(status):
         raise click.UsageError(f"--status {outcomes[0]} can only be combined with other outcomes")
-    return {**query, "result" if outcomes else "status": ",".join(status)}
+    return {**query, "result" if outcomes else "status": ",".join(resolve_synonyms(status))}
 
 
 def make_selection(

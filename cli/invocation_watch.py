@@ -9,6 +9,14 @@ import click
 
 from perdure.cli.admin_client import Document, path_to
 from perdure.cli.errors import AdminApiError
+from perdure.cli.invocation_text import (
+    awaited_text,
+    event_word,
+    field_text,
+    name_completions,
+    status_word,
+    step_duration,
+)
 from perdure.cli.invocation_timeline import Step, Timeline, time_ms
 from perdure.cli.options import CliContext, admin_options, identifier
 from perdure.cli.output import plain
@@ -69,7 +77,7 @@ def _follow(context: CliContext, invocation_id: str, timeline: Timeline, interva
             if context.as_json:
                 click.echo(json.dumps(change, ensure_ascii=False))
             else:
-                click.echo(describe(change))
+                click.echo(describe(change, timeline))
         if timeline.is_over:
             return
         if "next_from" not in timeline.state:
@@ -114,16 +122,16 @@ def wait(seconds: float) -> None:
     threading.Event().wait(seconds)
 
 
-def describe(change: Document) -> str:
-    """Formats a change as one line."""
+def describe(change: Document, timeline: Timeline) -> str:
+    """Formats a change of a timeline as one line."""
     at = change.get("appended_at") or change.get("at") or change.get("completed_at") or ""
     match change["change"]:
         case "step":
             words = [f"#{change['index']}", str(change["type"]), _details(change)]
         case "event":
-            words = [str(change["event"]), _failure(change.get("failure"))]
+            words = [event_word(change), _failure(change.get("failure"))]
         case "state":
-            words = [f"is {change['status']}", *_facts(change)]
+            words = [f"is {status_word(change)}", *_facts(change, timeline)]
         case "ended":
             words = ["ended:", _outcome(change)]
         case _:
@@ -138,7 +146,7 @@ def render(timeline: Timeline, now_ms: int, height: int) -> "Group":
 
     state = timeline.state
     head = Text(plain(state.get("target")), style="bold")
-    head.append(f"  {plain(state.get('status'))}", style=_style(timeline))
+    head.append(f"  {plain(status_word(state))}", style=_style(timeline))
     lines = [head, Text(plain(state.get("id")), style="dim")]
     lines += [Text(text) for text in _status_lines(timeline, now_ms)]
     events = timeline.events[-_EVENTS_SHOWN:]
@@ -149,7 +157,7 @@ def render(timeline: Timeline, now_ms: int, height: int) -> "Group":
     steps = _steps(timeline.steps[hidden:], now_ms)
     tail = [
         Text(
-            f"{plain(event.get('at'))}  {plain(event.get('event'))}  "
+            f"{plain(event.get('at'))}  {plain(event_word(event))}  "
             f"{plain(_failure(event.get('failure')))}".rstrip(),
             style="yellow",
             no_wrap=True,
@@ -172,9 +180,9 @@ def _steps(steps: list[Step], now_ms: int) -> "Table":
         else:
             mark, style = _MARKS[step.is_waiting], "yellow" if step.is_waiting else "green"
         if step.is_waiting:
-            took = format_duration(_since(str(entry["appended_at"]), now_ms))
+            took = step_duration(_since(str(entry["appended_at"]), now_ms))
         else:
-            took = format_duration(step.took_ms) if step.took_ms is not None else ""
+            took = step_duration(step.took_ms) if step.took_ms is not None else ""
         what = " ".join(text for text in (_details(entry), _failure(step.failure)) if text)
         table.add_row(
             Text(mark, style=style),
@@ -193,7 +201,7 @@ def _status_lines(timeline: Timeline, now_ms: int) -> list[str]:
     lines: list[str] = []
     if timeline.is_over:
         lines.append(_outcome(state))
-    elif facts := _facts(state):
+    elif facts := _facts(state, timeline):
         lines.append(", ".join(facts))
     if "next_retry_at" in state:
         left = max(time_ms(str(state["next_retry_at"])) - now_ms, 0)
@@ -205,7 +213,7 @@ def _status_lines(timeline: Timeline, now_ms: int) -> list[str]:
     return [plain(line) for line in lines]
 
 
-def _facts(state: Document) -> list[str]:
+def _facts(state: Document, timeline: Timeline) -> list[str]:
     facts: list[str] = []
     if state.get("is_pausing"):
         facts.append("pausing")
@@ -215,31 +223,22 @@ def _facts(state: Document) -> list[str]:
         facts.append(f"attempt {state['attempt_count']}")
     if state.get("deployment"):
         facts.append(f"on {state['deployment']}")
+    if state.get("moved"):
+        facts.append("moved to new code")
     if state.get("retry_count"):
         facts.append(f"{state['retry_count']} retries")
     if state.get("awaiting") is not None:
-        facts.append(f"waiting for {_waits_for(state['awaiting'])}")
+        completions = name_completions(step.entry for step in timeline.steps)
+        awaited = awaited_text(cast(Document, state["awaiting"]), completions)
+        facts.append(f"waiting for {plain(awaited)}")
     return facts
-
-
-def _waits_for(value: object) -> str:
-    if not isinstance(value, dict):
-        return plain(value)
-    future = cast(dict[str, list[object]], value)
-    leaves = [
-        *(f"completion {number}" for number in future.get("completions", [])),
-        *(f"signal {index}" for index in future.get("signals", [])),
-        *(f"signal {name}" for name in future.get("signal_names", [])),
-        *(f"({_waits_for(nested)})" for nested in future.get("nested", [])),
-    ]
-    return ", ".join(plain(leaf) for leaf in leaves)
 
 
 def _details(entry: Document) -> str:
     facts = [plain(entry["name"])] if entry.get("name") else []
     for name, value in entry.items():
         if _is_detail(name):
-            facts.append(f"{name.replace('_', ' ')} {plain(value)}")
+            facts.append(field_text(name, value))
     return ", ".join(facts)
 
 
@@ -258,9 +257,9 @@ def _failure(value: object) -> str:
 def _outcome(state: Document) -> str:
     value = state.get("result")
     result = cast(Document, value) if isinstance(value, dict) else {}
-    if result.get("kind") == "success":
-        return "success"
-    outcome = result.get("outcome", "failed")  # older nodes don't report it
+    outcome = status_word(state)
+    if outcome == "succeeded":
+        return outcome
     if outcome == "failed":
         return f"failed {_failure(result)}"
     return f"{outcome}{_cancel_reason(state)}"
@@ -271,8 +270,8 @@ def _cancel_reason(state: Document) -> str:
 
 
 def _style(timeline: Timeline) -> str:
-    styles = {"completed": "green", "paused": "red", "backing-off": "yellow"}
-    return styles.get(str(timeline.state.get("status")), "cyan")
+    styles = {"succeeded": "green", "failed": "red", "paused": "red", "failing": "yellow"}
+    return styles.get(status_word(timeline.state), "cyan")
 
 
 def _since(moment: str, now_ms: int) -> int:

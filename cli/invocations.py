@@ -20,6 +20,15 @@ from perdure.cli.invocation_selection import (
     matching_rows,
     selection_options,
 )
+from perdure.cli.invocation_text import (
+    awaited_text,
+    event_word,
+    field_text,
+    move_text,
+    name_completions,
+    status_word,
+    value_text,
+)
 from perdure.cli.invocation_watch import watch
 from perdure.cli.node_release import check_release
 from perdure.cli.options import (
@@ -106,6 +115,9 @@ class SelectionOptions(TypedDict):
 )
 @label_option
 @click.option(
+    "--hide-children", is_flag=True, help="Omit invocations that another invocation started."
+)
+@click.option(
     "--limit",
     type=click.IntRange(1, _LIMIT_MAX),
     default=_LIMIT,
@@ -120,10 +132,13 @@ def list_(
     key: str | None,
     status: tuple[str, ...],
     label: tuple[str, ...],
+    hide_children: bool,
     limit: int,
 ) -> None:
     """List invocations, newest first."""
     query = {**filters(service, handler, key, status, label), "order": "newest"}
+    if hide_children:
+        query["children"] = "hide"
     rows: list[Document] = []
     document: Document = {}
     while len(rows) < limit:
@@ -143,7 +158,7 @@ def list_(
                     row.get("target"),
                     _status(row),
                     row.get("created_at"),
-                    _note(row),
+                    _note_with_move(row),
                 ]
                 for row in rows
             ),
@@ -201,9 +216,13 @@ def _show(document: Document) -> None:
     why = document.get("why")
     sentence = cast(Document, why).get("sentence") if isinstance(why, dict) else None
     hidden = ("journal", "events", "next_from", "reason", "why")
-    facts = [_fact(name, value) for name, value in document.items() if name not in hidden]
-    emit_facts([("why", sentence), *facts])
     journal = rows_of(document, "journal")
+    completions = name_completions(journal)
+    fields = {**document, "status": status_word(document)}
+    if "awaiting" in fields:
+        fields["awaiting"] = awaited_text(cast(Document, fields["awaiting"]), completions)
+    facts = [_fact(name, value) for name, value in fields.items() if name not in hidden]
+    emit_facts([("why", sentence), *facts])
     if journal:
         click.echo()
         emit_table(
@@ -217,11 +236,17 @@ def _show(document: Document) -> None:
             events,
             {
                 "AT": "at",
-                "EVENT": "event",
+                "EVENT": event_word,
                 "AFTER ENTRY": "after_index",
-                "WHY": lambda event: _text(event.get("failure") or event.get("awaiting")),
+                "WHY": lambda event: _event_cause(event, completions),
             },
         )
+
+
+def _event_cause(event: Document, completions: dict[int, str]) -> object:
+    if "awaiting" in event:
+        return f"waiting for {awaited_text(cast(Document, event['awaiting']), completions)}"
+    return _text(event.get("failure"))
 
 
 def _fact(name: str, value: object) -> tuple[str, object]:
@@ -230,6 +255,10 @@ def _fact(name: str, value: object) -> tuple[str, object]:
         return words.removesuffix(" ms"), format_duration(value)
     if name == "labels":
         return words, ", ".join(f"{key}={text}" for key, text in cast(Document, value).items())
+    if name == "moved":
+        return "moved to new code", move_text(cast(Document, value))
+    if name == "result" and "message" not in cast(Document, value):
+        return words, None  # the status already shows the outcome
     if name == "running_step":
         return words, _running_step(cast(Document, value))
     if name == "step_progress":
@@ -258,8 +287,13 @@ def _running_step(step: Document) -> str:
 
 
 def _status(row: Document) -> str:
-    status = str(row.get("status"))
+    status = status_word(row)
     return f"{status}, cancelling" if row.get("is_cancelling") else status
+
+
+def _note_with_move(row: Document) -> str:
+    # It comes first, because long notes are truncated.
+    return "; ".join(filter(None, ("moved to new code" if "moved" in row else "", _note(row))))
 
 
 def _note(row: Document) -> str:
@@ -289,12 +323,12 @@ def _note_without_reason(row: Document) -> str:
 
 
 def _text(value: object) -> object:
-    """Formats a failure as one line, and returns any other value unchanged."""
-    if not isinstance(value, dict):
+    """Formats a failure or another structure as one line, and returns a scalar unchanged."""
+    if not isinstance(value, dict | list):
         return value
+    if not isinstance(value, dict) or "message" not in value:
+        return value_text(value)
     failure = cast(Document, value)
-    if "message" not in failure:
-        return failure.get("kind", failure) if len(failure) == 1 else failure
     code = failure.get("error_code") or failure.get("code")
     where = " ".join(
         str(failure[name])
@@ -307,7 +341,7 @@ def _text(value: object) -> object:
 def _rest(entry: Document) -> str:
     known = (*_ENTRY_COLUMNS, "is_command")
     return ", ".join(
-        f"{name.replace('_', ' ')} {plain(_text(value))}"
+        field_text(name, _text(value) if name == "failure" else value)
         for name, value in entry.items()
         if name not in known
     )
@@ -381,14 +415,14 @@ def pause(context: CliContext, yes: bool, **chosen: Unpack[SelectionOptions]) ->
     "--deployment",
     metavar="latest|keep|ID",
     help="Resume on this deployment, whose code must be compatible with the journal. If an "
-    "invocation is backing off, pause it first.",
+    "invocation is failing, pause it first.",
 )
 @confirm_option
 @admin_options
 def resume(
     context: CliContext, deployment: str | None, yes: bool, **chosen: Unpack[SelectionOptions]
 ) -> None:
-    """Resume paused invocations, or immediately retry invocations that are backing off."""
+    """Resume paused invocations, or immediately retry invocations that are failing."""
     selection = make_selection(**chosen)
     if selection.is_filter:
         extra: Document = {"deployment": deployment} if deployment else {}

@@ -42,7 +42,7 @@ def test_each_change_is_reported_once() -> None:
     changes = timeline.update(asleep)
     assert kinds(changes) == ["event", "state"]
     assert timeline.update(asleep) == []
-    assert describe(changes[1]) == "is suspended waiting for completion 2"
+    assert describe(changes[1], timeline) == "is suspended waiting for Call Till/add (entry 1)"
     assert not timeline.is_over
 
 
@@ -71,17 +71,17 @@ def test_end_is_reported_after_last_entry() -> None:
     assert not timeline.is_over
     changes = timeline.update(look("completed", entry(1, "Output"), **whole))
     assert kinds(changes) == ["step", "state", "ended"]
-    assert describe(changes[2]) == "2026-01-02T03:04:09.000Z ended: failed [409] killed"
+    assert describe(changes[2], timeline) == "2026-01-02T03:04:09.000Z ended: killed"
     assert timeline.is_over
 
 
 def test_end_shows_the_stored_outcome() -> None:
     result: Document = {"kind": "failure", "code": 409, "message": "canceled"}
     failed: Document = {"change": "ended", "result": {**result, "outcome": "failed"}}
-    assert describe(failed).endswith("ended: failed [409] canceled")
+    assert describe(failed, Timeline()).endswith("ended: failed [409] canceled")
     cancelled = {**result, "outcome": "cancelled"}
     changes = Timeline().update(look("completed", result=cancelled, cancel_reason="deadline"))
-    assert describe(changes[-1]).endswith("ended: cancelled (deadline)")
+    assert describe(changes[-1], Timeline()).endswith("ended: cancelled (deadline)")
 
 
 def test_end_without_retention() -> None:
@@ -115,13 +115,13 @@ def test_screen_shows_steps_and_events() -> None:
     timeline.update(look("backing-off", entry(0, "Input"), sleep, **retrying))
     text = screen(timeline)
     for words in (
-        "Shop/sell  backing-off",
+        "Shop/sell  failing",
         "pausing, cancelling, attempt 3, 2 retries",
         "next attempt in 3s 500ms",
         "[RT0007] no",
         "wake up at 2026-01-02T03:04:09.000Z",
         "8s",
-        "transient_error",
+        "attempt failed",
     ):
         assert words in text
     assert "\x1b[2J" not in text
@@ -135,8 +135,15 @@ def test_long_failure_leaves_room_for_steps() -> None:
     timeline.update(look("backing-off", run, last_failure=failure, events=[event] * 3))
     timeline.update(look("backing-off", entry(0, "Input"), run, last_failure=failure))
     text = screen(timeline)
-    assert "transient_error" in text and "Run" in text
+    assert "attempt failed" in text and "Run" in text
     assert len(text.splitlines()) <= 10
+
+
+def test_short_step_takes_less_than_a_millisecond() -> None:
+    timeline = Timeline()
+    done = entry(1, "RunCompletion", completion_ids=[1], appended_at=AT.format(0))
+    timeline.update(look("running", entry(0, "Run", completion_ids=[1]), done))
+    assert "<1ms" in screen(timeline)
 
 
 def test_screen_shows_latest_steps() -> None:

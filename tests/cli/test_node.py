@@ -214,7 +214,7 @@ def test_list_and_describe_invocations(shop: Shop) -> None:
     shop.wait_status(refused, "completed")
     rows = {row[0]: row[1:] for row in shop.type("invocations", "list").table}
     assert list(rows)[1:3] == [refused, done]  # newest first
-    assert rows[done][:2] == ["Greeter/greet", "completed"]
+    assert rows[done][:2] == ["Greeter/greet", "succeeded"]
     assert rows[refused][-1] == "failed: [409] out of stock"
     narrow = shop.type("invocations", "list", "--handler", "refuse", "--json").json["invocations"]
     assert {row["handler"] for row in narrow} == {"refuse"}
@@ -264,7 +264,7 @@ def test_pause_and_resume(shop: Shop) -> None:
     assert stumbling in listed.out
     assert "out of order" in listed.out
     shown = shop.type("invocations", "describe", stumbling)
-    assert "transient_error" in shown.out
+    assert "attempt failed" in shown.out
     assert shop.type("invocations", "resume", stumbling).code == 0
     assert shop.type("invocations", "kill", stumbling, "--yes").code == 0
     shop.wait_status(stumbling, "completed")
@@ -368,7 +368,7 @@ def test_watch_prints_changes_until_end(shop: Shop) -> None:
     assert [line["change"] for line in lines].count("ended") == 1
     again = shop.type("invocations", "watch", selling)
     assert "#1 Sleep think" in again.out
-    assert again.out.splitlines()[-1].endswith("ended: success")
+    assert again.out.splitlines()[-1].endswith("ended: succeeded")
     unknown = shop.type("invocations", "watch", "inv_nonsense")
     assert unknown.code == exit_codes.FAILED
 

@@ -1,0 +1,119 @@
+"""Formats the statuses, waits and other fields of invocations for people."""
+
+from collections.abc import Iterable, Mapping
+from typing import cast
+
+from perdure.cli.admin_client import Document, rows_of
+from perdure.cli.output import plain
+from perdure.core.durations import format_duration
+from perdure.core.status_words import STATUS_WORDS
+
+# A gather may wait for thousands of results.
+_AWAITED_SHOWN = 5
+_CANCEL_SIGNAL = 1
+_CANCELLED_CODE = 409
+# By the numbers of ``engine.tables.futures.Combinator``.
+_ALL = (2, 4)
+_FIRST_SUCCESS = 3
+_EVENT_WORDS = {"transient_error": "attempt failed"}
+
+
+def status_word(invocation: Document) -> str:
+    """Returns the word for an invocation's status, or for its outcome if it has completed."""
+    result = invocation.get("result")
+    status = str(invocation.get("status"))
+    if isinstance(result, dict):
+        status = _outcome(cast(Document, result))
+    return STATUS_WORDS.get(status, status)
+
+
+def event_word(event: Document) -> str:
+    """Returns the words for the kind of an event."""
+    kind = str(event.get("event"))
+    return _EVENT_WORDS.get(kind, kind.replace("_", " "))
+
+
+def step_duration(milliseconds: int) -> str:
+    """Formats how long a step took. Journals record whole milliseconds."""
+    return format_duration(milliseconds) if milliseconds > 0 else "<1ms"
+
+
+def move_text(move: Document) -> str:
+    """Describes a move to another deployment."""
+    cause = "when it was resumed" if move["cause"] == "resume" else "automatically"
+    return (
+        f"from {move['from_deployment']} to {move['to_deployment']} {cause}, "
+        f"at {move['at']}, after entry {move['after_index']}"
+    )
+
+
+def name_completions(journal: Iterable[Document]) -> dict[int, str]:
+    """Returns a description of the command that each completion belongs to."""
+    names: dict[int, str] = {}
+    for entry in journal:
+        if entry.get("is_command"):
+            subject = entry.get("target") or entry.get("name") or entry.get("key")
+            words = f"{entry['type']} {subject}" if subject else str(entry["type"])
+            for number in cast(list[int], entry.get("completion_ids", [])):
+                names[number] = f"{words} (entry {entry['index']})"
+    return names
+
+
+def awaited_text(awaited: Document, completions: Mapping[int, str]) -> str:
+    """Describes what an invocation waits for, given the result of ``name_completions``."""
+    return _describe_node(awaited, completions) or "cancellation"
+
+
+def field_text(name: str, value: object) -> str:
+    """Formats a field with its name, as in ``completion id 3``."""
+    if name.endswith("_ids") and len(cast(list[object], value)) == 1:
+        name = name.removesuffix("s")
+    return f"{name.replace('_', ' ')} {value_text(value)}"
+
+
+def value_text(value: object) -> str:
+    """Formats any value of the admin API as words, including fields of later releases."""
+    if isinstance(value, dict):
+        fields = cast(Document, value).items()
+        return ", ".join(field_text(name, item) for name, item in fields)
+    if isinstance(value, list):
+        items = cast(list[object], value)
+        separator = "; " if any(isinstance(item, dict) for item in items) else " and "
+        return separator.join(map(value_text, items))
+    return plain(value)
+
+
+def _describe_node(node: Document, completions: Mapping[int, str], is_nested: bool = False) -> str:
+    """Describes a tree of results without the cancel signal, which every wait includes."""
+    numbers = cast(list[int], node.get("completions", []))
+    signals = cast(list[int], node.get("signals", []))
+    leaves = [
+        *(completions.get(number, f"completion {number}") for number in numbers),
+        *(f"awakeable (signal {index})" for index in signals if index != _CANCEL_SIGNAL),
+        *(f"signal {name}" for name in cast(list[str], node.get("signal_names", []))),
+    ]
+    nested = rows_of(node, "nested")
+    has_siblings = is_nested or len(leaves) + len(nested) > 1
+    branches = (_describe_node(branch, completions, has_siblings) for branch in nested)
+    parts = [*leaves, *filter(None, branches)]
+    if len(parts) <= 1:
+        return "".join(parts)
+    combinator = node.get("combinator")
+    quantifier = "all of" if combinator in _ALL else "any of"
+    if combinator == _FIRST_SUCCESS:
+        quantifier = "the first success of"
+    rest = f" and {len(parts) - _AWAITED_SHOWN} more" if len(parts) > _AWAITED_SHOWN else ""
+    text = f"{quantifier} {', '.join(parts[:_AWAITED_SHOWN])}{rest}"
+    return f"({text})" if is_nested else text
+
+
+def _outcome(result: Document) -> str:
+    if "outcome" in result:
+        return str(result["outcome"])
+    # Nodes of earlier releases don't report the outcome.
+    if result.get("kind") != "failure":
+        return "succeeded"
+    message = str(result.get("message", "")).lower()
+    if result.get("code") == _CANCELLED_CODE and message.startswith(("canceled", "cancelled")):
+        return "cancelled"
+    return "killed" if message.startswith("killed") else "failed"
