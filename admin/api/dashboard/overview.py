@@ -55,6 +55,7 @@ from perdure.engine.tables.invocations import (
     Invocation,
     Invoked,
     Paused,
+    Queued,
     Scheduled,
     Status,
     Suspended,
@@ -301,11 +302,12 @@ def _inspect(
     failure, since_ms, failed_at_ms = None, 0, 0
     if session is not None and (session.is_backing_off or session.is_incompatible):
         failure, failed_at_ms = session.failure, session.last_start_at_ms
-    if isinstance(row, Invoked | Paused) and row.progress.event_count:
+    is_delayed = isinstance(row, Queued) and status == "backing-off"
+    if isinstance(row, Invoked | Paused | Queued) and row.progress.event_count:
         # Equal failures are recorded once, so the last event is the first of them.
         event = store.events.get(id, index_suffix(row.progress.event_count - 1))
         since_ms = event.appended_at_ms if event is not None else 0
-        if isinstance(row, Paused) and event is not None:
+        if (isinstance(row, Paused) or is_delayed) and event is not None:
             failure, failed_at_ms = event.failure, event.appended_at_ms
     tally.add(
         CountedInvocation(

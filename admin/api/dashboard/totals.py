@@ -3,7 +3,7 @@
 Each partition counts its own invocations, up to a limit, and the totals of all are merged.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import msgspec
 from msgspec import UNSET
@@ -48,6 +48,7 @@ class FailureGroup(msgspec.Struct, kw_only=True):
 
     `paused` counts the paused ones. `example` is the ID of one invocation, and `text` its message.
     `message` has `#` in place of numbers and IDs, and can be passed to the `error` filter.
+    `by_deployment` divides `count` among `deployments`.
     """
 
     service: str
@@ -62,6 +63,7 @@ class FailureGroup(msgspec.Struct, kw_only=True):
     paused: Count = 0
     step: Given[str] = UNSET
     error_code: Given[str] = UNSET
+    by_deployment: dict[str, Count] = {}
 
 
 class KeyQueue(msgspec.Struct, kw_only=True):
@@ -230,7 +232,7 @@ class TotalsAccumulator:
         group.paused += seen.status == "paused"
         group.first_at, group.last_at = min(group.first_at, first_at), max(group.last_at, last_at)
         if seen.deployment is not None:
-            _add_deployments(group, [seen.deployment])
+            _add_deployments(group, {seen.deployment: 1})
 
 
 def _beginning(message: str) -> str:
@@ -278,7 +280,7 @@ def merge(parts: Iterable[Totals]) -> Totals:
                 _add_group(failures[group_key], group)
             else:
                 failures[group_key] = msgspec.structs.replace(
-                    group, deployments=list(group.deployments)
+                    group, deployments=list(group.deployments), by_deployment=_counts_of(group)
                 )
     return Totals(
         statuses=list(statuses.values()),
@@ -305,9 +307,18 @@ def _add_group(known: FailureGroup, other: FailureGroup) -> None:
     known.paused += other.paused
     known.first_at = min(known.first_at, other.first_at)
     known.last_at = max(known.last_at, other.last_at)
-    _add_deployments(known, other.deployments)
+    _add_deployments(known, _counts_of(other))
 
 
-def _add_deployments(group: FailureGroup, ids: Iterable[str]) -> None:
-    fresh = [id for id in ids if id not in group.deployments]
-    group.deployments += fresh[: max(_DEPLOYMENTS_MAX - len(group.deployments), 0)]
+def _counts_of(group: FailureGroup) -> dict[str, int]:
+    """Returns a group's count by deployment. Older leaders report only the total."""
+    total = group.count if len(group.deployments) == 1 else 0
+    return {id: group.by_deployment.get(id, total) for id in group.deployments}
+
+
+def _add_deployments(group: FailureGroup, counts: Mapping[str, int]) -> None:
+    for id, count in counts.items():
+        if id not in group.deployments and len(group.deployments) < _DEPLOYMENTS_MAX:
+            group.deployments.append(id)
+        if id in group.deployments:
+            group.by_deployment[id] = group.by_deployment.get(id, 0) + count

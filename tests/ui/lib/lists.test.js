@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { compare } from "../../../admin/ui/static/lib/comparisons.js";
 import { completions, excluding, formatFilter, parseFilter } from "../../../admin/ui/static/lib/filters.js";
-import { changes, curve, percent, percentile, slowestSteps, spentAt } from "../../../admin/ui/static/lib/history.js";
+import { changes, curve, percent, percentile, slowestSteps, spentAt, trouble } from "../../../admin/ui/static/lib/history.js";
 import { joined } from "../../../admin/ui/static/lib/journal.js";
 import { example } from "../../../admin/ui/static/lib/schemas.js";
 import { pieces, withoutIds } from "../../../admin/ui/static/lib/sentences.js";
@@ -11,6 +11,7 @@ import { statusOf } from "../../../admin/ui/static/lib/statuses.js";
 import { folded, phasesOf, stepsOf } from "../../../admin/ui/static/lib/steps.js";
 import { chart, csv, pageOf } from "../../../admin/ui/static/lib/tables.js";
 import { momentAt, moved, placeOf, seen, stretches, WHOLE, zoomed } from "../../../admin/ui/static/lib/timeline.js";
+import { verdict } from "../../../admin/ui/static/lib/totals.js";
 
 test("a filter is text and parameters at once", () => {
   const text = 'service:Checkout -handler:ping key:"a b" error:"said \\"no\\""';
@@ -163,6 +164,33 @@ test("a new version that fails is compared with the one before", () => {
   assert.deepEqual(changes([latest], [], [group]), []);
   const takenBack = [{ ...former, use: { latest_of: ["Mails"] } }, { ...latest, use: { latest_of: [] } }];
   assert.deepEqual(changes(takenBack, [], [group]), []);
+});
+
+test("a warning about a new version agrees with the rates that it shows", () => {
+  const former = { id: "dp_1", created_at: "2026-01-01T00:00:00Z", services: [{ name: "Mails" }], use: { latest_of: [] } };
+  const latest = { ...former, id: "dp_2", use: { latest_of: ["Mails"] } };
+  const row = (deployment, ended, failed) => ({ service: "Mails", deployment, ended, failed, durations: [], slowest: [] });
+  const group = (counts) => ({ service: "Mails", deployments: Object.keys(counts), by_deployment: counts, count: Object.values(counts).reduce((a, b) => a + b) });
+  const compared = (rows, groups) => changes([former, latest], rows, groups)[0];
+  const fixed = compared([row("dp_2", 15, 1)], [group({ dp_1: 9 })]);
+  assert.deepEqual([trouble(fixed.now), trouble(fixed.before), fixed.isBad], [1 / 15, 1, false]);
+  const outage = compared([row("dp_1", 100, 0)], [group({ dp_1: 2, dp_2: 30 })]);
+  assert.deepEqual([outage.now.failing, outage.before.failing, outage.isBad], [30, 2, false]);
+  assert.equal(compared([row("dp_1", 10, 4), row("dp_2", 10, 10)], []).isBad, true);
+  assert.equal(compared([row("dp_1", 10, 10), row("dp_2", 10, 10)], []).isBad, false);
+});
+
+test("a rounded share is neither none nor all", () => {
+  assert.deepEqual([percent(1, 5000), percent(999, 1000), percent(7, 7)], ["<0.1 %", ">99 %", "100 %"]);
+});
+
+test("the overview's headline agrees with its totals", () => {
+  const headline = (overview) => verdict([], { failures: [], statuses: [], missing: [], ...overview });
+  assert.equal(headline({}), "No problems detected");
+  assert.equal(headline({ statuses: [{ status: "paused", count: 1 }] }), "1 invocation is paused");
+  assert.equal(headline({ statuses: [{ status: "backing-off", count: 2 }] }), "2 invocations are failing");
+  assert.match(headline({ failures: [{ count: 5, paused: 3 }] }), /^5 invocations are failing or paused/);
+  assert.match(headline({ missing: [1] }), /aren't responding/);
 });
 
 test("percentiles follow from classes of durations", () => {

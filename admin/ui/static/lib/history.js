@@ -71,6 +71,9 @@ export function slowestSteps(steps) {
 export function percent(part, all) {
   if (all === 0) return "–";
   const share = (part / all) * 100;
+  // Rounding must not turn "some" into "none" or "all".
+  if (part > 0 && share < 0.1) return "<0.1 %";
+  if (part < all && share > 99) return ">99 %";
   return `${share === 0 || share >= 10 ? Math.round(share) : share.toFixed(1)} %`;
 }
 
@@ -108,6 +111,8 @@ export function curve(points, statuses, minute, count) {
 const CALLS_MIN = 5;
 const BAD_SHARE = 0.05;
 const WORSE = 3;
+// From this share on, any increase counts: a rate above a third can't triple.
+const NEARLY_ALL = 0.9;
 
 /** @typedef {{ deployment: any, former: any, services: string[], now: Side, before: Side, isBad: boolean }} Change
  * @typedef {{ ended: number, failed: number, failing: number, p95: number | null }} Side */
@@ -129,13 +134,14 @@ export function changes(deployments, handlers, failures) {
       if (former) formers.set(former, [...(formers.get(former) ?? []), service]);
     }
     for (const [former, services] of formers) {
-      // What fails on both versions is not the new one's fault.
-      const fresh = failures.filter((group) => !group.deployments.includes(former.id));
-      const now = side(deployment, services, handlers, fresh);
+      const now = side(deployment, services, handlers, failures);
       const before = side(former, services, handlers, failures);
-      const calls = now.ended + now.failing;
-      const [rate, usual] = [trouble(now), trouble({ ...before, failing: 0 })];
-      found.push({ deployment, former, services, now, before, isBad: calls >= CALLS_MIN && rate >= BAD_SHARE && rate >= WORSE * usual });
+      // An error that occurs on both versions isn't the new one's fault, so it can't cause the warning. It still counts in
+      // the displayed rates, which therefore differ at least as much as the ones compared here.
+      const own = side(deployment, services, handlers, failures.filter((group) => !group.deployments.includes(former.id)));
+      const [rate, usual] = [trouble(own), trouble(before)];
+      const isBad = own.ended + own.failing >= CALLS_MIN && rate > usual && rate >= Math.max(BAD_SHARE, Math.min(WORSE * usual, NEARLY_ALL));
+      found.push({ deployment, former, services, now, before, isBad });
     }
   }
   return found;
@@ -150,7 +156,7 @@ function side(deployment, services, handlers, failures) {
     services.includes(group.service) &&
     (group.deployments.includes(deployment.id) ||
       (group.deployments.length === 0 && deployment.use.latest_of.includes(group.service) && group.first_at >= deployment.created_at));
-  const failing = failures.filter(isOwn).reduce((sum, { count }) => sum + count, 0);
+  const failing = failures.filter(isOwn).reduce((sum, group) => sum + (group.by_deployment?.[deployment.id] ?? group.count), 0);
   return { ended, failed, failing, p95: percentile(durations, 0.95) };
 }
 

@@ -2,6 +2,7 @@
 
 import { headline } from "./cluster.js";
 import { counted, grouped } from "./sizes.js";
+import { lookOf } from "./statuses.js";
 
 /** @typedef {{ status: string, count: number, is_more: boolean, oldest_at?: string, oldest?: string }} Total */
 
@@ -32,9 +33,15 @@ export function verdict(problems, overview) {
   }
   const [worst] = overview.failures;
   if (worst) {
-    const verb = worst.paused === worst.count ? (worst.count === 1 ? "is paused" : "are paused") : worst.count === 1 ? "fails" : "fail";
+    const verb = worst.paused === worst.count ? (worst.count === 1 ? "is paused" : "are paused") : worst.paused > 0 ? "are failing or paused" : worst.count === 1 ? "fails" : "fail";
     return `${overview.is_complete === false ? "At least " : ""}${counted(worst.count, "invocation")} ${verb} at ${worst.service}/${worst.handler}: ${worst.text}`;
   }
   const warning = problems.find(({ severity }) => severity === "warning");
-  return warning ? headline(warning.what) : "No problems detected";
+  if (warning) return headline(warning.what);
+  // Totals also cover invocations that are in no group, such as those that an operator has paused.
+  for (const status of ["backing-off", "paused"]) {
+    const { count, text } = sum(overview.statuses ?? [], [status]);
+    if (count > 0) return `${text} ${text === "1" ? "invocation is" : "invocations are"} ${lookOf(status).word}`;
+  }
+  return overview.missing?.length > 0 ? "Some partitions aren't responding" : "No problems detected";
 }

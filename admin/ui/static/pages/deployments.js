@@ -2,7 +2,7 @@
 
 import { useState } from "../vendor/libraries.js";
 import { placeOf } from "../lib/services.js";
-import { counted } from "../lib/sizes.js";
+import { counted, grouped } from "../lib/sizes.js";
 import { path, send, useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Id, Missing } from "../parts/basics.js";
 import { Dialog } from "../parts/dialog.js";
@@ -41,30 +41,30 @@ export default function Deployments({ parts }) {
       ? html`<${Empty} title="Deployment not found."><a href="deployments">All deployments</a><//>`
       : html`<${FirstService} onDone=${reload} />`)}
     ${!chosen && history.value && overview.value && html`<${DeployWatch} all=${all} handlers=${history.value.handlers} failures=${overview.value.failures} onDone=${reload} />`}
-    <${Long} rows=${rows}>${(/** @type {any[]} */ drawn) => html`<ul class="cards">${drawn.map((each) => html`<${Deployment} key=${each.id} of=${each} />`)}</ul>`}<//>
+    <${Long} rows=${rows}>${(/** @type {any[]} */ drawn) => html`<ul class="cards">${drawn.map((each) => html`<${Deployment} key=${each.id} of=${each} isComplete=${isComplete} />`)}</ul>`}<//>
     ${dialog === "register" && html`<${Register} onClose=${() => open(null)} onDone=${reload} />`}
     ${dialog === "remove" && html`<${Remove} of=${unneeded} onClose=${() => open(null)} onDone=${reload} />`}
   `;
 }
 
-/** @param {{ of: any }} props */
-function Deployment({ of }) {
+/** @param {{ of: any, isComplete: boolean }} props  `isComplete`: all in-flight invocations were counted. */
+function Deployment({ of, isComplete }) {
   const { use } = of;
   const isLatest = use.latest_of.length > 0;
   return html`<li>
     <header class="section-head">
       <h2>${placeOf(of)}</h2>
-      <span class=${isLatest ? "tag good" : "tag"}>${isLatest ? "latest" : isNeeded(use) ? "in use" : "unused"}</span>
+      ${(isComplete || isNeeded(use)) && html`<span class=${isLatest ? "tag good" : "tag"}>${isLatest ? "latest" : isNeeded(use) ? "in use" : "unused"}</span>`}
       <span class="space"></span>
       <span class="muted">registered <${Ago} at=${of.created_at} /></span>
     </header>
     <p>
       ${use.unfinished === 0
-        ? isNeeded(use) ? "No in-flight invocations." : `This deployment is unused and ${use.processes ? "will be removed automatically after a day" : "can be removed"}.`
-        : html`Used by <a href=${address(["invocations"], { view: "flight", deployment: of.id })}>${counted(use.unfinished, "invocation")}</a>${
+        ? !isComplete ? "Not all in-flight invocations were counted, so some may use this deployment." : isNeeded(use) ? "No in-flight invocations." : `This deployment is unused and ${use.processes ? "will be removed automatically after a day" : "can be removed"}.`
+        : html`Used by ${!isComplete && "at least "}<a href=${address(["invocations"], { view: "flight", deployment: of.id })}>${counted(use.unfinished, "invocation")}</a>${
             use.oldest_at && html`, oldest created <a href=${address(["invocations", use.oldest])}><${Ago} at=${use.oldest_at} /></a>`
           }.`}
-      ${use.failing > 0 && html` <a class="bad" href=${address(["invocations"], { view: "attention", deployment: of.id })}>${counted(use.failing, "fails", "fail")}</a>`}
+      ${use.failing > 0 && html` <a class="bad" href=${address(["invocations"], { status: "backing-off,paused", deployment: of.id })}>${grouped(use.failing)} failing or paused</a>`}
     </p>
     ${use.processes && html`<${Processes} of=${use.processes} />`}
     <p class="names">${of.services.slice(0, SERVICES_SHOWN).map((/** @type {any} */ { name, revision }) => html`<span><a href=${address(["services", name])}>${name}</a>${revision > 1 && html`<span class="muted"> revision ${revision}</span>`}</span>`)}

@@ -45,6 +45,6 @@ export function DeployWatch({ all, handlers, failures, onDone, isOnlyBad = false
 
 /** @param {{ of: import("../lib/history.js").Side }} props */
 function Side({ of: { ended, failed, failing, p95 } }) {
-  if (ended + failing === 0) return "no calls in the last hour";
-  return `${percent(failed + failing, ended + failing)} of ${counted(ended + failing, "call")} failed${p95 === null ? "" : `, p95 ${duration(p95)}`}`;
+  if (ended + failing === 0) return "no completed calls in the last hour";
+  return `${percent(failed + failing, ended + failing)} of ${counted(ended + failing, "call")} ${failing === 0 ? "failed" : failed === 0 ? "failing" : "failed or failing"}${p95 === null ? "" : `, p95 ${duration(p95)}`}`;
 }
