@@ -2,7 +2,7 @@
 
 /** @typedef {{ word: string, icon: string, tone: "bad" | "warn" | "good" | "busy" | "calm" }} Look */
 
-/** @type {Record<string, Look>} */
+/** The words must match those in core/status_words.py. @type {Record<string, Look>} */
 const LOOKS = {
   scheduled: { word: "scheduled", icon: "clock", tone: "calm" },
   pending: { word: "pending", icon: "queue", tone: "calm" },
@@ -45,6 +45,6 @@ export const VIEWS = [
   { name: "turn", title: "Queued", statuses: "pending,ready" },
   { name: "suspended", title: "Suspended", statuses: "suspended" },
   { name: "scheduled", title: "Scheduled", statuses: "scheduled" },
-  { name: "finished", title: "Finished", statuses: "completed" },
+  { name: "finished", title: "Completed", statuses: "completed" },
   { name: "all", title: "All", statuses: "" },
 ];

@@ -5,13 +5,14 @@ import { PARAMETERS, completions, excluding, formatFilter, parseFilter } from ".
 import { counted } from "../lib/sizes.js";
 import { VIEWS } from "../lib/statuses.js";
 import { instant, moment, range } from "../lib/times.js";
-import { get, useData } from "../parts/api.js";
+import { useData } from "../parts/api.js";
 import { At, Empty, Heading, Missing, NotShown, Trouble } from "../parts/basics.js";
 import { Bulk } from "../parts/bulk.js";
 import { Combobox } from "../parts/combobox.js";
 import { html, lazy } from "../parts/html.js";
 import { Icon } from "../parts/icons.js";
 import { COLUMNS, InvocationTable } from "../parts/invocation-table.js";
+import { useOlder } from "../parts/older-rows.js";
 import { address, change, go, place } from "../parts/place.js";
 import { may } from "../parts/session.js";
 import { choose as remember, settings, zone } from "../parts/settings.js";
@@ -79,8 +80,10 @@ function Filter({ query }) {
       <//>
     </div>
     <${Created} query=${query} />
+    <label class="check"><input type="checkbox" checked=${query.get("children") === "hide"}
+      onChange=${(/** @type {any} */ event) => change({ children: event.target.checked ? "hide" : undefined })} />Hide children</label>
     <p id="filter-help" class=${wrong.length ? "filter-help wrong" : "filter-help"} role="status">
-      ${wrong.length ? html`Invalid filter: <mark>${wrong.join(" ")}</mark>. Use service:, handler:, key:, label:name=value, error:, deployment:, caller:, result:, range:, after: or before:.` : ""}
+      ${wrong.length ? html`Invalid filter: <mark>${wrong.join(" ")}</mark>. Use service:, handler:, key:, label:name=value, error:, deployment:, caller:, result:, children:hide, range:, after: or before:.` : ""}
     </p>
   </form>`;
 }
@@ -124,22 +127,13 @@ export default function Invocations() {
   const target = newest ? listed({ created_before: after1ms(newest) }) : list;
   const data = useData(target, { keeps: true, topics: "overview" });
   const fresh = useData(newest ? listed({ created_after: after1ms(newest) }) : null, { keeps: true, topics: "overview" });
-  const top = data.value?.invocations[0]?.created_at ?? "";
+  const hidesChildren = asked.get("children") === "hide";
+  const { rows, cursor, lookedUntil, isSearching, error, loadOlder } = useOlder(target, data.value, hidesChildren && !data.isStale ? PAGE : 0);
+  const top = data.isStale ? "" : (rows[0]?.created_at ?? "");
   useEffect(() => {
     if (!newest && top && !hasEnd) setBounds({ list, newest: top });
   }, [list, newest, top]);
   const newCount = newest ? (fresh.value?.invocations.length ?? 0) : 0;
-  const [older, setOlder] = useState({ target, rows: /** @type {any[]} */ ([]), cursor: /** @type {string | null} */ (null) });
-  const first = data.value?.invocations ?? [];
-  const more = older.target === target ? older : { target, rows: [], cursor: null };
-  const known = new Set(first.map((/** @type {any} */ row) => row.id));
-  const rows = [...first, ...more.rows.filter((row) => !known.has(row.id))];
-  const cursor = more.rows.length ? more.cursor : data.value?.cursor;
-
-  async function loadOlder() {
-    const page = await get(`${target}&cursor=${encodeURIComponent(cursor)}`);
-    setOlder({ target, rows: [...rows.slice(first.length), ...page.invocations], cursor: page.cursor ?? null });
-  }
 
   const [chosen, choose] = useState(/** @type {Set<string>} */ (new Set()));
   const [isBulk, setBulk] = useState(false);
@@ -197,17 +191,17 @@ export default function Invocations() {
       <a href="jobs">Jobs</a>
       <a href="file">Open an exported invocation</a>
     </div>
-    ${data.error && html`<${Trouble} error=${data.error} />`}
+    ${(data.error || error) && html`<${Trouble} error=${data.error || error} />`}
     ${!data.value && !data.error && html`<${Missing} data=${data} what="invocations" />`}
     <${NotShown} of=${data.value?.missing} what="invocations" />
-    ${data.value && rows.length === 0 && html`<${Nothing} view=${view} isFiltered=${isFiltered} />`}
+    ${data.value && rows.length === 0 && !cursor && html`<${Nothing} view=${view} isFiltered=${isFiltered} />`}
     ${newCount > 0 && html`<p class="new-rows"><button type="button" id="new-rows" onClick=${() => setBounds({ list, newest: "" })}>
       ${newCount}${newCount === PAGE ? "+" : ""} new</button></p>`}
     ${rows.length > 0 && html`<div class=${columns.length || Object.keys(settings.value.widths).length ? "scroll" : ""} onClick=${exclude}>
       <${InvocationTable} rows=${rows} label=${view.title} columns=${columns} isAdjustable=${true} chosen=${chosen} onChoose=${may("invocations") ? onChoose : undefined} />
     </div>`}
-    ${data.value?.looked_until && !cursor && html`<p class="muted">Searched back to <${At} at=${data.value.looked_until} />.</p>`}
-    ${cursor && html`<p class="older"><button type="button" onClick=${loadOlder}>Older</button></p>`}
+    ${cursor && lookedUntil && html`<p class="older muted" role="status">${isSearching ? "Searching" : "Searched"} back to <${At} at=${lookedUntil} />${isSearching ? " …" : "."}</p>`}
+    ${cursor && !isSearching && html`<p class="older"><button type="button" onClick=${loadOlder}>Older</button></p>`}
     ${isBulk && html`<${Bulk} ids=${ids} filter=${filter} verb=${VERBS[view.name]} onClose=${() => setBulk(false)} />`}
   `;
 }
@@ -235,7 +229,7 @@ function Nothing({ view, isFiltered }) {
         ${words.length > 1 && html`<a href=${address(["invocations"], { view: view.name })}>without filters</a>`}</p>
     <//>`;
   }
-  if (view.name === "attention") return html`<${Empty} title="Nothing needs attention."><p>All invocations are making progress.</p><//>`;
+  if (view.name === "attention") return html`<${Empty} title="Nothing needs attention."><p>No invocation is paused, has failed three times, or has waited ten minutes to start.</p><//>`;
   if (view.name !== "all") return html`<${Empty} title="No invocations in this view."><a href="invocations">All invocations</a><//>`;
   return html`<${Empty} title="No invocations yet."><a href="services">Call a handler</a><//>`;
 }

@@ -123,7 +123,7 @@ export async function drawWithData(loading, draw) {
   early.clear();
 }
 
-/** @typedef {{ value: any, error: Error | null, reload: () => void }} Data */
+/** @typedef {{ value: any, error: Error | null, isStale?: boolean, reload: () => void }} Data  `isStale`: the value is the previous target's. */
 
 /** @typedef {{ target: string | null, value: any, error: Error | null }} State */
 
@@ -208,6 +208,7 @@ export function useData(target, { every = POLL_MS, keeps = false, topics = "" } 
   return {
     value: isCurrent || keeps ? state.value : null,
     error: isCurrent ? state.error : null,
+    isStale: !isCurrent,
     reload: () => reload.current(),
   };
 }

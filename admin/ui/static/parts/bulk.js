@@ -50,7 +50,9 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose })
 
   const { title, question } = JOB_ACTIONS[verb];
   const isDanger = verb === "kill" || verb === "purge";
-  const isTyped = preview?.count > 0 && (isDanger || preview.count > TYPED_FROM || preview.has_more);
+  // The count may have run out of time before the first match.
+  const mayMatch = preview?.count > 0 || preview?.has_more;
+  const isTyped = mayMatch && (isDanger || preview.count > TYPED_FROM || preview.has_more);
   const number = String(preview?.count);
   const leftOut = Object.entries(preview?.left_out ?? {});
   return html`<${Dialog} title="Bulk action" onClose=${onClose}>
@@ -75,7 +77,7 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose })
       ${error && html`<p class="message bad" role="alert">${error}</p>`}
       <div class="dialog-buttons">
         <button type="button" onClick=${onClose}>Back</button>
-        <button type="submit" class=${isDanger ? "danger solid" : "main"} disabled=${isBusy || !preview?.count || (isTyped && typed !== number)}>
+        <button type="submit" class=${isDanger ? "danger solid" : "main"} disabled=${isBusy || !mayMatch || (isTyped && typed !== number)}>
           ${title}${preview?.count ? ` ${grouped(preview.count)}${preview.has_more ? "+" : ""}` : ""}
         </button>
       </div>

@@ -1,16 +1,32 @@
-// Invocations as rows: status, target, why, age, and columns by choice. The same on every page that lists some.
+// Invocations as rows: status, target, labels, input, why, age, and columns by choice. The same on every page that lists some.
 
 import { encodeLabel } from "../lib/filters.js";
+import { visible } from "../lib/json-text.js";
 import { Ago, Status, Target, Took } from "./basics.js";
 import { WidthHandle } from "./column-width.js";
 import { html } from "./html.js";
+import { InputPreview, usePreviews } from "./input-preview.js";
 import { address } from "./place.js";
 import { Sentence } from "./sentence.js";
+import { may } from "./session.js";
 import { settings } from "./settings.js";
+
+const LABELS_SHOWN = 4;
 
 /** The labels of an invocation, each a link to all invocations that have it. @param {{ of: Record<string, string> }} props */
 export function Labels({ of }) {
   return Object.entries(of).map(([name, value]) => html`<div><a href=${address(["invocations"], { label: encodeLabel(`${name}=${value}`) })}>${name}=${value}</a></div>`);
+}
+
+/** A row's labels, and whether it has moved to new code. @param {{ of: any }} props */
+function Tags({ of: { labels = {}, moved } }) {
+  const texts = Object.entries(labels).map(([name, value]) => `${name}=${value}`);
+  if (texts.length === 0 && !moved) return null;
+  return html`<div class="tags">
+    ${moved && html`<span class="tag moved" title=${`${moved.cause === "resume" ? "Resumed" : "Moved automatically"} from ${moved.from_deployment}`}>moved to new code</span>`}
+    ${texts.slice(0, LABELS_SHOWN).map((text) => html`<a class="tag" title=${visible(text)} href=${address(["invocations"], { label: encodeLabel(text) })}>${visible(text)}</a>`)}
+    ${texts.length > LABELS_SHOWN && html`<span class="tag" title=${visible(texts.slice(LABELS_SHOWN).join("\n"))}>+${texts.length - LABELS_SHOWN}</span>`}
+  </div>`;
 }
 
 /** Columns that people can add: a name, a title, and what a row has there. */
@@ -22,7 +38,6 @@ export const COLUMNS = [
   { name: "retries", title: "Retries", isNumber: true, show: (/** @type {any} */ row) => row.retry_count },
   { name: "next", title: "Next attempt", show: (/** @type {any} */ row) => html`<${Ago} at=${row.next_retry_at} />` },
   { name: "idempotency", title: "Idempotency key", show: (/** @type {any} */ row) => row.idempotency_key && html`<code>${row.idempotency_key}</code>` },
-  { name: "labels", title: "Labels", show: (/** @type {any} */ row) => row.labels && html`<${Labels} of=${row.labels} />` },
   { name: "deadline", title: "Deadline", show: (/** @type {any} */ row) => html`<${Ago} at=${row.deadline_at} />` },
   { name: "steps", title: "Steps", isNumber: true, show: (/** @type {any} */ row) => row.command_count },
   { name: "finished", title: "Finished", show: (/** @type {any} */ row) => html`<${Ago} at=${row.completed_at} />` },
@@ -46,11 +61,14 @@ function Head({ name, title, look, isAdjustable }) {
 export function InvocationTable({ rows, label, columns = [], isAdjustable = false, chosen, onChoose }) {
   const added = COLUMNS.filter(({ name }) => columns.includes(name));
   const widths = isAdjustable ? settings.value.widths : {};
+  const hasInputs = may("payloads");
+  const previewOf = usePreviews(hasInputs ? rows : []);
   return html`<table class=${`rows invocations${added.length ? " more-columns" : ""}`} data-rows aria-label=${label}>
     <thead><tr>
       ${onChoose && html`<th class="choose"><span class="hidden">Select</span></th>`}
       <${Head} name="status" title="Status" look="status-column" isAdjustable=${isAdjustable} />
       <${Head} name="target" title="Invocation" look="target-column" isAdjustable=${isAdjustable} />
+      ${hasInputs && html`<${Head} name="input" title="Input" look="input-column" isAdjustable=${isAdjustable} />`}
       <th class="why-column">Reason</th>
       ${added.map(({ name, title, isNumber }) => html`<${Head} key=${name} name=${name} title=${title} look=${isNumber ? "wide end" : "wide"} isAdjustable=${isAdjustable} />`)}
       <th class="end">Age</th>
@@ -61,7 +79,8 @@ export function InvocationTable({ rows, label, columns = [], isAdjustable = fals
           ${onChoose && html`<td class="choose"><input type="checkbox" aria-label=${`Select ${row.target}`} checked=${chosen?.has(row.id)}
             onChange=${(/** @type {any} */ event) => onChoose(row.id, event.target.checked)} /></td>`}
           <td class="status-column"><${Status} of=${row} /></td>
-          <td class="target-column"><${Target} of=${row} /></td>
+          <td class="target-column"><${Target} of=${row} /><${Tags} of=${row} /></td>
+          ${hasInputs && html`<td class="input-column"><${InputPreview} of=${previewOf(row)} /></td>`}
           <td class="why"><span class="two-lines"><${Why} of=${row} /></span></td>
           ${added.map(({ name, isNumber, show }) => html`<td class=${isNumber ? "wide end number" : "wide added"} style=${{ maxWidth: widths[name] && `${widths[name]}px` }}>${show(row)}</td>`)}
           <td class="end age"><${Ago} at=${row.created_at} /></td>
