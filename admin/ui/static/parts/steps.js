@@ -9,15 +9,17 @@ import { placeOf, seen, stretches } from "../lib/timeline.js";
 import { duration } from "../lib/times.js";
 import { Actions } from "./actions.js";
 import { ApiError, path, useData } from "./api.js";
-import { At, Copy, Id, Missing, Status, Target, Took } from "./basics.js";
+import { Attempts } from "./attempts.js";
+import { At, Id, Missing, Status, Target, Took } from "./basics.js";
 import { Chunk } from "./chunk.js";
+import { Failure } from "./failure.js";
 import { html } from "./html.js";
 import { Icon } from "./icons.js";
 import { useJournal } from "./journal.js";
 import { Payload } from "./payload.js";
-import { address, change, place } from "./place.js";
+import { change, place } from "./place.js";
 import { now } from "./settings.js";
-import { Phases, PHASES, Strip, useZoom } from "./timeline.js";
+import { Strip, useZoom } from "./timeline.js";
 
 /** Journal entries that are shown at first. */
 export const NEWEST = 200;
@@ -28,7 +30,6 @@ const SECOND_MS = 1000;
 const GROWTH = 100;
 const POLL_MS = 2000;
 const TIMES_MS = 10_000;
-const ATTEMPTS = "attempts";
 
 /** @typedef {import("../lib/steps.js").Step} Step
  * @typedef {import("../lib/steps.js").Phase} Phase
@@ -120,7 +121,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     </p>`}
     <table class="rows timeline" ref=${area}>
       <thead><tr><th>Step</th><th class="bars"><${Strip} phases=${phases} scale=${scale} view=${view} show=${show} /></th><th class="end">Started</th><th class="end">Duration</th></tr></thead>
-      ${phases.length > 0 && html`<tbody><${Attempts} timeline=${timeline} /></tbody>`}
+      ${phases.length > 0 && html`<tbody><${Attempts} timeline=${timeline} toggle=${(/** @type {string} */ row) => toggle(timeline, row)} /></tbody>`}
       ${chunks.map(([number, rows]) => html`<${Chunk} key=${number} rows=${rows} columns=${4} isShort=${count < SHORT} input=${timeline}>
         ${(/** @type {Step} */ step) => html`<${Row} key=${step.index} step=${step} timeline=${timeline} />`}
       <//>`)}
@@ -130,30 +131,6 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
 
 /** @param {Timeline} timeline @param {string} row */
 const toggle = ({ within, open }, row) => change({ step: open === row ? within.slice(0, -1) : within + row }, { replace: true });
-
-/** The attempts, and what was between them. @param {{ timeline: Timeline }} props */
-function Attempts({ timeline }) {
-  const { phases, open, scale, view } = timeline;
-  const isOpen = open === ATTEMPTS;
-  const failed = phases.filter(({ kind }) => kind === "failed").length;
-  return html`<tr class=${isOpen ? "open" : ""}>
-      <td class="step-name">
-        <button type="button" class="row-button" aria-expanded=${isOpen} onClick=${() => toggle(timeline, ATTEMPTS)}>
-          <${Icon} name=${failed ? "failing" : "running"} class=${failed ? "bad" : ""} /><span class="step-text">Attempts${failed > 0 && html`<span class="bad">, ${grouped(failed)} failed</span>`}</span>
-        </button>
-      </td>
-      <td class="bars" aria-hidden="true"><span class="track"><${Phases} phases=${phases} scale=${scale} view=${view} /></span></td>
-      <td class="end number"><${At} at=${new Date(phases[0].began).toISOString()} /></td>
-      <td class="end number"></td>
-    </tr>
-    ${isOpen && html`<tr class="detail"><td colspan="4"><ol class="phases">
-      ${phases.map(({ kind, began, ended, failure }, index) => html`<li>
-        <${At} at=${new Date(began).toISOString()} /><span class=${`phase-mark phase-${kind}`}></span>
-        <span>${PHASES.get(kind)}${ended > began && html` <span class="muted">${duration(ended - began)}</span>`}${failure && (phases.findLast((each, place) => place < index && each.failure)?.failure === failure
-            ? html`<span class="muted">, all with the same error</span>` : html`<${Failure} of=${failure} />`)}</span>
-      </li>`)}
-    </ol></td></tr>`}`;
-}
 
 /** @param {{ step: Step, timeline: Timeline }} props */
 function Row({ step, timeline }) {
@@ -232,15 +209,6 @@ function Called({ id, within }) {
   if (data.value) return html`<${Steps} key=${runKey(data.value)} invocation=${data.value} times=${times} within=${within} />`;
   const isGone = data.error instanceof ApiError && data.error.status === 404;
   return isGone ? html`<p class="muted">The called invocation is no longer retained.</p>` : html`<${Missing} data=${data} what="the called invocation" />`;
-}
-
-/** An error with its stack trace. @param {{ of: any }} props */
-export function Failure({ of }) {
-  return html`<div class="failure">
-    <p><strong>${of.message || "no message"}</strong> <span class="muted">${of.location && `at ${of.location}, `}code ${of.code}</span>${
-      of.error_code && html` <a href=${address(["docs", "errors", of.error_code])}>Learn more about ${of.error_code}</a>`}</p>
-    ${of.stacktrace && html`<details><summary>Stack trace</summary><${Copy} text=${of.stacktrace} what="the stack trace" /><pre>${of.stacktrace}</pre></details>`}
-  </div>`;
 }
 
 /** The value of a journal entry, loaded when it is looked at. @param {{ id: string, index: number, title: string }} props */
