@@ -85,15 +85,34 @@ test("a step lasts from its command to its result", () => {
   assert.deepEqual([call.completion, call.failure.message], [4, "sold out"]);
 });
 
-test("equal steps in a row fold into one", () => {
-  const journal = [0, 1, 2, 3].flatMap((each) => [
-    entry(2 * each, "Run", { name: each === 3 ? "ship" : "charge", completion_ids: [each + 1] }),
-    entry(2 * each + 1, "RunCompletion", { completion_ids: [each + 1] }),
-  ]);
+const finished = (names) => names.flatMap((name, each) => [
+  entry(2 * each, "Run", { name, completion_ids: [each + 1] }),
+  entry(2 * each + 1, "RunCompletion", { completion_ids: [each + 1] }),
+]);
+
+test("a long run of equal steps folds into one", () => {
+  const journal = finished([...Array(11).fill("charge"), "ship", "ship"]);
   const shown = (open) => folded(stepsOf(journal), open).map(({ name, count }) => [name, count]);
-  assert.deepEqual(shown(), [["charge", 3], ["ship", undefined]]);
-  assert.deepEqual(shown(6), [["charge", 3], ["ship", undefined]]);
-  assert.deepEqual(shown(2).length, 4);
+  assert.deepEqual(shown(), [["charge", 11], ["ship", undefined], ["ship", undefined]]);
+  assert.deepEqual(shown(22), shown());
+  assert.deepEqual(shown(2).length, 13);
+});
+
+test("steps with the same name are numbered", () => {
+  const journal = finished(["charge", "ship", "charge", "charge"]);
+  assert.deepEqual(stepsOf(journal).map(({ ordinal }) => ordinal), ["#1", undefined, "#2", "#3"]);
+  assert.deepEqual(stepsOf(journal.slice(2)).map(({ ordinal }) => ordinal), [undefined, "entry 4", "entry 6"]);
+});
+
+test("a once step is one row, which ends with its own result", () => {
+  const steps = stepsOf([
+    entry(0, "Run", { name: "book begins", completion_ids: [1] }),
+    entry(1, "Run", { name: "book", completion_ids: [2] }),
+    entry(2, "RunCompletion", { completion_ids: [1] }),
+    entry(3, "RunCompletion", { completion_ids: [2] }),
+  ]);
+  assert.deepEqual(steps.map(({ name, index, completion, isOnce }) => [name, index, completion, isOnce]), [["book", 1, 3, true]]);
+  assert.equal(stepsOf(finished(["sale begins", "sale"])).length, 2);
 });
 
 test("pages of a journal become one without gaps", () => {

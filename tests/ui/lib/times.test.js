@@ -7,7 +7,7 @@ const MINUTE = 60_000;
 const HOUR = 60 * MINUTE;
 
 test("durations have at most two units", () => {
-  const expected = { 0: "0 ms", 999: "999 ms", 3290: "3.2 s", 59_999: "59 s", 61_000: "1 min 1 s", 7_200_000: "2 h" };
+  const expected = { 0: "<1 ms", 0.4: "<1 ms", 1: "1 ms", 999: "999 ms", 3290: "3.2 s", 59_999: "59 s", 61_000: "1 min 1 s", 7_200_000: "2 h" };
   for (const [ms, text] of Object.entries(expected)) assert.equal(duration(Number(ms)), text);
   assert.equal(duration(2 * HOUR + 4 * MINUTE + 3000), "2 h 4 min");
   assert.equal(duration(75 * HOUR), "3 days 3 h");
@@ -41,7 +41,7 @@ test("ranges are short texts, and anything else is none", () => {
 });
 
 test("durations of the admin API are read by people", () => {
-  const expected = { "1d": "1 day", "10m": "10 min", "1h 30m": "1 h 30 min", "2d 3h 4m": "2 days 3 h", "500ms": "500 ms", "0s": "0 ms" };
+  const expected = { "1d": "1 day", "10m": "10 min", "1h 30m": "1 h 30 min", "2d 3h 4m": "2 days 3 h", "500ms": "500 ms", "0s": "0 s" };
   for (const [text, shown] of Object.entries(expected)) assert.equal(readable(text), shown);
   assert.deepEqual(["", "P1D", "1 week", "soon"].map(readable), ["", "P1D", "1 week", "soon"]);
 });

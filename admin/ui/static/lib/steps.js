@@ -3,8 +3,8 @@
 /** @typedef {{
  *   index: number, kind: string, icon: string, name: string, note: string, began: number, ended: number | null,
  *   completion: number | null, child: string | null, failure: { code: number, message: string } | null, isWait: boolean,
- *   count?: number }} Step  `index`: of the journal. `completion`: index of the entry with the result.
- *   `isWait`: nothing works meanwhile. */
+ *   count?: number, ordinal?: string, isOnce?: boolean }} Step  `index`: of the journal. `completion`: index of the entry with the result.
+ *   `isWait`: nothing works meanwhile. `ordinal`: distinguishes steps with the same name. */
 
 const KINDS = {
   Input: { kind: "input", icon: "input", note: "input" },
@@ -23,6 +23,8 @@ const KINDS = {
 };
 const STATE = /^(Get|Set|Clear).*State/;
 const WAITS = new Set(["sleep", "call", "promise"]);
+// Shorter runs of equal steps are easier to read row by row.
+const FOLDED_MIN = 11;
 
 /** @param {any} entry */
 function describe(entry) {
@@ -63,12 +65,34 @@ export function stepsOf(journal) {
       ...{ completion: null, child: entry.invocation_id ?? null, failure: entry.failure ?? null, isWait: WAITS.has(kind) },
     };
     if (result !== undefined) waiting.set(result, step);
+    if (kind === "step") absorbAnnouncement(step, steps);
     steps.push(step);
   }
+  addOrdinals(steps, journal[0]?.index === 0);
   return steps;
 }
 
-/** Folds equal steps in a row into one with a `count`, except those beside the open step.
+/** A `once` step is recorded right after an empty step, "NAME begins". Removes that one from the steps so far.
+ * @param {Step} step @param {Step[]} steps */
+function absorbAnnouncement(step, steps) {
+  const position = steps.findLastIndex(({ kind }) => kind !== "signal"); // a signal can arrive between the two
+  const previous = steps[position];
+  if (previous?.kind !== "step" || previous.ended !== null || previous.name !== `${step.name} begins`) return;
+  steps.splice(position, 1);
+  step.isOnce = true;
+}
+
+/** Numbers the steps that share a name, as in "charge #2".
+ * @param {Step[]} steps @param {boolean} isFromStart  If not, the count is unknown, so the journal index is used. */
+function addOrdinals(steps, isFromStart) {
+  const namesakes = Map.groupBy(steps.filter(({ kind }) => kind !== "state"), ({ note, name }) => `${note} ${name}`);
+  for (const group of namesakes.values()) {
+    if (group.length === 1) continue;
+    group.forEach((step, position) => (step.ordinal = isFromStart ? `#${position + 1}` : `entry ${step.index}`));
+  }
+}
+
+/** Folds a long run of equal steps into one with a `count`, unless it contains the open step.
  * @param {Step[]} steps @param {number} [open]  Its index. @returns {Step[]} */
 export function folded(steps, open = -1) {
   /** @type {Step[][]} */
@@ -81,7 +105,7 @@ export function folded(steps, open = -1) {
     else groups.push([step]);
   }
   return groups.flatMap((group) => {
-    const isOpen = group.length === 1 || group.some(({ index }) => index === open);
+    const isOpen = group.length < FOLDED_MIN || group.some(({ index }) => index === open);
     return isOpen ? group : [{ ...group[0], ended: group[group.length - 1].ended, count: group.length }];
   });
 }

@@ -5,11 +5,12 @@ const MINUTE = 60 * SECOND;
 const HOUR = 60 * MINUTE;
 const DAY = 24 * HOUR;
 
-/** A duration in at most two units: "250 ms", "3.2 s", "2 h 4 min", "3 days 5 h".
+/** A duration in at most two units: "<1 ms", "250 ms", "3.2 s", "2 h 4 min", "3 days 5 h".
  * @param {number} ms
  * @returns {string} */
 export function duration(ms) {
   if (ms < 0) return `-${duration(-ms)}`;
+  if (ms < 1) return "<1 ms";
   if (ms < SECOND) return `${Math.round(ms)} ms`;
   if (ms < 10 * SECOND) return `${Math.floor(ms / 100) / 10} s`;
   if (ms < MINUTE) return `${Math.floor(ms / SECOND)} s`;
@@ -26,7 +27,8 @@ export function readable(text) {
   const parts = [...text.matchAll(/(\d+)\s*([a-z]+)\s*/g)];
   const isKnown = parts.map(([part]) => part).join("") === text && parts.every(([, , unit]) => unit in UNITS);
   if (parts.length === 0 || !isKnown) return text;
-  return duration(parts.reduce((sum, [, count, unit]) => sum + Number(count) * UNITS[/** @type {keyof typeof UNITS} */ (unit)], 0));
+  const ms = parts.reduce((sum, [, count, unit]) => sum + Number(count) * UNITS[/** @type {keyof typeof UNITS} */ (unit)], 0);
+  return ms === 0 ? "0 s" : duration(ms); // a setting is exact, unlike a measurement
 }
 
 /** @param {number} ms @param {number} large @param {string} name @param {number} small @param {string} rest */

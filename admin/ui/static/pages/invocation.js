@@ -45,32 +45,33 @@ export default function Invocation({ parts }) {
   const isOnFormer = isStuck && latest && latest !== found.deployment;
   return html`
     <header class="subject">
-      <p class="subject-line"><${Status} of=${found} /><${Subject} of=${found} /></p>
+      <p class="subject-line"><${Status} of=${found} /><${Subject} of=${found} />${found.moved && html`<span class="tag">moved to new code</span>`}</p>
       <${Heading} title=${`${found.target} ${statusOf(found)}`}><${Verdict} of=${found} why=${why.value} /><//>
       <${Actions} id=${id} names=${isOnFormer ? [names[0], "resume-latest", ...names.slice(1)] : names} onDone=${reload} />
     </header>
-    <${Awaited} of=${why.value} scope=${found.scope} onDone=${reload} />
-    <div class="columns">
-      <div class="column-main">
-        <${Chain} why=${why.value} id=${id} onDone=${reload} />
-        <${Streams} id=${id} isOver=${isOver} />
-        <${Steps} key=${runKey(found)} invocation=${found} times=${times} canRestart=${isUnderway || why.value?.actions.includes("purge-journal")} />
-      </div>
-      <${Facts} of=${found} times=${times} />
-    </div>
+    <${Awaited} why=${why.value} invocation=${found} onDone=${reload} />
+    <${Chain} why=${why.value} id=${id} onDone=${reload} />
+    <${Facts} of=${found} times=${times} />
+    <${Streams} id=${id} isOver=${isOver} />
+    <${Steps} key=${runKey(found)} invocation=${found} times=${times} canRestart=${isUnderway || why.value?.actions.includes("purge-journal")} />
   `;
 }
 
-/** What the last of the chain waits for, if people can complete it. @param {{ of: any, scope?: string, onDone: () => void }} props */
-function Awaited({ of, scope, onDone }) {
-  const last = of?.chain[of.chain.length - 1];
+/** The promises and awakeables that the end of the chain waits for, which are often a descendant's.
+ * @param {{ why: any, invocation: any, onDone: () => void }} props */
+function Awaited({ why, invocation, onDone }) {
+  const last = why?.chain[why.chain.length - 1];
   const awaited = (last?.reason?.waits_for ?? []).filter((/** @type {any} */ each) => each.kind === "awakeable" || each.kind === "promise");
-  if (awaited.length === 0) return null;
-  const [service, ...rest] = last.target.split("/");
-  return html`<ul class="awaited">${awaited.map((/** @type {any} */ each) => html`<li>
-    <span>${each.kind === "promise" ? `Promise ${each.name}` : html`Awakeable <${Id} id=${each.id} />`}</span>
-    <${Resolve} what=${each.kind === "promise" ? `promise ${each.name}` : "the awakeable"} onDone=${onDone}
-      target=${each.kind === "promise" ? promise(service, rest.slice(0, -1).join("/"), each.name, of.chain.length === 1 ? scope : "") : awakeable(each.id)} />
+  const isOwn = last?.id === invocation.id;
+  // A promise's address includes the scope of its workflow, which the chain omits.
+  const other = useData(awaited.length > 0 && !isOwn ? path`perdure/invocations/${last.id}?last=1` : null, { every: 0 }).value;
+  const owner = isOwn ? invocation : other;
+  if (awaited.length === 0 || !owner) return null;
+  return html`<ul class="awaited">${awaited.map((/** @type {any} */ { kind, name, id }) => html`<li key=${`${owner.id} ${name ?? id}`}>
+    <span>${kind === "promise" ? `Promise ${name}` : html`Awakeable <${Id} id=${id} />`} of ${
+      isOwn ? "this invocation" : html`<a href=${address(["invocations", owner.id])}>${owner.target}</a>, which this invocation is waiting for`}</span>
+    <${Resolve} what=${`${kind === "promise" ? `promise ${name}` : "the awakeable"} of ${owner.target}`} onDone=${onDone}
+      target=${kind === "promise" ? promise(owner.service, owner.key, name, owner.scope) : awakeable(id)} />
   </li>`)}</ul>`;
 }
 
@@ -99,6 +100,15 @@ export function Verdict({ of, why }) {
 /** @param {{ id: string, machine?: string, pid?: number, is_responsive: boolean }} worker */
 function workerName({ id, machine, pid, is_responsive }) {
   return `${machine ?? id}${pid ? ` (pid ${pid})` : ""}${is_responsive ? "" : ", not responding"}`;
+}
+
+/** @param {{ id: string }} props */
+const Deployment = ({ id }) => html`<a href=${address(["deployments", id])}><code>${id.slice(0, 11)}…</code></a>`;
+
+/** The invocation's latest move to another deployment. @param {{ of: any }} props */
+function Move({ of }) {
+  const cause = of.cause === "resume" ? "resumed by an operator" : "automatically";
+  return html`<${Ago} at=${of.at} />, from <${Deployment} id=${of.from_deployment} /> <span class="muted">(${cause})</span>`;
 }
 
 /** @param {{ of: any, times: any }} props */
@@ -131,16 +141,17 @@ function Facts({ of, times }) {
     ["Worker", step?.worker && workerName(step.worker)],
     ["Progress", of.step_progress?.map((/** @type {any} */ each) => html`<div>${each.step}: <code>${each.value}</code></div>`)],
     ["Next attempt", of.next_retry_at && html`<${Ago} at=${of.next_retry_at} />`],
-    ["Deployment", of.deployment && html`<a href=${address(["deployments", of.deployment])}><code>${of.deployment.slice(0, 11)}…</code></a>`],
+    ["Deployment", of.deployment && html`<${Deployment} id=${of.deployment} />`],
+    ["Moved to new code", of.moved && html`<${Move} of=${of.moved} />`],
     ["Idempotency key", of.idempotency_key && html`<code>${of.idempotency_key}</code>`],
     ["Server", of.last_attempt_server],
     ["Retained until", of.expires_at && html`<${At} at=${of.expires_at} />`],
   ];
-  return html`<aside class="facts" aria-label="Details">
-    ${times && html`<${Spent} of=${times} />`}
+  return html`<aside class="facts across" aria-label="Details">
     <dl>${facts.filter(([, value]) => value !== undefined && value !== false && value !== null && value !== "").map(
       ([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`,
     )}</dl>
+    ${times && html`<${Spent} of=${times} />`}
     <p class="links"><a href=${address(["compare", of.id])}>Compare</a>
       <a href=${address(["services", of.service, of.handler], { from: of.id, key: of.key })}>Call again</a><button type="button" class="link" onClick=${() => save(true)}>Export</button>
       <a href=${path`../perdure/invocations/${of.id}`} target="_blank">JSON</a></p>

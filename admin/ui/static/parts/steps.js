@@ -82,8 +82,8 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   // Chunks begin at fixed places of the journal, so they stay the same when older steps arrive.
   const [count, chunks] = useMemo(() => {
     const matching = all.filter(
-      ({ kind, index, note, name }) => (showsState || kind !== "state" || index === chosen) &&
-        (!isOnlyFailed || failedSteps.has(index) || index === chosen) && (!wanted || `${note} ${name}`.toLowerCase().includes(wanted)),
+      ({ kind, index, note, name, ordinal }) => (showsState || kind !== "state" || index === chosen) &&
+        (!isOnlyFailed || failedSteps.has(index) || index === chosen) && (!wanted || `${note} ${name} ${ordinal ?? ""}`.toLowerCase().includes(wanted)),
     );
     const steps = wanted || isOnlyFailed ? matching : folded(matching, chosen);
     return [steps.length, Object.entries(Object.groupBy(steps, ({ index }) => Math.floor(index / CHUNK)))];
@@ -146,9 +146,7 @@ function Row({ step, timeline }) {
       <td class="step-name">
         <button type="button" class="row-button" aria-expanded=${isOpen} onClick=${() => toggle(timeline, String(step.index))}>
           <${Icon} name=${step.failure || failing ? "failing" : step.icon} class=${step.failure || failing ? "bad" : ""} />
-          <span class="step-text">${step.note && html`<span class="muted">${step.note} </span>`}${step.name}${
-            step.count && html`<span class="muted"> × ${grouped(step.count)}</span>`
-          }</span>
+          <span class="step-text">${step.note && html`<span class="muted">${step.note} </span>`}${step.name}<${Qualifiers} step=${step} /></span>
         </button>
       </td>
       <td class="bars" aria-hidden="true">
@@ -162,6 +160,12 @@ function Row({ step, timeline }) {
       <td class="end number">${hasDuration && (step.ended === null ? html`<${Took} from=${began} />` : duration(step.ended - step.began))}</td>
     </tr>
     ${isOpen && html`<tr class="detail"><td colspan="4"><${Detail} step=${step} timeline=${timeline} failing=${failing} /></td></tr>`}`;
+}
+
+/** What follows a step's name, to distinguish it from others. @param {{ step: Step }} props */
+function Qualifiers({ step: { count, ordinal, isOnce } }) {
+  const text = count ? `× ${grouped(count)}${ordinal === "#1" ? "" : ` from ${ordinal}`}` : ordinal;
+  return html`${text && html` <span class="muted ordinal">${text}</span>`}${isOnce && html` <span class="tag" title="Commits exactly once">once</span>`}`;
 }
 
 /** @param {{ step: Step, timeline: Timeline, failing: any }} props */
