@@ -93,14 +93,15 @@ function addOrdinals(steps, isFromStart) {
 }
 
 /** Folds a long run of equal steps into one with a `count`, unless it contains the open step.
- * @param {Step[]} steps @param {number} [open]  Its index. @returns {Step[]} */
-export function folded(steps, open = -1) {
+ * @param {Step[]} steps @param {number} [open]  Its index.
+ * @param {(index: number) => boolean} [standsOut]  Whether a step needs a row of its own. @returns {Step[]} */
+export function folded(steps, open = -1, standsOut = () => false) {
   /** @type {Step[][]} */
   const groups = [];
   for (const step of steps) {
     const group = groups[groups.length - 1];
     const last = group?.[group.length - 1];
-    const isSame = last && last.kind === step.kind && last.name === step.name && last.note === step.note;
+    const isSame = last && last.kind === step.kind && last.name === step.name && last.note === step.note && !standsOut(last.index) && !standsOut(step.index);
     if (isSame && step.ended !== null && !step.failure && !last.failure && last.ended !== null) group.push(step);
     else groups.push([step]);
   }

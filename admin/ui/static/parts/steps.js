@@ -2,6 +2,7 @@
 // and a call shows the steps of the called invocation.
 
 import { computed, useEffect, useMemo, useState } from "../vendor/libraries.js";
+import { argumentText, takesArguments } from "../lib/inspection.js";
 import { visible } from "../lib/json-text.js";
 import { folded, phasesOf, stepsOf } from "../lib/steps.js";
 import { grouped } from "../lib/sizes.js";
@@ -15,6 +16,7 @@ import { Chunk } from "./chunk.js";
 import { Failure } from "./failure.js";
 import { html } from "./html.js";
 import { Icon } from "./icons.js";
+import { CallRow, Inspection, StepCode, UnrecordedRows, useInspector } from "./inspector.js";
 import { useJournal } from "./journal.js";
 import { Payload } from "./payload.js";
 import { change, place } from "./place.js";
@@ -34,7 +36,7 @@ const TIMES_MS = 10_000;
 /** @typedef {import("../lib/steps.js").Step} Step
  * @typedef {import("../lib/steps.js").Phase} Phase
  * @typedef {{ invocation: any, end: number, scale: import("../lib/timeline.js").Stretch[], view: import("../lib/timeline.js").View,
- *   phases: Phase[], within: string, open: string, canRestart: boolean }} Timeline
+ *   phases: Phase[], within: string, open: string, canRestart: boolean, inspector: import("./inspector.js").Inspector }} Timeline
  *   `within`: the open steps of callers, as the address has them, such as "4.". `open`: the open row. */
 
 /** The key for `Steps`. A new run replaces the journal under the same id, so loaded entries must be dropped.
@@ -66,6 +68,8 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   const [text, setText] = useState("");
   const { journal, isLoading, error, loadFrom } = useJournal(invocation);
   const { view, show, area } = useZoom();
+  const inspector = useInspector(invocation);
+  const { findings } = inspector;
   const opened = place.value.query.get("step") ?? "";
   const open = opened.startsWith(within) ? opened.slice(within.length).split(".")[0] : "";
   const chosen = /^\d+$/.test(open) ? Number(open) : -1;
@@ -81,20 +85,21 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   const wanted = text.trim().toLowerCase();
   // Chunks begin at fixed places of the journal, so they stay the same when older steps arrive.
   const [count, chunks] = useMemo(() => {
+    const argumentsOf = (/** @type {number} */ index) => argumentText(findings?.commands.get(index));
     const matching = all.filter(
       ({ kind, index, note, name, ordinal }) => (showsState || kind !== "state" || index === chosen) &&
-        (!isOnlyFailed || failedSteps.has(index) || index === chosen) && (!wanted || `${note} ${name} ${ordinal ?? ""}`.toLowerCase().includes(wanted)),
+        (!isOnlyFailed || failedSteps.has(index) || index === chosen) && (!wanted || `${note} ${name} ${ordinal ?? ""} ${argumentsOf(index)}`.toLowerCase().includes(wanted)),
     );
-    const steps = wanted || isOnlyFailed ? matching : folded(matching, chosen);
+    const steps = wanted || isOnlyFailed ? matching : folded(matching, chosen, (index) => Boolean(findings?.commands.get(index)?.has_changed));
     return [steps.length, Object.entries(Object.groupBy(steps, ({ index }) => Math.floor(index / CHUNK)))];
-  }, [all, showsState, isOnlyFailed, failedSteps, wanted, chosen]);
+  }, [all, showsState, isOnlyFailed, failedSteps, wanted, chosen, findings]);
   const scale = useMemo(() => {
     const moments = [...all.flatMap(({ began, ended }) => [began, ended ?? end]), ...phases.flatMap(({ began, ended }) => [began, ended])];
     return stretches([Date.parse(invocation.created_at), ...moments.filter((at) => at <= end), end], isToScale);
   }, [all, phases, end, isToScale]);
   const timeline = useMemo(
-    () => ({ invocation, end, scale, view, phases, within, open, canRestart }),
-    [invocation, end, scale, view, phases, within, open, canRestart],
+    () => ({ invocation, end, scale, view, phases, within, open, canRestart, inspector }),
+    [invocation, end, scale, view, phases, within, open, canRestart, inspector],
   );
   const first = journal[0]?.index ?? 0;
   useEffect(() => {
@@ -103,6 +108,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   const isLong = all.length > 12;
   const until = invocation.completed_at ?? invocation.saved_at;
   return html`<section class="steps" aria-label=${within ? `Steps of ${invocation.target}` : "Steps"}>
+    ${!invocation.saved_at && html`<${Inspection} id=${invocation.id} inspector=${inspector} />`}
     <header class="section-head">
       ${within ? html`<${Status} of=${invocation} /><${Target} of=${invocation} />` : html`<h2>Steps</h2>`}
       <span class="muted"><${Took} from=${invocation.created_at} to=${until} />${until ? "" : " so far"}</span>
@@ -125,6 +131,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
       ${chunks.map(([number, rows]) => html`<${Chunk} key=${number} rows=${rows} columns=${4} isShort=${count < SHORT} input=${timeline}>
         ${(/** @type {Step} */ step) => html`<${Row} key=${step.index} step=${step} timeline=${timeline} />`}
       <//>`)}
+      ${findings && findings.unrecorded.length > 0 && html`<${UnrecordedRows} commands=${findings.unrecorded} open=${open} onToggle=${(/** @type {string} */ row) => toggle(timeline, row)} />`}
     </table>
   </section>`;
 }
@@ -142,6 +149,7 @@ function Row({ step, timeline }) {
   const tone = step.failure ? "bad" : failing ? "retry" : step.isWait || !isOver ? "wait" : "work";
   const began = new Date(step.began).toISOString();
   const hasDuration = step.completion !== null || !isOver;
+  const command = timeline.inspector.findings?.commands.get(step.index);
   return html`<tr class=${isOpen ? "open" : ""}>
       <td class="step-name">
         <button type="button" class="row-button" aria-expanded=${isOpen} onClick=${() => toggle(timeline, String(step.index))}>
@@ -159,12 +167,13 @@ function Row({ step, timeline }) {
       <td class="end number"><${At} at=${began} /></td>
       <td class="end number">${hasDuration && (step.ended === null ? html`<${Took} from=${began} />` : duration(step.ended - step.began))}</td>
     </tr>
+    ${command && !isOpen && html`<${CallRow} command=${command} isFolded=${Boolean(step.count)} />`}
     ${isOpen && html`<tr class="detail"><td colspan="4"><${Detail} step=${step} timeline=${timeline} failing=${failing} /></td></tr>`}`;
 }
 
 /** What follows a step's name, to distinguish it from others. @param {{ step: Step }} props */
 function Qualifiers({ step: { count, ordinal, isOnce } }) {
-  const text = count ? `× ${grouped(count)}${ordinal === "#1" ? "" : ` from ${ordinal}`}` : ordinal;
+  const text = count ? `× ${grouped(count)}${ordinal && ordinal !== "#1" ? ` from ${ordinal}` : ""}` : ordinal;
   return html`${text && html` <span class="muted ordinal">${text}</span>`}${isOnce && html` <span class="tag" title="Commits exactly once">once</span>`}`;
 }
 
@@ -175,6 +184,7 @@ function Detail({ step, timeline, failing }) {
   return html`<div class="step-detail">
     ${failure && html`<${Failure} of=${failure} />`}
     ${invocation.saved_at ? html`<${SavedValues} step=${step} journal=${invocation.journal} />` : html`
+      ${takesArguments(step) && html`<${StepCode} index=${step.index} inspector=${timeline.inspector} />`}
       <${Entry} id=${invocation.id} index=${step.index} title=${inputOf(step)} />
       ${step.completion !== null && html`<${Entry} id=${invocation.id} index=${step.completion} title="Result" />`}
       ${timeline.canRestart && step.index > 0 && step.kind !== "output" && html`<${Actions} id=${invocation.id} names=${[invocation.status === "completed" ? "restart-from" : "interrupt-from"]} from=${step.index} onDone=${() => {}} isSmall=${true} />`}

@@ -1,0 +1,65 @@
+// The reports of inspections by replay, combined for the steps of one journal. Pure.
+
+/** @typedef {{ file: string, line: number, function: string, source?: { number: number, text: string }[] }} CodeLocation
+ * @typedef {{ index: number | null, kind: string, name: string, arguments: { name: string, value: string }[],
+ *   location?: CodeLocation | null, has_changed?: boolean }} Command  `index` is null if the call isn't in the journal.
+ * @typedef {{ kind: string, title: string, frames: CodeLocation[], task_count?: number }} Stack
+ * @typedef {{ commands: Command[], stacks: Stack[], warnings?: string[], next_from?: number | null }} Report
+ * @typedef {{ from: number, to: number, progress: string, report: Report }} Page
+ *   The journal entries that were requested, the invocation's progress at that time, and the report.
+ * @typedef {{ commands: Map<number, Command>, unrecorded: Command[], stacks: Stack[], warnings: string[],
+ *   covers: (index: number) => boolean }} Findings */
+
+/** Combines reports, oldest first. Each replay runs to the end, so the stacks are those of the newest.
+ * @param {Page[]} pages @returns {Findings | null} */
+export function combine(pages) {
+  if (pages.length === 0) return null;
+  const newest = pages[pages.length - 1];
+  // Of an earlier state of the invocation, only the recorded steps still apply.
+  const reports = pages.filter(({ progress }) => progress === newest.progress).map(({ report }) => report);
+  const commands = new Map(pages.flatMap(({ report }) => report.commands).flatMap((each) => (each.index === null ? [] : [[each.index, each]])));
+  const unrecorded = reports.map((report) => report.commands.filter(({ index }) => index === null)).findLast(({ length }) => length > 0) ?? [];
+  return {
+    commands,
+    unrecorded,
+    stacks: newest.report.stacks,
+    warnings: [...new Set(reports.flatMap(({ warnings }) => warnings ?? []))],
+    covers: (index) => commands.has(index) || pages.some(({ from, to, report }) => from <= index && index < (report.next_from ?? to)),
+  };
+}
+
+/** Parses what a decoder has returned. @param {string | undefined} text @returns {Report} */
+export function parseReport(text) {
+  try {
+    const report = JSON.parse(text ?? "");
+    if (Array.isArray(report.commands) && Array.isArray(report.stacks)) return report;
+  } catch {
+    // reported below, like JSON of another shape
+  }
+  throw new Error("The decoder's response isn't a report. Check that it uses the same codec and keys as the program.");
+}
+
+/** The number of entries in a journal. @param {any} invocation  With its newest entries. @returns {number} */
+export const journalLength = ({ journal }) => (journal.length > 0 ? journal[journal.length - 1].index + 1 : 0);
+
+/** A text that changes when a replay could end somewhere else. @param {any} invocation */
+export const progressOf = (invocation) => `${journalLength(invocation)} ${invocation.status === "completed"} ${invocation.deployment}`;
+
+/** Whether a report can have arguments for a step. @param {import("./steps.js").Step} step */
+export const takesArguments = ({ kind, note }) => kind === "step" || note === "call" || note === "send";
+
+/** The arguments on one line, as in a call. @param {Command} [command] */
+export const argumentText = (command) => (command?.arguments ?? []).map(({ name, value }) => (name ? `${name}=${value}` : value)).join(", ");
+
+/** A location without its directories: "shop.py:12". @param {CodeLocation} location */
+export const shortLocation = ({ file, line }) => `${file.split(/[/\\]/).pop()}:${line}`;
+
+/** The handler's file, if the report has one that can safely be pasted into a shell.
+ * @param {Findings | null} findings @returns {string | undefined} */
+export function handlerFile(findings) {
+  const commands = [...(findings?.commands.values() ?? [])];
+  const file = (findings?.stacks[0]?.frames[0] ?? commands.find(({ location }) => location)?.location)?.file;
+  // An absolute path is the worker's, and means nothing on the developer's machine.
+  const local = file && /^([/\\]|\w:)/.test(file) ? file.split(/[/\\]/).pop() : file;
+  return local && /^\w[\w./-]*$/.test(local) ? local : undefined;
+}
