@@ -8,7 +8,7 @@ import { example } from "../../../admin/ui/static/lib/schemas.js";
 import { pieces, withoutIds } from "../../../admin/ui/static/lib/sentences.js";
 import { isSame, withValue } from "../../../admin/ui/static/lib/state-edits.js";
 import { statusOf } from "../../../admin/ui/static/lib/statuses.js";
-import { folded, phasesOf, stepsOf } from "../../../admin/ui/static/lib/steps.js";
+import { durationOf, folded, phasesOf, stepsOf } from "../../../admin/ui/static/lib/steps.js";
 import { chart, csv, pageOf } from "../../../admin/ui/static/lib/tables.js";
 import { momentAt, moved, placeOf, seen, stretches, WHOLE, zoomed } from "../../../admin/ui/static/lib/timeline.js";
 import { verdict } from "../../../admin/ui/static/lib/totals.js";
@@ -102,6 +102,14 @@ test("steps with the same name are numbered", () => {
   const journal = finished(["charge", "ship", "charge", "charge"]);
   assert.deepEqual(stepsOf(journal).map(({ ordinal }) => ordinal), ["#1", undefined, "#2", "#3"]);
   assert.deepEqual(stepsOf(journal.slice(2)).map(({ ordinal }) => ordinal), [undefined, "entry 4", "entry 6"]);
+});
+
+test("a step's duration includes the time for which the node held its entry back", () => {
+  const at = (ms, index, type, rest) => entry(index, type, { ...rest, appended_at: new Date(ms).toISOString() });
+  const run = (recorded, ended, id) => [at(recorded, 2 * id, "Run", { completion_ids: [id] }), at(ended, 2 * id + 1, "RunCompletion", { completion_ids: [id] })];
+  const wakeUp = at(9000, 8, "SleepCompletion", { completion_ids: [4] });
+  const steps = stepsOf([at(0, 0, "Input"), ...run(40, 40, 1), ...run(95, 300, 2), wakeUp, ...run(9000, 9000, 5)]);
+  assert.deepEqual(steps.slice(1).map(durationOf), ["≤40 ms", "255 ms", "<1 ms"]);
 });
 
 test("a once step is one row, which ends with its own result", () => {

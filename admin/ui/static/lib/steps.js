@@ -1,5 +1,7 @@
 // Steps of an invocation, made from the entries of its journal. Pure.
 
+import { duration } from "./times.js";
+
 /** @typedef {{
  *   index: number, kind: string, icon: string, name: string, note: string, began: number, ended: number | null,
  *   completion: number | null, child: string | null, failure: { code: number, message: string } | null, isWait: boolean,
@@ -25,6 +27,8 @@ const STATE = /^(Get|Set|Clear).*State/;
 const WAITS = new Set(["sleep", "call", "promise"]);
 // Shorter runs of equal steps are easier to read row by row.
 const FOLDED_MIN = 11;
+// A node delays the entry that starts a step by up to this long, to record it together with the result.
+const RUN_HOLD_MS = 50; // as in node/invoker/attempt_stream.py
 
 /** @param {any} entry */
 function describe(entry) {
@@ -45,8 +49,13 @@ export function stepsOf(journal) {
   const steps = [];
   /** @type {Map<number, Step>} */
   const waiting = new Map();
+  let previousAt = -Infinity;
+  let readyAt = -Infinity; // the earliest time at which the handler can have reached this entry
   for (const entry of journal) {
     const at = Date.parse(entry.appended_at);
+    if (at > previousAt) readyAt = previousAt;
+    if (entry.type === "Input" || !(entry.is_command || entry.type === "RunCompletion")) readyAt = at;
+    previousAt = at;
     const ids = entry.completion_ids ?? [];
     if (!entry.is_command && ids.length) {
       const step = waiting.get(ids[0]);
@@ -59,9 +68,10 @@ export function stepsOf(journal) {
     const { kind, icon, note, name } = describe(entry);
     // The last one is the result; the others only report the id of the called invocation.
     const result = kind === "send" ? undefined : ids[ids.length - 1];
+    const began = kind === "step" ? Math.max(readyAt, at - RUN_HOLD_MS) : at;
     /** @type {Step} */
     const step = {
-      ...{ index: entry.index, kind, icon, name, note, began: at, ended: result === undefined ? at : null },
+      ...{ index: entry.index, kind, icon, name, note, began, ended: result === undefined ? at : null },
       ...{ completion: null, child: entry.invocation_id ?? null, failure: entry.failure ?? null, isWait: WAITS.has(kind) },
     };
     if (result !== undefined) waiting.set(result, step);
@@ -70,6 +80,12 @@ export function stepsOf(journal) {
   }
   addOrdinals(steps, journal[0]?.index === 0);
   return steps;
+}
+
+/** How long a finished step took. For a short step, the journal gives only an upper bound. @param {Step} step */
+export function durationOf({ kind, began, ended }) {
+  const ms = (ended ?? began) - began;
+  return kind === "step" && ms >= 1 && ms <= RUN_HOLD_MS ? `≤${duration(ms)}` : duration(ms);
 }
 
 /** A `once` step is recorded right after an empty step, "NAME begins". Removes that one from the steps so far.

@@ -68,7 +68,7 @@ function Awaited({ why, invocation, onDone }) {
   const owner = isOwn ? invocation : other;
   if (awaited.length === 0 || !owner) return null;
   return html`<ul class="awaited">${awaited.map((/** @type {any} */ { kind, name, id }) => html`<li key=${`${owner.id} ${name ?? id}`}>
-    <span>${kind === "promise" ? `Promise ${name}` : html`Awakeable <${Id} id=${id} />`} of ${
+    <span>${kind === "promise" ? html`Promise <code>${name}</code>` : html`Awakeable <${Id} id=${id} />`} of ${
       isOwn ? "this invocation" : html`<a href=${address(["invocations", owner.id])}>${owner.target}</a>, which this invocation is waiting for`}</span>
     <${Resolve} what=${`${kind === "promise" ? `promise ${name}` : "the awakeable"} of ${owner.target}`} onDone=${onDone}
       target=${kind === "promise" ? promise(owner.service, owner.key, name, owner.scope) : awakeable(id)} />

@@ -73,7 +73,7 @@ function Frame({ of: { file, line, function: name, source = [] }, isOpen }) {
   if (source.length === 0) return html`<p class="frame muted">${where} (source not available)</p>`;
   return html`<details class="frame" open=${isOpen}>
     <summary>${where} <code class="frame-line">${visible(source.find(({ number }) => number === line)?.text.trim() ?? "")}</code></summary>
-    <div class="source" tabindex="0" role="group" aria-label=${`Source of ${name}`}>${source.map(({ number, text }) => html`<div aria-current=${number === line ? "true" : undefined}>
+    <div class="source">${source.map(({ number, text }) => html`<div aria-current=${number === line ? "true" : undefined}>
       <span class="line-number">${number}</span><code>${visible(text)}</code>
     </div>`)}</div>
   </details>`;

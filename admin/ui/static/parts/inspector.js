@@ -90,6 +90,6 @@ export function Inspection({ id, inspector }) {
       <p class="muted">${obstacle ? html`<${Advice} text=${obstacle} />` : "Replays the handler on a worker, without running any steps. The request is audited."}</p>
     </header>
     ${(hasReport || error || unavailable) && html`<${Report} inspector=${inspector} />`}
-    <p class="debug-command"><span class="muted">Or debug it locally${file ? "" : ", with your program's file"}:</span> <span><code>${command}</code><${Copy} text=${command} what="the debug command" /></span></p>
+    <p><span class="muted">Or debug it locally${file ? "" : ", with your program's file"}:</span> <span><code>${command}</code><${Copy} text=${command} what="the debug command" /></span></p>
   </section>`;
 }

@@ -4,7 +4,7 @@
 import { computed, useEffect, useMemo, useState } from "../vendor/libraries.js";
 import { argumentText, takesArguments } from "../lib/inspection.js";
 import { visible } from "../lib/json-text.js";
-import { folded, phasesOf, stepsOf } from "../lib/steps.js";
+import { durationOf, folded, phasesOf, stepsOf } from "../lib/steps.js";
 import { grouped } from "../lib/sizes.js";
 import { placeOf, seen, stretches } from "../lib/timeline.js";
 import { duration } from "../lib/times.js";
@@ -105,10 +105,11 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   useEffect(() => {
     if (chosen >= 0 && chosen < first && !invocation.saved_at) loadFrom(chosen);
   }, []);
+  const inspection = !invocation.saved_at && html`<${Inspection} id=${invocation.id} inspector=${inspector} />`;
   const isLong = all.length > 12;
   const until = invocation.completed_at ?? invocation.saved_at;
   return html`<section class="steps" aria-label=${within ? `Steps of ${invocation.target}` : "Steps"}>
-    ${!invocation.saved_at && html`<${Inspection} id=${invocation.id} inspector=${inspector} />`}
+    ${!within && inspection}
     <header class="section-head">
       ${within ? html`<${Status} of=${invocation} /><${Target} of=${invocation} />` : html`<h2>Steps</h2>`}
       <span class="muted"><${Took} from=${invocation.created_at} to=${until} />${until ? "" : " so far"}</span>
@@ -119,6 +120,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
       <${Choice} name=${`State (${all.filter(({ kind }) => kind === "state").length})`} count=${all.filter(({ kind }) => kind === "state").length} isOn=${showsState} set=${setShowsState} />
       <${Choice} name="To scale" count=${isToScale ? 1 : scale.filter(({ isSqueezed }) => isSqueezed).length} isOn=${isToScale} set=${setToScale} />
     </header>
+    ${within && inspection}
     ${first > 0 && !invocation.saved_at && html`<p class="older-steps">
       <span class="muted" role="status">Showing the latest ${grouped(journal.length)} of ${grouped(first + journal.length)} entries${isLoading ? ", loading more" : ""}.</span>
       <button type="button" class="link" disabled=${isLoading} onClick=${() => loadFrom(Math.max(first - OLDER, 0))}>Show older</button>
@@ -165,7 +167,7 @@ function Row({ step, timeline }) {
           })}</span>
       </td>
       <td class="end number"><${At} at=${began} /></td>
-      <td class="end number">${hasDuration && (step.ended === null ? html`<${Took} from=${began} />` : duration(step.ended - step.began))}</td>
+      <td class="end number">${hasDuration && (step.ended === null ? html`<${Took} from=${began} />` : durationOf(step))}</td>
     </tr>
     ${command && !isOpen && html`<${CallRow} command=${command} isFolded=${Boolean(step.count)} />`}
     ${isOpen && html`<tr class="detail"><td colspan="4"><${Detail} step=${step} timeline=${timeline} failing=${failing} /></td></tr>`}`;
