@@ -39,7 +39,7 @@ function describe(entry) {
     const verb = type.startsWith("Get") ? "read" : type.startsWith("Set") ? "set" : "clear";
     return { kind: "state", icon: "state", note: `${verb} state`, name: entry.key ?? "" };
   }
-  const isSignal = type === "SignalNotification";
+  const isSignal = type === "Signal";
   return { kind: isSignal ? "signal" : "other", icon: "promise", note: isSignal ? "signal received" : type, name: entry.signal_name ?? "" };
 }
 
