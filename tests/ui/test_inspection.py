@@ -202,13 +202,9 @@ def test_obstacles_are_explained(visitor: Visitor, running: RunningShop) -> None
     page.get_by_text("The worker is <busy>. Run it later.").wait_for()
     page.get_by_role("button", name="Try again").click()
     page.locator(".call-row").wait_for()
-    for changes, text in (
-        ({"may_inspect": False}, "permission"),
-        ({"mode": "read-only"}, "read-only"),
-    ):
-        _change_session(page, running, **changes)
-        page.get_by_role("region", name="Inspection").get_by_text(text).wait_for()
-        assert page.get_by_role("button", name=INSPECT).is_disabled()
+    _change_session(page, running, may_inspect=False)
+    page.get_by_text("requires the inspect permission").wait_for()
+    assert page.get_by_role("button", name=INSPECT).is_disabled()
 
 
 def test_move_to_new_code_is_shown(visitor: Visitor, running: RunningShop) -> None:

@@ -14,6 +14,7 @@ const Report = lazy(load, "Report");
 export const StepCode = lazy(load, "StepCode");
 export const CallRow = lazy(load, "CallRow");
 export const UnrecordedRows = lazy(load, "UnrecordedRows");
+const NO_PERMISSION = "Inspecting requires the `inspect` permission, which you don't have. Ask an administrator for it.";
 const PAGE = 200; // as many journal entries as the page shows at first
 
 /** @typedef {{ from: number, to: number, progress: string, response: any, decoded?: import("../lib/inspection.js").Report }} Result
@@ -60,17 +61,11 @@ export function useInspector(invocation) {
     return report ? [{ ...page, report }] : [];
   })), [results, isDecoded]);
   const isStale = results.length > 0 && results[results.length - 1].progress !== progressOf(invocation);
-  const obstacle = findObstacle(session.value);
+  const obstacle = session.value?.may_inspect === false ? NO_PERMISSION : "";
   return useMemo(
     () => ({ ...state, findings, isStale, isEncrypted: Boolean(encrypted), obstacle, inspect }),
     [state, findings, encrypted, obstacle, invocation],
   );
-}
-
-/** Why this user can't request an inspection, or "" if they can. @param {any} user  The session. */
-function findObstacle(user) {
-  if (user?.mode === "read-only") return "The web UI is read-only, so it can't run a replay. Use `perdure invocations inspect` instead.";
-  return user?.may_inspect === false ? "Inspecting requires the `inspect` permission, which you don't have. Ask an administrator for it." : "";
 }
 
 /** A sentence with commands in backticks. @param {{ text: string }} props */

@@ -7,7 +7,6 @@ import { visible } from "../lib/json-text.js";
 import { durationOf, folded, phasesOf, stepsOf } from "../lib/steps.js";
 import { grouped } from "../lib/sizes.js";
 import { placeOf, seen, stretches } from "../lib/timeline.js";
-import { duration } from "../lib/times.js";
 import { Actions } from "./actions.js";
 import { ApiError, path, useData } from "./api.js";
 import { Attempts } from "./attempts.js";
