@@ -25,6 +25,11 @@ async def quote(city: str, nights: int) -> dict[str, int]:
 async def note(text: str) -> None: ...
 
 
+@step
+async def process_id() -> int:
+    return os.getpid()
+
+
 @step(once=connect)
 def reserve(database: sqlite3.Connection, guest: str) -> str:
     return f"room for {guest[:20]}"
@@ -67,8 +72,8 @@ async def count(rows: int) -> None:
 
 @trips.handler
 async def drift() -> None:
-    """Depends on a file, so a replay differs from the original run once that file exists."""
-    is_later = DATABASE.with_name("later").exists()
+    """Takes another path when it is replayed in another process."""
+    is_later = await process_id() != os.getpid()
     await note("evening" if is_later else "morning")
     await (quote("Bergen", 1) if is_later else note("done"))
 

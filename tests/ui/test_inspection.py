@@ -10,14 +10,13 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from tests.sdk.connected_processes import connected
 from tests.ui.conftest import Visitor
 from tests.ui.orders import Shop
 from tests.ui.running_shop import RunningShop
 from tests.ui.test_decoder import Decoder
 
 if TYPE_CHECKING:
-    from playwright.sync_api import Locator, Page
+    from playwright.sync_api import Browser, Locator, Page
 
 pytestmark = pytest.mark.slow
 
@@ -45,15 +44,14 @@ app = App(vault, codec=Backwards())
 """
 
 
-class RunningBookings(RunningShop):
-    """``perdure dev bookings.py``, with a decoder."""
+class RunningProgram(RunningShop):
+    """``perdure dev`` with a program and a decoder."""
 
-    def __init__(self, folder: Path, decoder_url: str) -> None:
+    def __init__(self, program: Path, folder: Path, decoder_url: str) -> None:
         self._processes = []
-        self.folder, self.decoder_url = folder, decoder_url
         node = self._start(
-            *("dev", str(Path(__file__).with_name("bookings.py")), "--json", "--no-reload"),
-            *("--base-dir", str(folder), "--ingress", "127.0.0.1:0", "--admin", "127.0.0.1:0"),
+            *("dev", str(program), "--json", "--no-reload", "--base-dir", str(folder / "data")),
+            *("--ingress", "127.0.0.1:0", "--admin", "127.0.0.1:0"),
             *("--set", f"ui.decoder-url={decoder_url}"),
             environment={**os.environ, "BOOKINGS_FOLDER": str(folder)},
         )
@@ -62,14 +60,30 @@ class RunningBookings(RunningShop):
 
 
 @pytest.fixture(scope="module")
-def running(chromium: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningBookings]:
+def decoder_url() -> Iterator[str]:
     with ThreadingHTTPServer(("127.0.0.1", 0), Decoder) as decoder:
         Thread(target=decoder.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{decoder.server_port}/decode"
-        running = RunningBookings(tmp_path_factory.mktemp("bookings"), url)
-        yield running
-        running.stop()
+        yield f"http://127.0.0.1:{decoder.server_port}/decode"
         decoder.shutdown()
+
+
+@pytest.fixture(scope="module")
+def running(
+    chromium: str, decoder_url: str, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[RunningShop]:
+    program = Path(__file__).with_name("bookings.py")
+    running = RunningProgram(program, tmp_path_factory.mktemp("bookings"), decoder_url)
+    yield running
+    running.stop()
+
+
+@pytest.fixture
+def vault(decoder_url: str, tmp_path: Path) -> Iterator[RunningShop]:
+    program = tmp_path / "vault.py"
+    program.write_text(ENCRYPTED_PROGRAM)
+    vault = RunningProgram(program, tmp_path, decoder_url)
+    yield vault
+    vault.stop()
 
 
 def _open(visitor: Visitor, id: str, heading: str, width: int = 1280) -> "Page":
@@ -83,7 +97,7 @@ def _inspections(page: "Page") -> list[str]:
     return [url.partition("?")[2] for url in page.evaluate("asked") if "/inspect?" in url]
 
 
-def _step(page: "Page | Locator", name: str) -> "Locator":
+def _step(page: "Page", name: str) -> "Locator":
     return page.get_by_role("button", name=name, exact=True)
 
 
@@ -163,9 +177,8 @@ def test_only_shown_entries_are_requested(visitor: Visitor, running: RunningShop
     assert _inspections(page) == ["from=62&limit=200", "from=3&limit=200"]
 
 
-def test_non_deterministic_calls_are_marked(visitor: Visitor, running: RunningBookings) -> None:
+def test_non_deterministic_calls_are_marked(visitor: Visitor, running: RunningShop) -> None:
     page = _open(visitor, running.shop.send("Trips/drift/send"), "Succeeded after")
-    (running.folder / "later").touch()
     page.get_by_role("button", name=INSPECT).click()
     page.locator(".call-row", has_text=re.compile("arguments changed.*evening")).wait_for()
     page.locator(".call-row", has_text=re.compile("not in the journal.*Bergen")).wait_for()
@@ -173,13 +186,11 @@ def test_non_deterministic_calls_are_marked(visitor: Visitor, running: RunningBo
     page.locator(".detail [aria-current]", has_text='quote("Bergen", 1)').wait_for()
 
 
-def test_encrypted_report_is_decoded(
-    visitor: Visitor, running: RunningBookings, tmp_path: Path
-) -> None:
-    program = tmp_path / "vault.py"
-    program.write_text(ENCRYPTED_PROGRAM)
-    with connected(program, running.shop.url):
-        page = _open(visitor, running.shop.send("Vault/keep/send"), "Succeeded after")
+def test_encrypted_report_is_decoded(browser: "Browser", vault: RunningShop) -> None:
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.goto(f"{vault.url}/ui/invocations/{vault.shop.send('Vault/keep/send')}")
+        page.get_by_role("heading", name="Succeeded after").wait_for()
         page.get_by_role("button", name=INSPECT).click()
         page.get_by_text("The report is encrypted.").wait_for()
         assert "swordfish" not in page.content()
@@ -187,10 +198,9 @@ def test_encrypted_report_is_decoded(
         page.locator(".call-row", has_text="secret='swordfish'").wait_for()
         page.get_by_role("button", name="Hide decoded values").click()
         page.locator(".call-row").wait_for(state="detached")
-        _change_session(page, running, decoder_url=None)
+        _change_session(page, vault, decoder_url=None)
         page.get_by_role("button", name=INSPECT).click()
         page.get_by_role("link", name="set up a decoder").wait_for()
-    visitor.faults = [fault for fault in visitor.faults if running.decoder_url not in fault]
 
 
 def test_obstacles_are_explained(visitor: Visitor, running: RunningShop) -> None:

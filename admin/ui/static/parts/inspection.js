@@ -33,7 +33,7 @@ export function Report({ inspector }) {
     ${findings?.stacks.map((stack) => html`<${Stack} of=${stack} />`)}
     ${findings && html`<p class="muted" role="status">
       ${findings.commands.size > 0 ? "The steps below show the arguments that the replay has recomputed." : "The replay reported no recorded steps or calls."}
-      ${worker && ` Replayed on ${worker.machine ?? worker.address ?? worker.deployment}${worker.version ? `, version ${worker.version}` : ""}.`}
+      ${worker && ` Replayed on ${worker.machine ?? `deployment ${worker.deployment}`}${worker.version ? `, version ${worker.version}` : ""}.`}
       ${encoded && html` <button type="button" class="link" onClick=${() => (isDecoding.value = false)}>Hide decoded values</button>`}
     </p>`}`;
 }
@@ -61,7 +61,7 @@ function Problem({ inspector }) {
 function Stack({ of: { kind, title, frames, task_count: taskCount = 1 } }) {
   const isFailed = kind === "failed";
   return html`<section class=${`stack ${kind}`}>
-    <h3><span class=${isFailed ? "status bad" : "status busy"}><${Icon} name=${isFailed ? "failing" : "hourglass"} />${isFailed ? "Failed" : "Waiting"}</span>
+    <h3><${Icon} name=${isFailed ? "failing" : "hourglass"} />
       <span class="stack-title">${visible(title)}${taskCount > 1 && html` <span class="tag">${grouped(taskCount)} tasks</span>`}</span></h3>
     ${frames.map((frame, position) => html`<${Frame} of=${frame} isOpen=${position === frames.length - 1} />`)}
   </section>`;
