@@ -6,11 +6,13 @@ import { html } from "./html.js";
 const NEAR = "1000px 0px";
 const ROW_PX = 38;
 
-/** @param {{ rows: any[], columns: number, isShort: boolean, input: any, children: (row: any) => any }} props
- *   `isShort`: the table is, so its rows are there from the beginning. `input`: what else the rows depend on. */
-export function Chunk({ rows, columns, isShort, input, children }) {
+/** @param {{ rows: any[], columns: number, isShort: boolean, isPinned?: boolean, input: any, children: (row: any) => any }} props
+ *   `isShort`: the table is, so its rows are there from the beginning. `input`: what else the rows depend on.
+ *   `isPinned`: its rows stay even when they are out of sight. */
+export function Chunk({ rows, columns, isShort, isPinned, input, children }) {
   const body = useRef(/** @type {HTMLElement | null} */ (null));
-  const [isNear, setNear] = useState(isShort);
+  const [isInReach, setNear] = useState(isShort);
+  const isNear = isInReach || isPinned;
   const height = useRef(0);
   useEffect(() => {
     const observer = new IntersectionObserver((changes) => {

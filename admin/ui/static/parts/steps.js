@@ -129,7 +129,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     <table class="rows timeline" ref=${area}>
       <thead><tr><th>Step</th><th class="bars"><${Strip} phases=${phases} scale=${scale} view=${view} show=${show} /></th><th class="end">Started</th><th class="end">Duration</th></tr></thead>
       ${phases.length > 0 && html`<tbody><${Attempts} timeline=${timeline} toggle=${(/** @type {string} */ row) => toggle(timeline, row)} /></tbody>`}
-      ${chunks.map(([number, rows]) => html`<${Chunk} key=${number} rows=${rows} columns=${4} isShort=${count < SHORT} input=${timeline}>
+      ${chunks.map(([number, rows]) => html`<${Chunk} key=${number} rows=${rows} columns=${4} isShort=${count < SHORT} isPinned=${Number(number) === Math.floor(chosen / CHUNK)} input=${timeline}>
         ${(/** @type {Step} */ step) => html`<${Row} key=${step.index} step=${step} timeline=${timeline} />`}
       <//>`)}
       ${findings && findings.unrecorded.length > 0 && html`<${UnrecordedRows} commands=${findings.unrecorded} open=${open} onToggle=${(/** @type {string} */ row) => toggle(timeline, row)} />`}
