@@ -213,6 +213,8 @@ class CallOptions(Generic[P, R]):
                 "only `send` can be delayed. To delay a call, use `await asyncio.sleep` first"
             )
         self._check_other(invocation)
+        if invocation.observer is not None:
+            invocation.observer.on_call("call", self._handler, self._key, args, kwargs)
         journal = invocation.journal
         id_completion, completion = journal.next_completion(), journal.next_completion()
         made: Call[R] = Call(invocation, id_completion, completion)
@@ -230,6 +232,8 @@ class CallOptions(Generic[P, R]):
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
         """Starts the handler without waiting for its result. See ``Handler.send``."""
         invocation, request = self._request(args, kwargs)
+        if invocation.observer is not None:
+            invocation.observer.on_call("send", self._handler, self._key, args, kwargs)
         due_ms = 0
         if isinstance(self._delay, datetime):
             due_ms = max(round(self._delay.timestamp() * 1000), invocation.clock.now_ms())

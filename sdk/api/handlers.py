@@ -205,7 +205,7 @@ class Handler(Generic[P, R]):
                 warn_of_declared_options(self, has_codec=invocation.payloads.codec is not None)
         elif self.options.unique is not None and not start.is_unique and invocation.runs_steps:
             warn_unsupported(repr(self), "unique")  # an older node has accepted this call
-        if around_handlers and self.has_middleware:
+        if around_handlers and self.has_middleware and invocation.observer is None:
             enter_handler(invocation)
         arguments = read_input(self, invocation)
         target = await self.service.instance_for(invocation, self)

@@ -236,6 +236,8 @@ class Step(Generic[P, R]):
         if self._carrier is not None:
             values += find_bound_values(self._carrier, self.scope)
         fingerprint = take_fingerprint(values, kwargs) if values or kwargs else b""
+        if invocation.observer is not None:
+            invocation.observer.on_step(self, args, kwargs)
         if self.is_once:
             invocation.steps.announce(self.name)
         completion = journal.next_completion()

@@ -9,10 +9,10 @@ import asyncio
 import os
 import random
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import date, datetime
-from functools import cache
+from functools import cache, partial
 from importlib.resources import _common as resources
 from types import FrameType
 from typing import Any, NoReturn
@@ -54,6 +54,8 @@ _FILE_MODULES = (
     *("gzip", "io", "lzma", "multiprocessing", "os", "pathlib", "posixpath", "shelve", "shutil"),
     *("tarfile", "tempfile", "threading", "xml", "zipfile"),
 )
+_THREAD_EVENTS = ("_thread.start_new_thread", "_thread.start_joinable_thread")
+_AUDITED = frozenset(("open", *_EFFECTS, *_FILES, *_THREAD_EVENTS))
 _THREAD_WRAPPERS = ("start_watched", "submit_for_step")  # see ``api/step_threads.py``
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
 _QUIET_MODULES = ("logging", "platform")  # their I/O doesn't affect the handler
@@ -114,17 +116,32 @@ def paused() -> Iterator[None]:
             install()
 
 
+def protect(loop: DurableLoop, on_nondeterminism: Callable[[str], None] | None = None) -> None:
+    """Rejects side effects on one loop, whose handler otherwise behaves as in production.
+
+    Reading a clock or a random number is allowed. If ``on_nondeterminism`` is given, it receives a
+    description of each such read, which slows the handler down until ``loop.watch`` is cleared.
+    """
+    _add_hook()
+    loop.is_guarded = True
+    loop.watch = partial(_observe, on_nondeterminism) if on_nondeterminism else None
+
+
 @cache
 def _add_hook() -> None:
     sys.addaudithook(_audit)  # which can't be removed
 
 
 def _audit(event: str, args: tuple[Any, ...]) -> None:
-    if event != "open" and event not in _EFFECTS and event not in _FILES:
+    if event not in _AUDITED:
         return
-    if not strict_mode.is_enabled or not isinstance(asyncio._get_running_loop(), DurableLoop):
+    loop = asyncio._get_running_loop()
+    if not isinstance(loop, DurableLoop) or not (strict_mode.is_enabled or loop.is_guarded):
         return
-    if event in _FILES:
+    if event in _THREAD_EVENTS:
+        if _opens_for_user():
+            _refuse("starts a thread")
+    elif event in _FILES:
         if isinstance(args[0], str | bytes) and _opens_for_user():
             path = os.fsdecode(args[0])
             if _FILES[event] != "lists" or not _is_constant(os.path.abspath(path)):
@@ -189,8 +206,7 @@ def _watch(frame: FrameType, event: str, function: Any) -> None:
     """A profile function: called for each function that a handler calls."""
     if event != "c_call":
         if event == "return" and frame.f_code is _FIND_RESOURCES:
-            found = function  # for "return" events, this argument is the return value
-            _resources.update(map(str, getattr(found, "_paths", [found])))
+            _note_resources(function)  # for "return" events, this argument is the return value
         return
     if getattr(function, "__name__", "") not in _WATCHED:  # nearly always
         return
@@ -199,18 +215,39 @@ def _watch(frame: FrameType, event: str, function: Any) -> None:
         _refuse(_EFFECTS["time.sleep"])
     if name in _UNAUDITED and module in ("posix", "nt", "_thread") and _opens_for_user():
         _check_unaudited(_UNAUDITED[name], frame)
+    if description := _describe_nondeterminism(function, frame):
+        _raise(description)
+
+
+def _observe(report: Callable[[str], None], frame: FrameType, event: str, function: Any) -> None:
+    """A profile function that reports non-deterministic calls instead of rejecting them."""
+    if event == "return" and frame.f_code is _FIND_RESOURCES:
+        _note_resources(function)
+    if event != "c_call" or getattr(function, "__name__", "") not in _WATCHED:
+        return
+    if description := _describe_nondeterminism(function, frame):
+        report(description)
+
+
+def _note_resources(folder: Any) -> None:
+    _resources.update(map(str, getattr(folder, "_paths", [folder])))
+
+
+def _describe_nondeterminism(function: Any, frame: FrameType) -> str:
+    """Returns a message if user code is reading a clock or a random number, and "" otherwise."""
     kind = _kind_of(function, frame)
     if kind is None:
-        return
+        return ""
     caller: FrameType | None = frame
     while caller is not None and (_module(caller) in _REPLACEMENTS or _builds(caller)):
         kind = _module(caller) if _module(caller) in _REPLACEMENTS else kind
         caller = caller.f_back
-    if caller is not None and is_users(caller.f_code.co_filename):
-        _raise(
-            f"{find_user_code()} is not deterministic: it returns a different value in each "
-            f"replay. Use `{_REPLACEMENTS[kind]}`, or move it into a function with @step"
-        )
+    if caller is None or not is_users(caller.f_code.co_filename):
+        return ""
+    return (
+        f"{find_user_code()} is not deterministic: it returns a different value in each "
+        f"replay. Use `{_REPLACEMENTS[kind]}`, or move it into a function with @step"
+    )
 
 
 def _check_unaudited(effect: str, caller: FrameType) -> None:

@@ -12,7 +12,7 @@ from contextvars import Context
 from functools import partial
 from math import inf
 from random import Random
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from perdure.core.clock import Clock
 from perdure.core.limits import STEP_LASTING_MS, STEP_PROGRESS_MS
@@ -61,6 +61,9 @@ from perdure.sdk.runtime.step_table import StepTable
 from perdure.sdk.runtime.waiting import Condition, encode_suspension, find_condition
 from perdure.sdk.source_location import find_raising_line
 
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.observer import Observer
+
 # The server is notified immediately of a sleep longer than this, the default inactivity timeout.
 LONG_TIMER_MS = 60_000
 # A handler that has waited for so long pauses, and frees its thread.
@@ -84,6 +87,7 @@ class Invocation:
     # These are class-level defaults, because most attempts never change them.
     slots: HandlerSlots | None = None  # limits the concurrency of its steps
     on_end: Callable[[Any], None] | None = None  # called with the handler's task once all tasks end
+    observer: "Observer | None" = None  # set in a replay that is being inspected
     labels: LabelState | None = None
     is_draining = False  # this process is stopping, so it retries no step
     _reported = NO_STEPS  # what the server knows about the steps
@@ -397,6 +401,11 @@ class Invocation:
         self.drive()
         self._flush()
 
+    def end_observation(self) -> None:
+        """Ends the tasks, which were left intact for the observer when the attempt ended."""
+        self.observer = None
+        self._unwind()
+
     def pause_writing(self) -> None:
         """Applies backpressure: the handler and any new steps wait until ``resume_writing``."""
         self._is_writing_paused = True
@@ -421,6 +430,8 @@ class Invocation:
             self.fault = error
             if self.runs_steps:
                 log_fault(self.start.name, error)
+            elif self.observer is not None:
+                self.observer.on_abort()
             self._add_report(is_failing=True)
             self.journal.end(MessageType.ERROR, encode_error(error, self.payloads))
         raise AttemptOver
@@ -839,6 +850,9 @@ class Invocation:
 
     def _unwind(self) -> None:
         """Ends all tasks. If the handler's thread is running, ``resume`` does this later."""
+        if self.observer is not None:
+            self.observer.on_halt(self._task)
+            return
         self.steps.keep_unrecorded()
         loop = self.loop
         loop.is_held = False

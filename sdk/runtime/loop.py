@@ -187,6 +187,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
 
     watch: Any = None  # a profile function for the code of handlers: see ``guard``
     task_kind: type[DurableTask[Any]] = DurableTask  # ``guard`` replaces this too
+    is_guarded = False  # side effects are rejected on this loop, even outside strict mode
 
     def __init__(self, timers: Timers) -> None:
         self._timers: Timers | None = timers

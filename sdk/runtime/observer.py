@@ -1,0 +1,31 @@
+"""The interface through which an inspection follows a replay."""
+
+import asyncio
+from typing import Any, Literal, Protocol
+
+
+class Observer(Protocol):
+    """Receives the events of one attempt. Handler middleware doesn't run while there is one."""
+
+    def on_step(self, step: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        """Called just before a step is compared with the journal."""
+        ...
+
+    def on_call(
+        self,
+        kind: Literal["call", "send"],
+        handler: Any,
+        key: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> None:
+        """Called just before a call or send is compared with the journal."""
+        ...
+
+    def on_abort(self) -> None:
+        """Called from the handler's code when the SDK fails the attempt without raising."""
+        ...
+
+    def on_halt(self, main: "asyncio.Task[bytes] | None") -> None:
+        """Called when the attempt ends. Its tasks stay intact until ``end_observation``."""
+        ...

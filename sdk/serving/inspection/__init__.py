@@ -1,0 +1,1 @@
+"""Recovers the arguments and stacks of an invocation by replaying its journal."""

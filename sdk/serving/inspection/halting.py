@@ -1,0 +1,129 @@
+"""Replays a journal without running any step, and halts while the handler's frames still exist."""
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+import msgspec
+
+from perdure.core.clock import SystemClock
+from perdure.sdk.protocol.output import ClosedOutput
+from perdure.sdk.protocol.wire import InvalidMessage
+from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.serving.app import App
+from perdure.sdk.serving.inspection.frames import ProgramFrames
+from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
+from perdure.sdk.serving.inspection.stacks import HaltedStack, find_stacks, find_task_error
+from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
+from perdure.sdk.serving.replay import Recording
+
+T = TypeVar("T")
+
+
+class CannotReplay(Exception):
+    """The program can't replay the journal at all. The message is a sentence for the user."""
+
+
+class Halted(msgspec.Struct, frozen=True, kw_only=True):
+    """A replay that has reached the end of its journal, or has failed before that.
+
+    Attributes:
+        stacks: Where it failed, followed by where its tasks are waiting. There are none if the
+            handler has returned.
+        commands: The steps, calls and sends that it has made, in order.
+        error: The exception that ended it, which may be a ``JournalMismatch``, a terminal error or
+            a cancellation.
+        invocation: The attempt, which is over. Inside ``with invocation.loop:``, calling a step or
+            handler raises ``AttemptOver`` instead of running it.
+    """
+
+    stacks: list[HaltedStack]
+    commands: list[ReplayedCommand]
+    error: BaseException | None
+    invocation: Invocation
+
+
+async def replay_and_halt(
+    app: App,
+    recording: Recording,
+    on_halt: Callable[[Halted], Awaitable[T] | T],
+    *,
+    on_start: Callable[[Invocation], None] | None = None,
+    on_command: Callable[[ReplayedCommand], None] | None = None,
+) -> T:
+    """Replays a journal without steps or middleware, and returns the result of ``on_halt``.
+
+    Nothing times out. The handler's cleanup blocks run after ``on_halt``. A synchronous handler
+    runs in a pooled thread, so a debugger must call ``threading.settrace`` before any replay.
+
+    Args:
+        on_halt: A function or coroutine function, which runs in the caller's task.
+        on_start: Called before the handler starts, for example to apply ``guard.protect``.
+        on_command: Called within the handler for each step, call and send, with its arguments.
+
+    Raises:
+        CannotReplay: The handler doesn't exist, or the journal is unusable.
+    """
+    output = _Output()
+    invocation, program = _prepare(app, recording, output)
+    recorder = Recorder(invocation.journal, recording.frames, program, on_command)
+    invocation.observer = recorder
+    if on_start is not None:
+        on_start(invocation)
+    loop = asyncio.get_running_loop()
+    loop.call_soon(invocation.end_input)
+    await output.closed.wait()
+    try:
+        error = _find_error(invocation, recorder)
+        with invocation.loop:  # an exception's `__str__` is the program's code
+            stacks = find_stacks(invocation, recorder, error)
+        halted = Halted(
+            stacks=stacks, commands=recorder.commands, error=error, invocation=invocation
+        )
+        result = on_halt(halted)
+        return await result if inspect.isawaitable(result) else result
+    finally:
+        has_ended = asyncio.Event()
+        invocation.on_end = lambda _: has_ended.set()
+        loop.call_soon(invocation.end_observation)
+        await has_ended.wait()
+
+
+class _Output(ClosedOutput):
+    """Discards what the invocation sends."""
+
+    def __init__(self) -> None:
+        self.closed = asyncio.Event()
+
+    def close(self) -> None:
+        self.closed.set()
+
+
+def _prepare(app: App, recording: Recording, output: _Output) -> tuple[Invocation, ProgramFrames]:
+    handler = app.find(recording.service, recording.handler)
+    if handler is None:
+        raise CannotReplay(f"The program has no handler {recording.service}/{recording.handler}.")
+    if not PROTOCOL_MIN <= recording.version <= PROTOCOL_MAX:
+        raise CannotReplay(
+            f"The journal uses version {recording.version} of the service protocol, which this "
+            "SDK doesn't support."
+        )
+    if not recording.has_begun:
+        raise CannotReplay("The invocation hasn't started, so there is nothing to replay.")
+    invocation = app.invoke(handler, recording.version, output, SystemClock())
+    invocation.runs_steps = False
+    try:
+        invocation.journal.feed(recording.frames)
+    except InvalidMessage as error:
+        raise CannotReplay(f"The journal is invalid: {error}.") from error
+    if not invocation.journal.is_complete:
+        raise CannotReplay("The journal is incomplete. Fetch it again.")
+    return invocation, ProgramFrames(handler.function)
+
+
+def _find_error(invocation: Invocation, recorder: Recorder) -> BaseException | None:
+    for error in (recorder.mismatch, invocation.fault):
+        if error is not None:
+            return error
+    return find_task_error(recorder.main)

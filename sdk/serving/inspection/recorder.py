@@ -1,0 +1,167 @@
+"""Notes the steps and calls that a replay makes, and matches them with their journal entries."""
+
+import asyncio
+from collections.abc import Callable
+from traceback import walk_tb
+from types import CodeType
+from typing import Any, Literal
+
+import msgspec
+
+from perdure.core.limits import FRAME_BYTES_MAX
+from perdure.proto.frames import FrameReader, MessageType, is_command
+from perdure.sdk.api.calls import CallOptions
+from perdure.sdk.api.handlers import Handler
+from perdure.sdk.api.steps import Step
+from perdure.sdk.errors import JournalMismatch
+from perdure.sdk.protocol import commands, wire
+from perdure.sdk.protocol.commands import Command
+from perdure.sdk.protocol.journal import Journal
+from perdure.sdk.serving.inspection.frames import Frames, ProgramFrames
+
+
+class ReplayedCommand(msgspec.Struct):
+    """A step, call or send that the replay has made.
+
+    ``args``, ``kwargs`` and ``frames`` are empty if it has succeeded, so that a long replay doesn't
+    retain every value.
+
+    Attributes:
+        name: The name of the step, or the target of the call, such as ``Stock/tea/reserve``.
+        target: The ``Step`` or ``Handler`` that was called.
+        number: Its number among the journal's commands, as in the message of a mismatch.
+        index: Its journal entry, or None if it isn't in the journal.
+        status: What the journal has recorded. A send succeeds as soon as it is recorded.
+        location: The code and line that made it, unless a library did.
+        frames: The stack at the time of the call.
+    """
+
+    kind: Literal["step", "call", "send"]
+    name: str
+    target: Step[Any, Any] | Handler[..., Any]
+    number: int
+    completion: int
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    index: int | None = None
+    status: Literal["succeeded", "failed", "unfinished"] = "unfinished"
+    location: tuple[CodeType, int] | None = None
+    frames: Frames = ()
+
+    @property
+    def description(self) -> str:
+        """The command in words, such as ``step "charge"``."""
+        return f'step "{self.name}"' if self.kind == "step" else f"{self.kind} to {self.name}"
+
+
+class Recorder:
+    """The observer of a replay. The journal must have been fed, but not yet replayed.
+
+    Attributes:
+        mismatch: The first mismatch. Other tasks may cause more before the attempt ends.
+        diverging: The step or call that caused it, if any.
+        abort_frames: Where the SDK failed the attempt without raising the error.
+    """
+
+    def __init__(
+        self,
+        journal: Journal,
+        frames: bytes,
+        program: ProgramFrames,
+        on_command: Callable[[ReplayedCommand], None] | None,
+    ) -> None:
+        self.commands: list[ReplayedCommand] = []
+        self.mismatch: JournalMismatch | None = None
+        self.diverging: ReplayedCommand | None = None
+        self.abort_frames: Frames = ()
+        self.main: asyncio.Task[bytes] | None = None
+        self.program = program
+        self._journal = journal
+        self._on_command = on_command
+        self._results = {each.completion: each.kind for each in journal.notifications}
+        self._indexes: list[int] = []  # of the journal entries, by command number
+        self._other_commands: list[Command] = []  # neither steps nor calls
+        entries = FrameReader(FRAME_BYTES_MAX).feed(frames)[1:]  # without the start message
+        for index, entry in enumerate(entries):
+            if is_command(entry.type):
+                self._indexes.append(index)
+                if entry.type not in (MessageType.RUN_COMMAND, MessageType.CALL_COMMAND):
+                    self._other_commands.append(Command(entry.type, entry.payload))
+
+    def find_unfinished(self) -> dict[int, ReplayedCommand]:
+        """Returns the steps and calls without a result, by completion ID."""
+        return {each.completion: each for each in self.commands if each.status == "unfinished"}
+
+    def find_other_commands(self) -> dict[int, Command]:
+        """Returns recorded commands such as a wait for a promise, by completion ID."""
+        return {commands.read_completion(each): each for each in self._other_commands}
+
+    def on_step(self, step: Step[Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        offset = 2 if step.is_once else 1  # a `once` step has an extra entry before its own
+        journal = self._journal
+        number, completion = journal.last_command + offset, journal.last_completion + offset
+        self._add(ReplayedCommand("step", step.name, step, number, completion, args, kwargs))
+
+    def on_call(
+        self,
+        kind: Literal["call", "send"],
+        handler: Handler[..., Any],
+        key: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> None:
+        name = "/".join(filter(None, (handler.service_name, key, handler.name)))
+        number = self._journal.last_command + 1
+        # The first completion is for the ID of the new invocation.
+        completion = self._journal.last_completion + (2 if kind == "call" else 1)
+        self._add(ReplayedCommand(kind, name, handler, number, completion, args, kwargs))
+
+    def on_abort(self) -> None:
+        self.abort_frames = self.program.of_running_task()
+
+    def on_halt(self, main: "asyncio.Task[bytes] | None") -> None:
+        self.main = main
+        self._note_mismatch()
+
+    def _add(self, command: ReplayedCommand) -> None:
+        if self._journal.is_ended:
+            return
+        if self._journal.mismatch is not None:
+            self._note_mismatch()
+            return  # after a mismatch, commands no longer line up with the journal
+        if command.number < len(self._indexes):
+            command.index = self._indexes[command.number]
+            if command.kind == "send":
+                command.status = "succeeded"
+            elif (result := self._results.get(command.completion)) is not None:
+                command.status = "failed" if result == wire.FAILURE else "succeeded"
+        if (caller := self.program.find_caller()) is not None:
+            command.location = caller.f_code, caller.f_lineno
+        self._release_previous()
+        self.commands.append(command)
+        if self._on_command is not None:
+            self._on_command(command)
+        if command.status != "succeeded":
+            command.frames = self.program.of_running_task()
+
+    def _release_previous(self) -> None:
+        """Drops the arguments of the latest command, now that it is known to match its entry."""
+        if self.commands and (previous := self.commands[-1]).status == "succeeded":
+            previous.args, previous.kwargs = (), _NO_KEYWORDS
+
+    def _note_mismatch(self) -> None:
+        if self.mismatch is not None or self._journal.mismatch is None:
+            return
+        self.mismatch = self._journal.mismatch
+        if self.commands and _was_raised_by_command(self.mismatch):
+            last = self.diverging = self.commands[-1]
+            last.index, last.status = None, "unfinished"
+            last.frames = self.program.of_error(self.mismatch)
+
+
+_NO_KEYWORDS: dict[str, Any] = {}
+_COMMAND_CODE = (Step._record.__code__, CallOptions.__call__.__code__, CallOptions.send.__code__)
+
+
+def _was_raised_by_command(mismatch: JournalMismatch) -> bool:
+    return any(frame.f_code in _COMMAND_CODE for frame, _ in walk_tb(mismatch.__traceback__))

@@ -1,0 +1,148 @@
+"""Finds where a halted replay has failed, and where its tasks are waiting."""
+
+import asyncio
+from collections.abc import Hashable, Iterable, Iterator
+from typing import Any, Literal
+
+import msgspec
+
+from perdure.proto.step_reports import decode_report
+from perdure.sdk.errors import JournalMismatch
+from perdure.sdk.runtime.causes import name_error
+from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.serving.inspection.frames import Frames, ProgramFrames
+from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
+from perdure.sdk.serving.inspection.waits import Waits, summarize
+
+
+class HaltedStack(msgspec.Struct, kw_only=True):
+    """Where an exception was raised, a failing step was called, or tasks are waiting.
+
+    Attributes:
+        frames: The program's frames and their lines, innermost last. It may have none.
+        error: The exception, if the handler raised one here.
+        command: The step or call that is awaited or failing here, if there is exactly one.
+        task_count: The number of tasks with this stack. The frames belong to the first.
+    """
+
+    kind: Literal["waiting", "failed"]
+    title: str
+    frames: Frames
+    error: BaseException | None = None
+    command: ReplayedCommand | None = None
+    task_count: int = 1
+
+
+def find_stacks(
+    invocation: Invocation, recorder: Recorder, error: BaseException | None
+) -> list[HaltedStack]:
+    """Returns the stacks of a halted replay, with failures first."""
+    stacks = _find_error_stacks(error, recorder) if error is not None else []
+    if invocation.has_ended:
+        return stacks
+    waiting = _find_waiting_stacks(invocation.loop.tasks.values(), recorder)
+    if error is None:
+        stacks = _merge(_find_failing_steps(invocation, recorder))
+    elif not stacks[0].frames and isinstance(error, JournalMismatch) and waiting:
+        stacks[0].frames = waiting[0].frames  # it diverges by waiting
+    shown = {(_locate(stack.frames), stack.task_count) for stack in stacks}
+    return stacks + [
+        each for each in waiting if (_locate(each.frames), each.task_count) not in shown
+    ]
+
+
+def _find_error_stacks(error: BaseException, recorder: Recorder) -> list[HaltedStack]:
+    stacks = _merge(_walk_errors(error, recorder.program))
+    first = stacks[0]
+    first.frames = first.frames or recorder.abort_frames
+    if isinstance(error, JournalMismatch):
+        first.title, first.command = _describe_mismatch(error), recorder.diverging
+        if not first.frames and (ending := find_task_error(recorder.main)) is not None:
+            first.frames = recorder.program.of_error(ending)  # it diverges by raising this
+    return [first, *(stack for stack in stacks[1:] if stack.frames)]
+
+
+def _walk_errors(error: BaseException, program: ProgramFrames) -> Iterator[HaltedStack]:
+    """Yields an error, its causes and the members of its groups, depth first."""
+    pending, seen = [("", error)], set[int]()
+    while pending:
+        prefix, error = pending.pop()
+        if id(error) in seen:
+            continue
+        seen.add(id(error))
+        frames = program.of_error(error)
+        # The SDK raises a terminal error on behalf of an exception that is listed in `final`.
+        if not prefix and not frames and error.__cause__ and program.of_error(error.__cause__):
+            pending.append(("", error.__cause__))
+            continue
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        title = prefix + ("Cancelled" if is_cancelled else name_error(error))
+        yield HaltedStack(kind="failed", title=title, frames=frames, error=error)
+        if error.__cause__ is not None:
+            pending.append(("Caused by: ", error.__cause__))
+        elif error.__context__ is not None and not error.__suppress_context__:
+            pending.append(("While handling: ", error.__context__))
+        if isinstance(error, BaseExceptionGroup):
+            pending += [("In the group: ", member) for member in reversed(error.exceptions)]
+
+
+def _describe_mismatch(mismatch: JournalMismatch) -> str:
+    """Returns the lines that compare the journal with the code, as one sentence."""
+    details = [" ".join(line.split()) for line in str(mismatch).splitlines() if line[:1] == " "]
+    return f"Journal mismatch: {'; '.join(details) or mismatch}"
+
+
+def _find_failing_steps(invocation: Invocation, recorder: Recorder) -> Iterator[HaltedStack]:
+    """Yields the calls of the steps for which the server has counted failed attempts."""
+    report = invocation.start.step_report or invocation.start.attempts_report
+    unfinished = recorder.find_unfinished()
+    for attempts in decode_report(report).failed_attempts if report else ():
+        if (step := unfinished.get(attempts.completion)) is not None:
+            title = f'Step "{step.name}" is failing'
+            yield HaltedStack(kind="failed", title=title, frames=step.frames, command=step)
+
+
+def _find_waiting_stacks(
+    tasks: Iterable["asyncio.Task[Any]"], recorder: Recorder
+) -> list[HaltedStack]:
+    waits = Waits(recorder)
+    groups: dict[Hashable, tuple[HaltedStack, list[str]]] = {}
+    for task in tasks:
+        if task.done() or (recorder.abort_frames and task is recorder.main):
+            continue
+        frames, command = recorder.program.of_waiting_task(task), waits.find_command(task)
+        if not frames and command is not None:  # the task only wraps a step or call
+            frames = command.frames
+        if frames or task is recorder.main:
+            stack = HaltedStack(kind="waiting", title="", frames=frames, command=command)
+            groups.setdefault(_locate(frames), (stack, []))[1].append(waits.describe(task))
+    for stack, descriptions in groups.values():
+        stack.title, stack.task_count = f"Waiting for {summarize(descriptions)}", len(descriptions)
+    return [stack for stack, _ in groups.values()]
+
+
+def find_task_error(task: "asyncio.Task[Any] | None") -> BaseException | None:
+    """Returns a task's exception, if any. Only the first call gets a cancellation's frames."""
+    if task is None or not task.done():
+        return None
+    if not task.cancelled():
+        return task.exception()
+    try:
+        task.result()
+    except asyncio.CancelledError as cancellation:
+        return cancellation
+    return None
+
+
+def _merge(stacks: Iterable[HaltedStack]) -> list[HaltedStack]:
+    """Collapses failures of the same type at the same location into the first of them."""
+    merged: dict[Hashable, HaltedStack] = {}
+    for stack in stacks:
+        first = merged.setdefault((type(stack.error), _locate(stack.frames)), stack)
+        if first is not stack:
+            first.task_count += 1
+    return [*merged.values()]
+
+
+def _locate(frames: Frames) -> Hashable:
+    return tuple((frame.f_code, line) for frame, line in frames)

@@ -1,0 +1,98 @@
+"""Describes what a halted task is waiting for."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable
+from functools import cached_property
+from typing import Any
+
+from perdure.sdk.protocol import commands
+from perdure.sdk.protocol.commands import Command
+from perdure.sdk.runtime.loop import DurableFuture
+from perdure.sdk.serving.inspection.frames import walk_awaits
+from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
+
+_NAMES_MAX = 3  # in one title
+# asyncio's functions that wait for a plain future, by qualified name.
+_PRIMITIVES = {
+    "sleep": "a sleep to end",
+    "Lock.acquire": "an asyncio.Lock",
+    "Semaphore.acquire": "an asyncio.Semaphore",
+    "Event.wait": "an asyncio.Event",
+    "Condition.wait": "an asyncio.Condition",
+    "Queue.get": "an item from an asyncio.Queue",
+    "Queue.put": "space in an asyncio.Queue",
+}
+# asyncio's functions that wait for other futures, with the variable that holds those.
+_COMBINATORS = {"_wait": "fs", "wait_for": "fut"}
+
+
+class Waits:
+    """Names the steps, calls, signals and timers that tasks are waiting for."""
+
+    def __init__(self, recorder: Recorder) -> None:
+        self._recorder = recorder
+        self._unfinished = recorder.find_unfinished()
+
+    def find_command(self, task: "asyncio.Task[Any]") -> ReplayedCommand | None:
+        """Returns the step or call that a task is awaiting directly."""
+        return self._unfinished.get(getattr(_waiter_of(task), "completion", 0))
+
+    def describe(self, task: "asyncio.Task[Any]") -> str:
+        """Returns a phrase to follow "Waiting for"."""
+        waiter = _waiter_of(task)
+        frames = [*walk_awaits(task)]
+        if frames and frames[-1].f_globals.get("__package__") == "asyncio":
+            function = frames[-1].f_code.co_qualname
+            if function in _PRIMITIVES:
+                return _PRIMITIVES[function]
+            if function in _COMBINATORS:
+                awaited = frames[-1].f_locals.get(_COMBINATORS[function])
+                if isinstance(awaited, set | dict):
+                    return self._describe_group([*awaited])
+                waiter = awaited
+        return self._describe_future(waiter)
+
+    def _describe_future(self, future: object) -> str:
+        if isinstance(future, DurableFuture):
+            return self._describe_entry(future)
+        if isinstance(future, asyncio.Task):
+            command = self.find_command(future)
+            return command.description if command is not None else "another task"
+        if getattr(future, "is_for_children", False):
+            return "the tasks of a task group"
+        if children := getattr(future, "_children", None):  # of a `gather`
+            return self._describe_group(children)
+        return "a future"
+
+    def _describe_group(self, futures: "list[asyncio.Future[Any]]") -> str:
+        pending = [self._describe_future(each) for each in futures if not each.done()]
+        if len(futures) == 1:
+            return summarize(pending)
+        amount = "all" if len(pending) == len(futures) else f"{len(pending):,} of"
+        return f"{amount} {len(futures):,} results: {summarize(pending)}"
+
+    def _describe_entry(self, future: DurableFuture[Any]) -> str:
+        if future.completion is None:
+            return f'signal "{future.signal}"' if isinstance(future.signal, str) else "an awakeable"
+        if (command := self._unfinished.get(future.completion)) is not None:
+            return command.description
+        if (recorded := self._other_commands.get(future.completion)) is not None:
+            return commands.describe(recorded).removeprefix("wait for ")
+        return "a result from the server"
+
+    @cached_property
+    def _other_commands(self) -> dict[int, Command]:
+        return self._recorder.find_other_commands()
+
+
+def summarize(descriptions: Iterable[str]) -> str:
+    """Joins the first few distinct descriptions, and counts the rest."""
+    counts = Counter(descriptions)
+    names = [*counts][:_NAMES_MAX]
+    others = counts.total() - sum(counts[name] for name in names)
+    return ", ".join(names) + (f" and {others:,} more" if others else "")
+
+
+def _waiter_of(task: "asyncio.Task[Any]") -> object:
+    return getattr(task, "_fut_waiter", None)  # asyncio has no public name for it
