@@ -54,6 +54,7 @@ class InspectedStack(msgspec.Struct, frozen=True, kw_only=True):
     title: str
     frames: tuple[CodeLocation, ...]
     task_count: int = 1  # tasks that wait at the same place share one stack
+    index: int | None = None  # the journal entry of the step or call that is awaited or failing
 
 
 class InspectionReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -602,6 +602,8 @@ class Invocation:
         except JournalMismatch as mismatch:
             if self.runs_steps:
                 log_fault(self.description, mismatch)
+            elif self.observer is not None:
+                self.observer.on_mismatch(mismatch)
             message = str(mismatch)
             if mismatch is not self.journal.mismatch:  # it is about a value, and may quote it
                 message = self.payloads.encode_text(message, "JournalMismatch")

@@ -3,6 +3,8 @@
 import asyncio
 from typing import Any, Literal, Protocol
 
+from perdure.sdk.errors import JournalMismatch
+
 
 class Observer(Protocol):
     """Receives the events of one attempt. Handler middleware doesn't run while there is one."""
@@ -24,6 +26,10 @@ class Observer(Protocol):
 
     def on_abort(self) -> None:
         """Called from the handler's code when the SDK fails the attempt without raising."""
+        ...
+
+    def on_mismatch(self, mismatch: JournalMismatch) -> None:
+        """Called when a mismatch is about to end the attempt."""
         ...
 
     def on_halt(self, main: "asyncio.Task[bytes] | None") -> None:

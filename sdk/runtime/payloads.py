@@ -183,8 +183,8 @@ def refuse(error: Exception) -> NoReturn:
 
 def _call_unwatched(function: Callable[[bytes], bytes], content: bytes) -> bytes:
     """Calls a codec without the checks for determinism: it may draw a nonce, or fetch a key."""
-    loop = asyncio._get_running_loop() if strict_mode.is_enabled else None
-    if not isinstance(loop, DurableLoop):
+    loop = asyncio._get_running_loop()
+    if not isinstance(loop, DurableLoop) or not (strict_mode.is_enabled or loop.is_guarded):
         return function(content)
     with loop.hidden():
         return function(content)

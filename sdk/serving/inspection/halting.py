@@ -8,6 +8,7 @@ from typing import TypeVar
 import msgspec
 
 from perdure.core.clock import SystemClock
+from perdure.sdk.errors import Failure
 from perdure.sdk.protocol.output import ClosedOutput
 from perdure.sdk.protocol.wire import InvalidMessage
 from perdure.sdk.runtime.invocation import Invocation
@@ -36,12 +37,14 @@ class Halted(msgspec.Struct, frozen=True, kw_only=True):
             a cancellation.
         invocation: The attempt, which is over. Inside ``with invocation.loop:``, calling a step or
             handler raises ``AttemptOver`` instead of running it.
+        recorded_failure: The terminal error with which the journal ends, if any.
     """
 
     stacks: list[HaltedStack]
     commands: list[ReplayedCommand]
     error: BaseException | None
     invocation: Invocation
+    recorded_failure: Failure | None
 
 
 async def replay_and_halt(
@@ -77,9 +80,13 @@ async def replay_and_halt(
     try:
         error = _find_error(invocation, recorder)
         with invocation.loop:  # an exception's `__str__` is the program's code
-            stacks = find_stacks(invocation, recorder, error)
+            stacks = find_stacks(invocation, recorder, error, is_failing=bool(recording.failure))
         halted = Halted(
-            stacks=stacks, commands=recorder.commands, error=error, invocation=invocation
+            stacks=stacks,
+            commands=recorder.commands,
+            error=error,
+            invocation=invocation,
+            recorded_failure=recorder.find_recorded_failure(),
         )
         result = on_halt(halted)
         return await result if inspect.isawaitable(result) else result

@@ -13,18 +13,20 @@ from perdure.proto.frames import FrameReader, MessageType, is_command
 from perdure.sdk.api.calls import CallOptions
 from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.steps import Step
-from perdure.sdk.errors import JournalMismatch
+from perdure.sdk.errors import Failure, JournalMismatch
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import Command
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.serving.inspection.frames import Frames, ProgramFrames
 
+_COMMAND_CODE = (Step._record.__code__, CallOptions.__call__.__code__, CallOptions.send.__code__)
+
 
 class ReplayedCommand(msgspec.Struct):
     """A step, call or send that the replay has made.
 
-    ``args``, ``kwargs`` and ``frames`` are empty if it has succeeded, so that a long replay doesn't
-    retain every value.
+    ``args``, ``kwargs`` and ``frames`` may be empty if it has succeeded, so that a long replay
+    doesn't retain every value.
 
     Attributes:
         name: The name of the step, or the target of the call, such as ``Stock/tea/reserve``.
@@ -80,7 +82,7 @@ class Recorder:
         self._on_command = on_command
         self._results = {each.completion: each.kind for each in journal.notifications}
         self._indexes: list[int] = []  # of the journal entries, by command number
-        self._other_commands: list[Command] = []  # neither steps nor calls
+        self._other_commands: list[Command] = []  # neither steps nor calls, so at least the input
         entries = FrameReader(FRAME_BYTES_MAX).feed(frames)[1:]  # without the start message
         for index, entry in enumerate(entries):
             if is_command(entry.type):
@@ -95,6 +97,12 @@ class Recorder:
     def find_other_commands(self) -> dict[int, Command]:
         """Returns recorded commands such as a wait for a promise, by completion ID."""
         return {commands.read_completion(each): each for each in self._other_commands}
+
+    def find_recorded_failure(self) -> Failure | None:
+        """Returns the terminal error with which the journal ends, if any."""
+        last = self._other_commands[-1]
+        is_output = last.kind == MessageType.OUTPUT_COMMAND
+        return commands.read_output_failure(last.payload) if is_output else None
 
     def on_step(self, step: Step[Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         offset = 2 if step.is_once else 1  # a `once` step has an extra entry before its own
@@ -119,15 +127,23 @@ class Recorder:
     def on_abort(self) -> None:
         self.abort_frames = self.program.of_running_task()
 
+    def on_mismatch(self, mismatch: JournalMismatch) -> None:
+        if self.mismatch is not None:
+            return
+        self.mismatch = mismatch
+        if any(frame.f_code in _COMMAND_CODE for frame, _ in walk_tb(mismatch.__traceback__)):
+            last = self.diverging = self.commands[-1]
+            last.index, last.status = None, "unfinished"
+            last.frames = self.program.of_error(mismatch)
+
     def on_halt(self, main: "asyncio.Task[bytes] | None") -> None:
         self.main = main
-        self._note_mismatch()
 
     def _add(self, command: ReplayedCommand) -> None:
         if self._journal.is_ended:
             return
         if self._journal.mismatch is not None:
-            self._note_mismatch()
+            self.on_mismatch(self._journal.mismatch)
             return  # after a mismatch, commands no longer line up with the journal
         if command.number < len(self._indexes):
             command.index = self._indexes[command.number]
@@ -147,21 +163,4 @@ class Recorder:
     def _release_previous(self) -> None:
         """Drops the arguments of the latest command, now that it is known to match its entry."""
         if self.commands and (previous := self.commands[-1]).status == "succeeded":
-            previous.args, previous.kwargs = (), _NO_KEYWORDS
-
-    def _note_mismatch(self) -> None:
-        if self.mismatch is not None or self._journal.mismatch is None:
-            return
-        self.mismatch = self._journal.mismatch
-        if self.commands and _was_raised_by_command(self.mismatch):
-            last = self.diverging = self.commands[-1]
-            last.index, last.status = None, "unfinished"
-            last.frames = self.program.of_error(self.mismatch)
-
-
-_NO_KEYWORDS: dict[str, Any] = {}
-_COMMAND_CODE = (Step._record.__code__, CallOptions.__call__.__code__, CallOptions.send.__code__)
-
-
-def _was_raised_by_command(mismatch: JournalMismatch) -> bool:
-    return any(frame.f_code in _COMMAND_CODE for frame, _ in walk_tb(mismatch.__traceback__))
+            previous.args, previous.kwargs = (), {}

@@ -1,31 +1,175 @@
-"""Turns a halted replay into an ``InspectionReport``."""
+"""Replays a journal under the side-effect guard, and reports its arguments and stacks."""
 
-from perdure.proto.inspection import CodeLocation, InspectedStack, InspectionReport
+import logging
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+
+from perdure.proto.inspection import (
+    InspectedArgument,
+    InspectedCommand,
+    InspectedStack,
+    InspectionReport,
+)
+from perdure.sdk.runtime import guard
+from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.serving.app import App
+from perdure.sdk.serving.inspection.discrepancies import find_discrepancies
 from perdure.sdk.serving.inspection.halting import CannotReplay, Halted, replay_and_halt
+from perdure.sdk.serving.inspection.parameters import name_arguments
+from perdure.sdk.serving.inspection.recorder import ReplayedCommand
+from perdure.sdk.serving.inspection.sources import Sources
+from perdure.sdk.serving.inspection.stacks import HaltedStack
+from perdure.sdk.serving.inspection.values import format_value, shorten
 from perdure.sdk.serving.replay import Recording
+
+# A page ends early once its arguments exceed this.
+PAGE_CHARACTERS_MAX = 500_000
+# These bound the rest of a report. Nobody reads more.
+STACKS_MAX = 50
+STACK_FRAMES_MAX = 30
+_TEXT_CHARACTERS_MAX = 1_000  # of a title, name or warning
+_NONDETERMINISTIC_LINES_MAX = 5
+# Watching for clocks and random numbers makes a replay several times slower, so it stops here.
+WATCHED_COMMANDS_MAX = 2_000
 
 
 async def inspect_recording(
     app: App, recording: Recording, first: int = 0, limit: int = 100
 ) -> InspectionReport:
-    """Replays a journal, and reports on the entries from ``first`` to ``first + limit``."""
+    """Replays a journal, and reports up to ``limit`` steps and calls from entry ``first`` on.
 
-    def report(halted: Halted) -> InspectionReport:
-        stacks = tuple(
-            InspectedStack(
-                kind=stack.kind,
-                title=stack.title,
-                frames=tuple(
-                    CodeLocation(file=f.f_code.co_filename, line=line, function=f.f_code.co_name)
-                    for f, line in stack.frames
-                ),
-            )
-            for stack in halted.stacks
-        )
-        return InspectionReport(commands=(), stacks=stacks)
-
+    Call it in a separate process: it runs the program's code without a time limit, and silences
+    the process's logs and standard streams in the meantime. If the journal can't be replayed at
+    all, the report only has a warning.
+    """
+    reporter = _Reporter(recording, first, limit)
     try:
-        return await replay_and_halt(app, recording, report)
+        with _silenced():
+            return await replay_and_halt(
+                app,
+                recording,
+                reporter.make_report,
+                on_start=reporter.on_start,
+                on_command=reporter.on_command,
+            )
     except CannotReplay as error:
         return InspectionReport(commands=(), stacks=(), warnings=(str(error),))
+
+
+class _Reporter:
+    """Formats one page of arguments while the handler runs, and the rest when it has halted."""
+
+    _invocation: Invocation
+
+    def __init__(self, recording: Recording, first: int, limit: int) -> None:
+        self._recording = recording
+        self._first = first
+        self._limit = limit
+        self._page: list[tuple[ReplayedCommand, tuple[InspectedArgument, ...]]] = []
+        self._characters = 0
+        self._next_from: int | None = None
+        self._omitted = 0  # commands that aren't in the journal, and so can't start a page
+        self._nondeterministic: list[str] = []
+        self._sources = Sources()
+
+    def on_start(self, invocation: Invocation) -> None:
+        self._invocation = invocation
+        guard.protect(invocation.loop, self._on_nondeterminism)
+
+    def on_command(self, command: ReplayedCommand) -> None:
+        loop = self._invocation.loop
+        if command.number > WATCHED_COMMANDS_MAX and sys.getprofile() is loop.watch is not None:
+            sys.setprofile(None)
+            loop.watch = None
+        index = self._invocation.start.known_entries if command.index is None else command.index
+        if index < self._first or self._next_from is not None:
+            return
+        if not self._page or (
+            len(self._page) < self._limit and self._characters < PAGE_CHARACTERS_MAX
+        ):
+            arguments = self._format_arguments(command)
+            self._page.append((command, arguments))
+            self._characters += sum(len(each.name) + len(each.value) for each in arguments)
+        elif self._page[-1][0].index is None:
+            self._omitted += 1
+        else:
+            self._next_from = index
+
+    def make_report(self, halted: Halted) -> InspectionReport:
+        comparison = halted.invocation.journal.arguments
+        changed = {each.command for each in comparison.differences} if comparison else set()
+        commands = tuple(
+            InspectedCommand(
+                index=command.index,
+                kind=command.kind,
+                name=shorten(command.name, _TEXT_CHARACTERS_MAX),
+                arguments=arguments,
+                location=self._sources.locate(*command.location) if command.location else None,
+                has_changed=command.number in changed,
+            )
+            for command, arguments in self._page
+        )
+        stacks = tuple(map(self._convert_stack, halted.stacks[:STACKS_MAX]))
+        warnings = tuple(shorten(each, _TEXT_CHARACTERS_MAX) for each in self._warn(halted))
+        return InspectionReport(
+            commands=commands, stacks=stacks, warnings=warnings, next_from=self._next_from
+        )
+
+    def _on_nondeterminism(self, description: str) -> None:
+        known = self._nondeterministic
+        if len(known) < _NONDETERMINISTIC_LINES_MAX and description not in known:
+            known.append(description)
+
+    def _format_arguments(self, command: ReplayedCommand) -> tuple[InspectedArgument, ...]:
+        journal, loop = self._invocation.journal, self._invocation.loop
+        refusal = loop.refusal
+        journal.is_ended = True  # so that a `__repr__` can't add commands to the replay
+        try:
+            return tuple(
+                InspectedArgument(
+                    name=shorten(name, _TEXT_CHARACTERS_MAX), value=format_value(value)
+                )
+                for name, value in name_arguments(command).items()
+            )
+        finally:
+            journal.is_ended, loop.refusal = False, refusal
+
+    def _convert_stack(self, stack: HaltedStack) -> InspectedStack:
+        frames = stack.frames[-STACK_FRAMES_MAX:]
+        return InspectedStack(
+            kind=stack.kind,
+            title=shorten(stack.title, _TEXT_CHARACTERS_MAX),
+            frames=tuple(self._sources.locate(frame.f_code, line) for frame, line in frames),
+            task_count=stack.task_count,
+            index=stack.command.index if stack.command is not None else None,
+        )
+
+    def _warn(self, halted: Halted) -> Iterator[str]:
+        yield from find_discrepancies(halted, self._recording)
+        for description in self._nondeterministic:
+            yield f"{description}."
+        for path in self._sources.find_changed_files():
+            yield f"{path} has changed since it was loaded, so its source lines may be wrong."
+        if self._omitted:
+            yield f"{self._omitted:,} more steps and calls that aren't in the journal are omitted."
+        if len(halted.stacks) > STACKS_MAX:
+            yield f"Only the first {STACKS_MAX} of {len(halted.stacks):,} stacks are shown."
+        if any(len(stack.frames) > STACK_FRAMES_MAX for stack in halted.stacks[:STACKS_MAX]):
+            yield f"Only the innermost {STACK_FRAMES_MAX} frames of each stack are shown."
+
+
+@contextmanager
+def _silenced() -> Iterator[None]:
+    level = logging.root.manager.disable
+    logging.disable(sys.maxsize)
+    try:
+        with (
+            open(os.devnull, "w", encoding="utf-8", errors="ignore") as sink,
+            redirect_stdout(sink),
+            redirect_stderr(sink),
+        ):
+            yield
+    finally:
+        logging.disable(level)

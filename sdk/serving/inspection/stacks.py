@@ -21,8 +21,8 @@ class HaltedStack(msgspec.Struct, kw_only=True):
     Attributes:
         frames: The program's frames and their lines, innermost last. It may have none.
         error: The exception, if the handler raised one here.
-        command: The step or call that is awaited or failing here, if there is exactly one.
-        task_count: The number of tasks with this stack. The frames belong to the first.
+        command: The step or call that is awaited, failing or diverging here, if any.
+        task_count: The number of tasks with this stack. The other attributes describe the first.
     """
 
     kind: Literal["waiting", "failed"]
@@ -34,21 +34,28 @@ class HaltedStack(msgspec.Struct, kw_only=True):
 
 
 def find_stacks(
-    invocation: Invocation, recorder: Recorder, error: BaseException | None
+    invocation: Invocation, recorder: Recorder, error: BaseException | None, *, is_failing: bool
 ) -> list[HaltedStack]:
-    """Returns the stacks of a halted replay, with failures first."""
+    """Returns the stacks of a halted replay, with failures first.
+
+    ``is_failing`` is true if the server has recorded a failed attempt.
+    """
     stacks = _find_error_stacks(error, recorder) if error is not None else []
     if invocation.has_ended:
         return stacks
     waiting = _find_waiting_stacks(invocation.loop.tasks.values(), recorder)
     if error is None:
         stacks = _merge(_find_failing_steps(invocation, recorder))
+        if is_failing and not stacks:
+            waiting += _merge(_find_unfinished_steps(recorder))
     elif not stacks[0].frames and isinstance(error, JournalMismatch) and waiting:
         stacks[0].frames = waiting[0].frames  # it diverges by waiting
     shown = {(_locate(stack.frames), stack.task_count) for stack in stacks}
-    return stacks + [
-        each for each in waiting if (_locate(each.frames), each.task_count) not in shown
-    ]
+    for stack in waiting:
+        if (key := (_locate(stack.frames), stack.task_count)) not in shown:
+            shown.add(key)
+            stacks.append(stack)
+    return stacks
 
 
 def _find_error_stacks(error: BaseException, recorder: Recorder) -> list[HaltedStack]:
@@ -102,6 +109,14 @@ def _find_failing_steps(invocation: Invocation, recorder: Recorder) -> Iterator[
             yield HaltedStack(kind="failed", title=title, frames=step.frames, command=step)
 
 
+def _find_unfinished_steps(recorder: Recorder) -> Iterator[HaltedStack]:
+    """Yields the calls of the steps that may be failing, if the server has no count for any."""
+    for step in recorder.find_unfinished().values():
+        if step.kind == "step" and step.index is not None:
+            title = f'Step "{step.name}" has no result'
+            yield HaltedStack(kind="waiting", title=title, frames=step.frames, command=step)
+
+
 def _find_waiting_stacks(
     tasks: Iterable["asyncio.Task[Any]"], recorder: Recorder
 ) -> list[HaltedStack]:
@@ -135,14 +150,15 @@ def find_task_error(task: "asyncio.Task[Any] | None") -> BaseException | None:
 
 
 def _merge(stacks: Iterable[HaltedStack]) -> list[HaltedStack]:
-    """Collapses failures of the same type at the same location into the first of them."""
+    """Collapses the stacks of one error type or step at one location into the first of them."""
     merged: dict[Hashable, HaltedStack] = {}
     for stack in stacks:
-        first = merged.setdefault((type(stack.error), _locate(stack.frames)), stack)
+        subject = stack.title if stack.error is None else type(stack.error)
+        first = merged.setdefault((subject, _locate(stack.frames)), stack)
         if first is not stack:
             first.task_count += 1
     return [*merged.values()]
 
 
 def _locate(frames: Frames) -> Hashable:
-    return tuple((frame.f_code, line) for frame, line in frames)
+    return tuple((frame.f_code.co_filename, line) for frame, line in frames)
