@@ -17,6 +17,7 @@ from importlib.resources import _common as resources
 from types import FrameType
 from typing import Any, NoReturn
 
+from perdure.core.executor import watch_thread_starts
 from perdure.sdk import strict_mode
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.awaited import WatchedTask
@@ -54,8 +55,6 @@ _FILE_MODULES = (
     *("gzip", "io", "lzma", "multiprocessing", "os", "pathlib", "posixpath", "shelve", "shutil"),
     *("tarfile", "tempfile", "threading", "xml", "zipfile"),
 )
-_THREAD_EVENTS = ("_thread.start_new_thread", "_thread.start_joinable_thread")
-_AUDITED = frozenset(("open", *_EFFECTS, *_FILES, *_THREAD_EVENTS))
 _THREAD_WRAPPERS = ("start_watched", "submit_for_step")  # see ``api/step_threads.py``
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
 _QUIET_MODULES = ("logging", "platform")  # their I/O doesn't affect the handler
@@ -123,6 +122,7 @@ def protect(loop: DurableLoop, on_nondeterminism: Callable[[str], None] | None =
     description of each such read, which slows the handler down until ``loop.watch`` is cleared.
     """
     _add_hook()
+    _add_thread_hook()
     loop.is_guarded = True
     loop.watch = partial(_observe, on_nondeterminism) if on_nondeterminism else None
 
@@ -132,16 +132,24 @@ def _add_hook() -> None:
     sys.addaudithook(_audit)  # which can't be removed
 
 
+@cache
+def _add_thread_hook() -> None:
+    watch_thread_starts(_check_thread_start)  # before Python 3.12, there is no audit event
+
+
+def _check_thread_start(_: object) -> None:
+    loop = asyncio._get_running_loop()
+    if isinstance(loop, DurableLoop) and loop.is_guarded and _opens_for_user():
+        _refuse("starts a thread")
+
+
 def _audit(event: str, args: tuple[Any, ...]) -> None:
-    if event not in _AUDITED:
+    if event != "open" and event not in _EFFECTS and event not in _FILES:
         return
     loop = asyncio._get_running_loop()
     if not isinstance(loop, DurableLoop) or not (strict_mode.is_enabled or loop.is_guarded):
         return
-    if event in _THREAD_EVENTS:
-        if _opens_for_user():
-            _refuse("starts a thread")
-    elif event in _FILES:
+    if event in _FILES:
         if isinstance(args[0], str | bytes) and _opens_for_user():
             path = os.fsdecode(args[0])
             if _FILES[event] != "lists" or not _is_constant(os.path.abspath(path)):

@@ -26,8 +26,8 @@ def _name_call_arguments(
 ) -> dict[str, Any]:
     arguments = handler.signature.signature.bind(*args, **kwargs).arguments
     for name, codec in handler.signature.arguments.items():
-        # The caller may pass plain data where the handler declares a secret.
-        if codec.has_secret and type(arguments.get(name)) in (str, bytes, dict):
+        # The caller may pass a dictionary in place of a model that has a secret.
+        if codec.has_secret and isinstance(arguments.get(name), dict):
             arguments[name] = HIDDEN
     return arguments
 

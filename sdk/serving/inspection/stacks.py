@@ -48,8 +48,9 @@ def find_stacks(
         stacks = _merge(_find_failing_steps(invocation, recorder))
         if is_failing and not stacks:
             waiting += _merge(_find_unfinished_steps(recorder))
-    elif not stacks[0].frames and isinstance(error, JournalMismatch) and waiting:
-        stacks[0].frames = waiting[0].frames  # it diverges by waiting
+    elif not stacks[0].frames and waiting:
+        # The handler diverges by waiting, or the result that it awaits can't be read.
+        stacks[0].frames = waiting[0].frames
     shown = {(_locate(stack.frames), stack.task_count) for stack in stacks}
     for stack in waiting:
         if (key := (_locate(stack.frames), stack.task_count)) not in shown:
