@@ -17,6 +17,7 @@ from typing import Any
 import pydantic
 import pytest
 from tests.embed.test_runs import admin
+from tests.sdk import test_mix_ups
 
 from perdure import (
     AesGcmCodec,
@@ -36,7 +37,7 @@ from perdure import (
     sync,
 )
 from perdure.proto.inspection import InspectionReport
-from perdure.sdk.api import handlers, middleware
+from perdure.sdk.api import handlers, middleware, steps
 from perdure.sdk.runtime import guard
 from perdure.sdk.serving.inspection import reporting
 from perdure.sdk.serving.inspection.halting import Halted, replay_and_halt
@@ -213,6 +214,24 @@ def test_every_kind_of_step_shows_its_arguments(program: Program, tmp_path: Path
         "note(argument 1=1, argument 2=2, argument 3=3)",
     ]
     assert report.commands[0].index == 2  # after its announcement
+
+
+@pytest.mark.parametrize("way", ["process", "default", "batch", "timed"])
+def test_arguments_of_further_steps_and_sends(way: str) -> None:
+    fleet = test_mix_ups.Program(test_mix_ups.WAYS[way]).record("a")
+    report = asyncio.run(inspect_recording(fleet.app, Recording("Fleet", "run", 7, fleet.frames)))
+    assert list_calls(report)[0].endswith(("(region='a')", "(regions=['a'])"))
+
+
+def test_journal_without_fingerprints_is_not_flagged(program: Program, monkeypatch) -> None:
+    async def body() -> None:
+        await note("tea")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(steps, "take_fingerprint", lambda *_: b"")
+        program.start(body)
+    report = program.inspect()
+    assert (list_calls(report), report.warnings) == (["note(text='tea')"], ())
 
 
 def test_pages_cover_all_commands_and_format_only_their_own(program: Program, monkeypatch) -> None:
@@ -421,6 +440,13 @@ def test_mismatch_shows_the_diverging_call(program: Program) -> None:
     assert "child(7)" in line
 
 
+def test_mismatch_in_a_thread_shows_the_diverging_call(program: Program) -> None:
+    program.start(lambda: sync.wait(note("first"))).body = lambda: sync.wait(child(7))
+    report = program.inspect()
+    assert list_calls(report) == ["Others/child(number=7)"]
+    assert [frame.function for frame in report.stacks[0].frames] == ["buy", "<lambda>"]
+
+
 def test_mismatch_by_waiting_shows_the_wait(program: Program) -> None:
     async def before() -> None:
         await note("first")
@@ -532,17 +558,22 @@ def test_middleware_and_logs_are_silent(program: Program, monkeypatch, caplog, c
     assert (caplog.records, capsys.readouterr().out) == ([], "")
 
 
-def test_edited_source_file_is_reported(program: Program, tmp_path: Path, monkeypatch) -> None:
-    path = tmp_path / "edited_shop.py"
-    path.write_text("import asyncio\nasync def body():\n    await asyncio.sleep(60)\n")
-    spec = importlib.util.spec_from_file_location("edited_shop", path)
+def test_installed_program_has_frames_and_notices_edits(
+    program: Program, tmp_path: Path, monkeypatch
+) -> None:
+    path = tmp_path / "site-packages" / "installed_shop.py"
+    path.parent.mkdir()
+    path.write_text("import asyncio\nasync def buy():\n    await asyncio.sleep(60)\n")
+    spec = importlib.util.spec_from_file_location("installed_shop", path)
     module = importlib.util.module_from_spec(spec)
-    monkeypatch.setitem(sys.modules, "edited_shop", module)
+    monkeypatch.setitem(sys.modules, "installed_shop", module)
     spec.loader.exec_module(module)
-    assert program.start(module.body).inspect().warnings == ()
+    service = Service("Installed", elsewhere=True)
+    report = program.call(service.handler(module.buy), app=App(service)).inspect()
+    assert (list_stacks(report)[0][1], report.warnings) == ("await asyncio.sleep(60)", ())
     path.write_text("\n" + path.read_text())
     (warning,) = program.inspect().warnings
-    assert "edited_shop.py has changed" in warning
+    assert "installed_shop.py has changed" in warning
 
 
 @pytest.mark.parametrize(

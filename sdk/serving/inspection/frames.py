@@ -32,15 +32,6 @@ class ProgramFrames:
     def __init__(self, handler_function: Callable[..., Any]) -> None:
         self._packages = _find_package_paths(handler_function)
 
-    def find_caller(self) -> FrameType | None:
-        """Returns the innermost frame of the program in the running task."""
-        frame: FrameType | None = sys._getframe(1)
-        while frame is not None and frame.f_code is not _LOOP_ENTRY:
-            if self._is_included(frame):
-                return frame
-            frame = frame.f_back
-        return None
-
     def of_running_task(self) -> Frames:
         return self._select(_walk_stack(sys._getframe(1)))
 
@@ -66,11 +57,11 @@ class ProgramFrames:
         }
 
     def _select(self, frames: Iterable[tuple[FrameType, int]]) -> Frames:
-        return tuple(each for each in frames if self._is_included(each[0]))
-
-    def _is_included(self, frame: FrameType) -> bool:
-        path = frame.f_code.co_filename
-        return is_users(path) or path.startswith(self._packages)
+        return tuple(
+            (frame, line)
+            for frame, line in frames
+            if is_users(path := frame.f_code.co_filename) or path.startswith(self._packages)
+        )
 
 
 def walk_awaits(task: "asyncio.Task[Any]") -> Iterator[FrameType]:

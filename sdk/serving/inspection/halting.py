@@ -53,7 +53,7 @@ async def replay_and_halt(
     on_halt: Callable[[Halted], Awaitable[T] | T],
     *,
     on_start: Callable[[Invocation], None] | None = None,
-    on_command: Callable[[ReplayedCommand], None] | None = None,
+    on_command: Callable[[ReplayedCommand], bool | None] | None = None,
 ) -> T:
     """Replays a journal without steps or middleware, and returns the result of ``on_halt``.
 
@@ -64,6 +64,7 @@ async def replay_and_halt(
         on_halt: A function or coroutine function, which runs in the caller's task.
         on_start: Called before the handler starts, for example to apply ``guard.protect``.
         on_command: Called within the handler for each step, call and send, with its arguments.
+            If it returns True, the command gets ``frames`` even if it has succeeded.
 
     Raises:
         CannotReplay: The handler doesn't exist, or the journal is unusable.

@@ -34,7 +34,6 @@ class ReplayedCommand(msgspec.Struct):
         number: Its number among the journal's commands, as in the message of a mismatch.
         index: Its journal entry, or None if it isn't in the journal.
         status: What the journal has recorded. A send succeeds as soon as it is recorded.
-        location: The code and line that made it, unless a library did.
         frames: The stack at the time of the call.
     """
 
@@ -47,8 +46,12 @@ class ReplayedCommand(msgspec.Struct):
     kwargs: dict[str, Any]
     index: int | None = None
     status: Literal["succeeded", "failed", "unfinished"] = "unfinished"
-    location: tuple[CodeType, int] | None = None
     frames: Frames = ()
+
+    @property
+    def location(self) -> tuple[CodeType, int] | None:
+        """The code and line that made it, if it has frames."""
+        return (self.frames[-1][0].f_code, self.frames[-1][1]) if self.frames else None
 
     @property
     def description(self) -> str:
@@ -70,7 +73,7 @@ class Recorder:
         journal: Journal,
         frames: bytes,
         program: ProgramFrames,
-        on_command: Callable[[ReplayedCommand], None] | None,
+        on_command: Callable[[ReplayedCommand], bool | None] | None,
     ) -> None:
         self.commands: list[ReplayedCommand] = []
         self.mismatch: JournalMismatch | None = None
@@ -151,16 +154,9 @@ class Recorder:
                 command.status = "succeeded"
             elif (result := self._results.get(command.completion)) is not None:
                 command.status = "failed" if result == wire.FAILURE else "succeeded"
-        if (caller := self.program.find_caller()) is not None:
-            command.location = caller.f_code, caller.f_lineno
-        self._release_previous()
-        self.commands.append(command)
-        if self._on_command is not None:
-            self._on_command(command)
-        if command.status != "succeeded":
-            command.frames = self.program.of_running_task()
-
-    def _release_previous(self) -> None:
-        """Drops the arguments of the latest command, now that it is known to match its entry."""
         if self.commands and (previous := self.commands[-1]).status == "succeeded":
-            previous.args, previous.kwargs = (), {}
+            previous.args, previous.kwargs = (), {}  # only now is it known to match its entry
+        self.commands.append(command)
+        needs_frames = self._on_command is not None and self._on_command(command)
+        if needs_frames or command.status != "succeeded":
+            command.frames = self.program.of_running_task()

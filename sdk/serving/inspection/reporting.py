@@ -78,24 +78,27 @@ class _Reporter:
         self._invocation = invocation
         guard.protect(invocation.loop, self._on_nondeterminism)
 
-    def on_command(self, command: ReplayedCommand) -> None:
+    def on_command(self, command: ReplayedCommand) -> bool:
+        """Adds a command to the page if it belongs there, and returns whether it does."""
         loop = self._invocation.loop
-        if command.number > WATCHED_COMMANDS_MAX and sys.getprofile() is loop.watch is not None:
-            sys.setprofile(None)
+        if loop.watch is not None and command.number > WATCHED_COMMANDS_MAX:
+            if sys.getprofile() is loop.watch:
+                sys.setprofile(None)
             loop.watch = None
         index = self._invocation.start.known_entries if command.index is None else command.index
         if index < self._first or self._next_from is not None:
-            return
-        if not self._page or (
-            len(self._page) < self._limit and self._characters < PAGE_CHARACTERS_MAX
-        ):
-            arguments = self._format_arguments(command)
-            self._page.append((command, arguments))
-            self._characters += sum(len(each.name) + len(each.value) for each in arguments)
-        elif self._page[-1][0].index is None:
-            self._omitted += 1
-        else:
-            self._next_from = index
+            return False
+        is_full = len(self._page) >= self._limit or self._characters >= PAGE_CHARACTERS_MAX
+        if is_full and self._page:
+            if self._page[-1][0].index is None:
+                self._omitted += 1
+            else:
+                self._next_from = index
+            return False
+        arguments = self._format_arguments(command)
+        self._page.append((command, arguments))
+        self._characters += sum(len(each.name) + len(each.value) for each in arguments)
+        return True
 
     def make_report(self, halted: Halted) -> InspectionReport:
         comparison = halted.invocation.journal.arguments

@@ -152,7 +152,7 @@ def find_task_error(task: "asyncio.Task[Any] | None") -> BaseException | None:
 
 def _merge(stacks: Iterable[HaltedStack]) -> list[HaltedStack]:
     """Collapses the stacks of one error type or step at one location into the first of them."""
-    merged: dict[Hashable, HaltedStack] = {}
+    merged: dict[object, HaltedStack] = {}
     for stack in stacks:
         subject = stack.title if stack.error is None else type(stack.error)
         first = merged.setdefault((subject, _locate(stack.frames)), stack)

@@ -56,7 +56,7 @@ def shorten(text: str, characters_max: int) -> str:
 
 
 def _format(value: Any, budget: int, parents: tuple[int, ...]) -> str:
-    kind = type(value)
+    kind: Any = type(value)
     try:
         if (container := _open(value)) is not None:
             if id(value) in parents or len(parents) >= _DEPTH_MAX:
