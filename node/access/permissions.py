@@ -23,6 +23,7 @@ class Permission(StrEnum):
     COMPLETE = "complete"
     LOOK = "look"
     READ = "read"
+    INSPECT = "inspect"
     ACT = "act"
     EDIT = "edit"
     DEPLOY = "deploy"
@@ -64,7 +65,7 @@ ROLE_PERMISSIONS: dict[Role, frozenset[Permission]] = {
     Role.SERVICE: frozenset({Permission.CONNECT}),
     Role.DEPLOYER: frozenset({Permission.LOOK, Permission.DEPLOY, Permission.CONNECT}),
     Role.OPERATOR: frozenset(Permission)
-    - {Permission.DEPLOY, Permission.CONNECT, Permission.OWN, Permission.SPEAK},
+    - {Permission.INSPECT, Permission.DEPLOY, Permission.CONNECT, Permission.OWN, Permission.SPEAK},
     Role.ADMIN: frozenset(Permission) - {Permission.SPEAK},
 }
 

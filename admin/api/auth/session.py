@@ -53,7 +53,8 @@ class Features(msgspec.Struct):
 class Session(msgspec.Struct, kw_only=True):
     """The node, the user's permissions and the web UI settings.
 
-    `rights` describes what the user can change and whether payloads are visible. `user` is the
+    `rights` describes what the user can change and whether payloads are visible. `may_inspect` is
+    true if the user has the `inspect` permission for at least some invocations. `user` is the
     caller's name, and `has_cookie` is true after a browser sign-in. `is_closed` is true if the
     admin port requires an API key, and `is_local` if it listens only on localhost. `node_time` is
     the node's clock, on which all times in responses are based. `problem` is the most severe
@@ -65,6 +66,7 @@ class Session(msgspec.Struct, kw_only=True):
     cluster_name: str
     role: Literal["viewer", "admin"]
     rights: list[Shown]
+    may_inspect: bool
     mode: Literal["full", "read-only", "off"]
     label: Given[str] = UNSET
     colour: str
@@ -98,6 +100,7 @@ async def get_session(context: Context, request: Request) -> Session:
         cluster_name=config.cluster_name,
         role="admin" if len(permissions) == len(_NEEDED) else "viewer",
         rights=permissions,
+        may_inspect=Permission.INSPECT in caller.permissions,
         mode=ui.mode.value,
         label=given(ui.label),
         colour=ui.colour.value,
