@@ -7,6 +7,7 @@ ready. Nothing ever runs concurrently with it, so replays are as deterministic a
 """
 
 import asyncio
+import os
 import sys
 import threading
 from asyncio import events
@@ -167,3 +168,13 @@ def are_computing() -> bool:
 @cache
 def _threads() -> ThreadPoolExecutor:
     return ThreadPoolExecutor(HANDLER_THREADS_MAX, "perdure-handler")
+
+
+def _forget_threads() -> None:
+    """A fork has none of its parent's threads, so the pool would wait for them forever."""
+    _threads.cache_clear()
+    _computing.clear()
+
+
+if hasattr(os, "register_at_fork"):  # a client on Windows imports the program too
+    os.register_at_fork(after_in_child=_forget_threads)
