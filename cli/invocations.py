@@ -7,6 +7,7 @@ import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.errors import AdminApiError
+from perdure.cli.invocation_inspect import inspect
 from perdure.cli.invocation_retry import retry
 from perdure.cli.invocation_selection import (
     OUTCOMES,
@@ -81,6 +82,7 @@ def invocations() -> None:
 
 invocations.add_command(watch)
 invocations.add_command(retry)
+invocations.add_command(inspect)
 
 
 @invocations.command()

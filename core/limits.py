@@ -581,6 +581,17 @@ INSPECTION_ROWS_MAX = 20_000
 # Rows of invocations, and bytes of journal entries, that are read before other tasks may run.
 INSPECTION_ROWS_PER_ITERATION = 256
 INSPECTION_BYTES_PER_ITERATION = 1 * MIB
+# Largest journal that a worker replays for inspection. It is sent in a single request.
+INSPECTED_JOURNAL_BYTES_MAX = 32 * MIB
+# How long such a replay may take, and how long the node waits for the worker. Both must end before a
+# request that another node has forwarded times out.
+INSPECTION_REPLAY_MS = 7_000
+INSPECTION_WAIT_MS = 9_000
+# Replays that one worker runs concurrently, and starts per minute.
+INSPECTION_REPLAYS_MAX = 2
+INSPECTION_REPLAYS_PER_MINUTE_MAX = 60
+# Memory that a replay may allocate, in addition to what it shares with its worker.
+INSPECTION_REPLAY_MEMORY_BYTES_MAX = 2048 * MIB
 # Invocations that one request can look up by id.
 LOOKUP_INVOCATIONS_MAX = 200
 # A response with rows ends early at this size. Failures and names may be as large as log records.
@@ -811,6 +822,8 @@ assert FUNCTION_BODY_BYTES_MAX > FRAME_BYTES_MAX
 # HTTP server and admin API
 assert INGRESS_BUFFERED_BYTES_MAX > 2 * MESSAGE_BYTES_MAX
 assert INSPECTION_BYTES_MAX < ADMIN_FORWARD_BYTES_MAX < FABRIC_MESSAGE_BYTES_MAX - MIB
+assert INSPECTED_JOURNAL_BYTES_MAX <= min(ADMIN_FORWARD_BYTES_MAX, FRAME_BYTES_MAX)
+assert INSPECTION_REPLAY_MS < INSPECTION_WAIT_MS
 assert STATE_SHOWN_BYTES_MAX < ADMIN_FORWARD_BYTES_MAX
 # SQL queries
 assert QUERY_CHUNK_BYTES < RESPONSE_PENDING_BYTES_HIGH < INGRESS_BUFFERED_BYTES_MAX

@@ -18,6 +18,7 @@ _OF_CLIENTS = frozenset(
         "CA_FILE",
         "CONCURRENCY",
         "HOSTNAME",
+        "INSPECTION",
         "LIFELINE",
         "ZONE",
     }

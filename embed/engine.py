@@ -237,6 +237,7 @@ class ConfiguredEngine(Embedded):
 
     def __init__(self, config: Config, app: App) -> None:
         self._config = config
+        app.inspection = app.inspection or "open"
         ingress, admin = config.ingress.bind_address, config.admin.bind_address
         super().__init__(config.base_dir, app, ingress=str(ingress), admin=str(admin))
 

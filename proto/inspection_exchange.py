@@ -4,6 +4,10 @@ from typing import Literal
 
 import msgspec
 
+INSPECT_PATH = "/inspect"
+"""Takes an ``InspectionRequest`` and returns a ``WorkerReply``, both as MessagePack."""
+MEDIA_TYPE = b"application/vnd.perdure.inspection+msgpack"
+
 NoReportCode = Literal[
     "not-started",
     "journal-gone",
@@ -20,6 +24,28 @@ NoReportCode = Literal[
 ]
 
 
+class InspectionRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """A journal to replay, and the page of commands to report.
+
+    Attributes:
+        failure: The error with which the invocation's last attempt failed, if any.
+        is_authenticated: Whether the server has identified the caller.
+        started_at_ms: When the invocation started, so that the worker can warn about files that
+            were edited later. It is 0 if the server can compare versions itself.
+    """
+
+    invocation: str
+    service: str
+    handler: str
+    protocol_version: int
+    frames: bytes
+    failure: str = ""
+    first: int
+    limit: int
+    is_authenticated: bool
+    started_at_ms: int = 0
+
+
 class NoReport(msgspec.Struct, frozen=True):
     """Why an invocation can't be inspected, and what to do about it.
 
@@ -29,3 +55,16 @@ class NoReport(msgspec.Struct, frozen=True):
     code: NoReportCode
     message: str
     next_step: str
+
+
+class WorkerReply(msgspec.Struct, frozen=True, kw_only=True):
+    """Either the JSON of an ``InspectionReport``, which a codec may have encoded, or a refusal."""
+
+    report: bytes = b""
+    is_encoded: bool = False
+    refusal: NoReport | None = None
+
+
+def suggest_debugger(invocation: str) -> str:
+    """Returns the next step for an invocation that no worker will replay."""
+    return f"Replay it on your own machine with `perdure debug {invocation} PROGRAM`."

@@ -4,6 +4,7 @@ The port can end invocations, and browsers of operators can reach it, so any pag
 could send requests to it. Tools lack the headers of browsers, and may do everything.
 """
 
+import re
 from ipaddress import ip_address
 from urllib.parse import urlsplit
 
@@ -21,8 +22,9 @@ _OWN_SITES = (b"same-origin", b"none")
 # Browsers send one of them, or say that they are "Mozilla".
 _BROWSER_FIELDS = (b"accept-language", b"sec-fetch-site", b"origin")
 _READING_METHODS = ("GET", "HEAD")
-# They take a body, and change nothing.
+# They are POST requests, but change nothing.
 _READING_PATHS = ("/query", "/perdure/invocations/lookup")
+_INSPECTION = re.compile(r"(/v[0-9])?/perdure/invocations/[^/]+/inspect")
 
 
 class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
@@ -62,7 +64,8 @@ class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
                 "this request came from a page on another site; if that site is a proxy for this "
                 "port, add its name to ui.hosts"
             )
-        if self.is_read_only and not target.partition("?")[0].endswith(_READING_PATHS):
+        path = target.partition("?")[0]
+        if self.is_read_only and not (path.endswith(_READING_PATHS) or _INSPECTION.fullmatch(path)):
             raise CrossSiteRequest("ui.mode is read-only, so the web UI can't make changes")
 
     def _is_known(self, host: str) -> bool:

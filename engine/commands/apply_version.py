@@ -84,6 +84,8 @@ ERASURE = 6
 INCREMENTAL_SNAPSHOTS = 6
 """All nodes read and prune snapshots that share packs of rows."""
 
+INSPECT_PERMISSION = 7
+"""All nodes can read grants that list the ``inspect`` permission."""
 LIFECYCLE = 7
 """Cancellations and outcomes are stored, and runs hand over their resources by one table."""
 ACCOUNTED_CALLS = 7

@@ -85,12 +85,21 @@ class Discovery:
             await asyncio.sleep(delay_ms / 1000)
 
     async def request(
-        self, endpoint: Endpoint, method: str, path: str, headers: Headers, body: bytes = b""
+        self,
+        endpoint: Endpoint,
+        method: str,
+        path: str,
+        headers: Headers,
+        body: bytes = b"",
+        worker_id: str = "",
     ) -> DiscoveryOutcome:
-        """Sends a request for a path of the protocol, and returns its complete response."""
+        """Sends a request for a path of the protocol, and returns its complete response.
+
+        ``worker_id`` selects one of the endpoint's connected workers.
+        """
         collector = _ResponseCollector()
         signed = headers if self._identity is None else self._identity.signed(path, headers)
-        collector.stream = self._open(endpoint, method, path, signed, collector)
+        collector.stream = self._open(endpoint, method, path, signed, collector, worker_id)
         if body:
             collector.stream.write(body)
         collector.stream.end()
@@ -105,14 +114,20 @@ class Discovery:
             collector.stream.reset()  # has no effect if the stream has ended
 
     def _open(
-        self, endpoint: Endpoint, method: str, path: str, headers: Headers, listener: StreamListener
+        self,
+        endpoint: Endpoint,
+        method: str,
+        path: str,
+        headers: Headers,
+        listener: StreamListener,
+        worker_id: str,
     ) -> RequestStream | FunctionStream:
         function = endpoint.function
         if function is not None:
             assert self._functions is not None
             return self._functions.open(function, method, path, headers, listener)
         origin, target = target_of(endpoint, path)
-        return self._client.open(origin, method, target, headers, listener)
+        return self._client.open(origin, method, target, headers, listener, worker_id=worker_id)
 
 
 class _ResponseCollector:

@@ -15,6 +15,7 @@ from perdure.sdk.serialization.untyped import encode_untyped
 
 if TYPE_CHECKING:
     from perdure.sdk.client.async_client import Client
+    from perdure.sdk.client.inspection import Inspection
 
 R = TypeVar("R")
 ENCODED = {"content-type": BINARY}
@@ -113,6 +114,28 @@ class Handle(Generic[R]):
         """Fetches the invocation's current status, labels, timestamps and error."""
         client, codec = self._origin
         return await client._describe(self.id, codec)
+
+    async def inspect(self, *, first: int = 0, limit: int = 100) -> "Inspection":
+        """Has a worker replay the journal, and returns the handler's arguments and stacks.
+
+            print(await order.inspect())
+
+        No step runs. This requires the ``inspect`` permission.
+
+        Args:
+            first: The journal index at which the page of steps and calls starts. For the next
+                page, pass the result's ``next_from``.
+            limit: The maximum number of steps and calls to return, up to 1,000. Defaults to 100.
+
+        Raises:
+            TerminalError: The invocation can't be inspected (``code`` 409), for example because it
+                hasn't started. The message says what to do, and ``metadata["reason"]`` is a short
+                code such as ``"no-worker"``.
+            UndecodablePayload: The report is encrypted, and this client lacks the codec.
+        """
+        from perdure.sdk.client.inspection import fetch_inspection  # rarely needed
+
+        return await fetch_inspection(self._origin[0], self.id, first, limit)
 
     async def pause(self) -> None:
         """Pauses the invocation after its current step."""

@@ -29,6 +29,7 @@ from perdure.web.request_stream import StreamFailure
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
     from perdure.sdk.client.erasure import Erasure
+    from perdure.sdk.client.inspection import Inspection
     from perdure.sdk.client.selection import Filters
     from perdure.sdk.client.sync_selection import SyncSelection
 
@@ -62,6 +63,10 @@ class SyncHandle(Generic[R]):
     def describe(self) -> "SyncListed":
         """Fetches the invocation's current status, labels, timestamps and error."""
         return _bind_listed(self._do(self._started.describe()), self.__dict__["runner"])
+
+    def inspect(self, *, first: int = 0, limit: int = 100) -> "Inspection":
+        """Returns the handler's arguments and stacks. See ``Started.inspect``."""
+        return self._do(self._started.inspect(first=first, limit=limit))
 
     def pause(self) -> None:
         """Pauses the invocation after its current step."""

@@ -1,12 +1,13 @@
 """An application: the services that one endpoint serves."""
 
 import inspect
+import os
 from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import Any
+from typing import Any, Literal, cast, get_args
 
-from perdure.core.clock import Clock
+from perdure.core.clock import Clock, SystemClock
 from perdure.sdk.api.handlers import Handler, ServiceLike, declared
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.output import Output
@@ -24,6 +25,9 @@ from perdure.sdk.serving.manifest import (
     make_manifest,
 )
 
+InspectionPolicy = Literal["authenticated", "open", "off"]
+INSPECTION_VARIABLE = "PERDURE_INSPECTION"
+
 
 class App:
     """A set of services that are served together, with their shared settings.
@@ -40,6 +44,11 @@ class App:
             requests aren't verified.
         codec: A ``PayloadCodec``, such as ``AesGcmCodec``, that encodes payloads before they leave
             the process. There is none by default.
+        inspection: Who may inspect invocations by replay, which reveals arguments and source code.
+            ``"authenticated"`` requires credentials with the ``inspect`` permission, or the
+            server's local socket. ``"open"`` also admits anyone who can reach an open admin port,
+            and ``"off"`` admits nobody. Defaults to the ``PERDURE_INSPECTION`` environment
+            variable, and otherwise to ``"authenticated"``, or ``"open"`` under ``perdure dev``.
     """
 
     def __init__(
@@ -47,7 +56,10 @@ class App:
         *services: Any,
         identity_keys: Sequence[str] = (),
         codec: PayloadCodec | None = None,
+        inspection: InspectionPolicy | None = None,
     ) -> None:
+        self.inspection = _choose_inspection_policy(inspection)
+        self.loaded_at_ms = SystemClock().now_ms()
         self.project = ""  # the Django project, to distinguish programs with the same name
         self.has_blocking_requests = False  # its async steps may block until the server responds
         self.payloads = payloads_for(codec)
@@ -90,7 +102,8 @@ class App:
 
     def copy(self) -> "App":
         """Returns a fresh copy of the application, as if its process had restarted."""
-        return self.context.run(App, *self.services.values(), codec=self.payloads)
+        services = self.services.values()
+        return self.context.run(App, *services, codec=self.payloads, inspection=self.inspection)
 
     def find(self, service: str, handler: str) -> Handler[..., Any] | None:
         """Returns the handler with this service and handler name, or None if there is none."""
@@ -133,3 +146,13 @@ def find_app(module: Any) -> App:
     """Returns the module's ``App``, or a new one with every service that the program declares."""
     apps = [member for _, member in inspect.getmembers(module) if isinstance(member, App)]
     return apps[0] if apps else App()
+
+
+def _choose_inspection_policy(argument: InspectionPolicy | None) -> InspectionPolicy | None:
+    """Returns the policy from the argument or the environment, or None if neither sets one."""
+    name, policy = "inspection", argument
+    if argument is None:
+        name, policy = INSPECTION_VARIABLE, cast("Any", os.environ.get(INSPECTION_VARIABLE) or None)
+    if policy not in (None, *get_args(InspectionPolicy)):
+        raise ValueError(f'{name} must be "authenticated", "open" or "off", not {policy!r}')
+    return policy

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property, lru_cache, partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import perdure
 from perdure.core.batcher import Batcher
@@ -37,6 +37,8 @@ from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
 
 if TYPE_CHECKING:
+    from perdure.sdk.serving.app import App
+    from perdure.sdk.serving.inspection.route import InspectionRoute
     from perdure.sdk.serving.step_moves import Reservations
     from perdure.web.server import HttpServer
     from perdure.web.server_connection import ServerConnection
@@ -47,7 +49,7 @@ AWAITING_ON_DELAY_MS = 100
 
 INVOCATION_TYPE = "application/vnd.restate.invocation.v{}"
 SERVER = f"perdure-sdk-python/{perdure.__version__}"
-_DISCOVER, _INVOKE, _HEALTH = "/discover", "/invoke/", "/health"
+_DISCOVER, _INVOKE, _HEALTH, _INSPECT = "/discover", "/invoke/", "/health", "/inspect"
 CREDENTIALS = "/credentials"
 """The path at which the server periodically checks the credentials of a connected worker."""
 _CLEAN_UP_S = 2.0  # for steps that are cancelled by a shutdown
@@ -112,6 +114,12 @@ class Endpoint:
 
         make_codec = partial(make_server_codec, "auto", streams_max=self._streams_max)
         return HttpServer(self, make_codec, self._clock, on_head=self.on_head)
+
+    @cached_property
+    def _inspections(self) -> "InspectionRoute":
+        from perdure.sdk.serving.inspection.route import InspectionRoute  # rarely needed
+
+        return InspectionRoute(cast("App", self._app), self._clock, is_worker=self.is_worker)
 
     async def listen(self, host: str, port: int) -> int:
         """Starts serving, and returns the actual port, which is useful if ``port`` is 0."""
@@ -242,6 +250,9 @@ class Endpoint:
             exchange.respond(200, [], encode(status))
             return
         is_call = _INVOKE in path
+        if not is_call and path.endswith(_INSPECT):
+            self._inspections.on_request(exchange)
+            return
         is_health = path.endswith(_HEALTH) and not is_call  # possibly under a mount prefix
         if not is_health and self._is_refused(exchange, path):
             return

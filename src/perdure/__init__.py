@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.unique import Unique as Unique
     from perdure.sdk.client.async_client import Client as Client
     from perdure.sdk.client.erasure import Erasure as Erasure
+    from perdure.sdk.client.inspection import Inspection as Inspection
     from perdure.sdk.client.selection import BulkResult as BulkResult
     from perdure.sdk.client.selection import Selection as Selection
     from perdure.sdk.client.started import Listed as Listed
@@ -122,6 +123,7 @@ _MODULES = {
     "sdk.api.steps": "step",
     "sdk.client.async_client": "Client",
     "sdk.client.erasure": "Erasure",
+    "sdk.client.inspection": "Inspection",
     "sdk.client.selection": "BulkResult Selection",
     "sdk.client.started": "Listed Rewind Started",
     "sdk.client.step_pruning": "prune_step_table",

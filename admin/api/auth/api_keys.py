@@ -10,7 +10,7 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Given, Time, format_time, given
 from perdure.admin.api.http.requests import Request
 from perdure.core.errors import Unprocessable
-from perdure.engine.commands.apply_version import CONNECTED_HANDLERS
+from perdure.engine.commands.apply_version import CONNECTED_HANDLERS, INSPECT_PERMISSION
 from perdure.node.access.keys import SECRET_BITS, digest_of, make_key, start_of
 from perdure.node.access.last_used import Times
 from perdure.node.access.permissions import Grant, Permission, Role, make_grant
@@ -134,8 +134,11 @@ def check_role(context: Context, role: str | None, permissions: Iterable[str]) -
     Raises:
         NotImplementedHere: some nodes couldn't read the register with them.
     """
+    permissions = {name.strip().lower() for name in permissions}
     if role == Role.SERVICE or Permission.CONNECT in permissions:
         context.gateway.check_version(CONNECTED_HANDLERS, "API keys for workers")
+    if Permission.INSPECT in permissions:
+        context.gateway.check_version(INSPECT_PERMISSION, "grants of the inspect permission")
 
 
 @ROUTES.add(

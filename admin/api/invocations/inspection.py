@@ -1,0 +1,215 @@
+"""/perdure/invocations/{id}/inspect: has a worker replay a journal, and returns its report."""
+
+import asyncio
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.forwarding import by_invocation
+from perdure.admin.api.http.json_types import given
+from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.admin.api.invocations.detail import FROM
+from perdure.admin.api.invocations.entry_json import payload_json
+from perdure.admin.api.invocations.inspection_json import InspectingWorker, Inspection
+from perdure.admin.api.invocations.inspection_workers import Choice, choose_worker, explain_silence
+from perdure.admin.api.invocations.reading import InvocationReader
+from perdure.core import limits
+from perdure.core.errors import NotFound, Unprocessable
+from perdure.core.ids import InvocationId, format_invocation_id, partition_key_of
+from perdure.core.secret import mask_credentials
+from perdure.engine.outcomes import outcome_of
+from perdure.engine.tables.invocations import (
+    Completed,
+    Inboxed,
+    InvocationOutcome,
+    Scheduled,
+    Started,
+)
+from perdure.node.access.caller import ANONYMOUS
+from perdure.node.access.permissions import Permission
+from perdure.node.invoker.journal_replay import read_replay
+from perdure.node.registry.discovery_protocol import (
+    HTTP_1,
+    DiscoveryResponse,
+    Endpoint,
+    common_headers,
+)
+from perdure.node.registry.versions import VERSION
+from perdure.proto.inspection import InspectionReport
+from perdure.proto.inspection_exchange import (
+    INSPECT_PATH,
+    MEDIA_TYPE,
+    InspectionRequest,
+    NoReport,
+    WorkerReply,
+    suggest_debugger,
+)
+from perdure.web.request_stream import StreamFailure
+
+_PAGE_COUNT = 100
+LIMIT = parameters.number(
+    "limit",
+    "The maximum number of steps and calls to return.",
+    1,
+    limits.INSPECTION_PAGE_MAX,
+    _PAGE_COUNT,
+)
+_NOT_STARTED = NoReport(
+    "not-started",
+    "This invocation hasn't started, so there is nothing to replay.",
+    "Its input is entry 0 of its journal.",
+)
+_JOURNAL_GONE = NoReport(
+    "journal-gone",
+    "This invocation's journal has expired or was purged, so there is nothing to replay.",
+    "To retain the journals of future invocations for longer, raise `journal_retention`.",
+)
+_JOURNAL_REPLACED = NoReport(
+    "busy", "The invocation started a new run while its journal was being read.", "Try again."
+)
+ROUTES = Routes("reading")
+
+
+@ROUTES.add(
+    "POST",
+    "/perdure/invocations/{id}/inspect",
+    permission=Permission.INSPECT,
+    routing=by_invocation,
+    query=(FROM, LIMIT),
+    errors=(400, 404, 503),
+)
+async def inspect_invocation(context: Context, request: Request) -> Inspection:
+    """Recover an invocation's arguments and stacks by replaying its journal on a worker.
+
+    No step runs, and nothing changes. If there is no report, `unavailable` explains why.
+    """
+    id = parse_invocation(request.parameters["id"])
+    text = format_invocation_id(id)
+    row = context.gateway.store(partition_key_of(id)).invocations.get(id)
+    if row is None:
+        raise NotFound(f"there is no invocation {text}: it may have expired or been purged")
+    if isinstance(row, Scheduled | Inboxed) or not row.progress.started_at_ms:
+        return Inspection(unavailable=_NOT_STARTED)
+    if not row.progress.journal_length:
+        return Inspection(unavailable=_JOURNAL_GONE)
+    choice = choose_worker(context, text, row.spec.target, row.progress.pin)
+    if isinstance(choice, NoReport):
+        return Inspection(unavailable=choice)
+    warnings = [*filter(None, [choice.warning]), *_describe_history(context, id, row)]
+    body = await _make_body(context, request, id, row, choice)
+    if isinstance(body, NoReport):
+        return Inspection(unavailable=body)
+    reply, worker = await _send(context, choice, text, body), _describe_worker(choice)
+    if isinstance(reply, NoReport):
+        return Inspection(unavailable=reply, worker=worker)
+    inspection = Inspection(worker=worker, warnings=warnings)
+    if isinstance(reply, bytes):
+        inspection.encoded_report = payload_json(reply, len(reply))
+    else:
+        inspection.report = reply
+    return inspection
+
+
+def _describe_history(context: Context, id: InvocationId, row: Started | Completed) -> list[str]:
+    """Returns warnings about what the journal doesn't show."""
+    warnings = []
+    if isinstance(row, Completed):
+        result = context.gateway.store(partition_key_of(id)).results.get(id)
+        if outcome_of(row, result) is InvocationOutcome.KILLED:
+            warnings.append(
+                "This invocation was killed. The stacks show where its journal ends, and nothing "
+                "is waiting there any more."
+            )
+    if (run := row.spec.run) is not None and run.retained:
+        warnings.append(
+            "This is a rerun. An earlier run recorded the first steps, possibly with other code."
+        )
+    elif run is not None and run.number and not run.origin:
+        warnings.append(
+            f"This is run {run.number + 1} of the invocation. Earlier runs can't be inspected, "
+            "because each run replaces the journal."
+        )
+    return warnings
+
+
+async def _make_body(
+    context: Context, request: Request, id: InvocationId, row: Started | Completed, choice: Choice
+) -> bytes | NoReport:
+    text, store = format_invocation_id(id), context.gateway.store(partition_key_of(id))
+    too_large = NoReport(
+        "journal-too-large",
+        f"The journal is larger than {limits.INSPECTED_JOURNAL_BYTES_MAX // limits.MIB} MiB, which "
+        "is the most that a worker replays for inspection.",
+        suggest_debugger(text),
+    )
+    failure = InvocationReader(context).summary(id, row).last_failure
+    try:
+        version, frames = await read_replay(store, context.registry.catalogue, id)
+    except Unprocessable:
+        return too_large
+    except NotFound:
+        return _JOURNAL_GONE
+    current = store.invocations.get(id)
+    if current is not None and current.spec.run != row.spec.run:
+        return _JOURNAL_REPLACED
+    body = msgspec.msgpack.encode(
+        InspectionRequest(
+            invocation=text,
+            service=row.spec.target.service,
+            handler=row.spec.target.handler,
+            protocol_version=version,
+            frames=frames,
+            failure="" if failure is UNSET else failure.message,
+            first=request.get(FROM),
+            limit=request.get(LIMIT),
+            is_authenticated=request.caller.name != ANONYMOUS.name,
+            started_at_ms=row.progress.started_at_ms if choice.worker is None else 0,
+        )
+    )
+    return body if len(body) <= limits.INSPECTED_JOURNAL_BYTES_MAX else too_large
+
+
+async def _send(
+    context: Context, choice: Choice, invocation: str, body: bytes
+) -> InspectionReport | bytes | NoReport:
+    """Returns the worker's report, which is bytes if a codec has encoded it."""
+    deployment, worker, discovery = choice.deployment, choice.worker, context.discovery
+    peer = worker or mask_credentials(deployment.uri)
+    is_http1 = deployment.http_version == HTTP_1
+    endpoint = Endpoint(uri=deployment.uri, use_http_11=is_http1, headers=deployment.headers)
+    headers = [(b"content-type", MEDIA_TYPE), *common_headers(endpoint, discovery.cluster_name)]
+    try:
+        async with asyncio.timeout(limits.INSPECTION_WAIT_MS / 1000):
+            response = await discovery.request(
+                endpoint, "POST", INSPECT_PATH, headers, body, worker.id if worker else ""
+            )
+    except TimeoutError:
+        seconds = limits.INSPECTION_WAIT_MS / 1000
+        return explain_silence(peer, f"didn't respond within {seconds:g} seconds")
+    if not isinstance(response, DiscoveryResponse):
+        reason = response.message if isinstance(response, StreamFailure) else response.reason
+        return explain_silence(peer, f"didn't return a report: {reason}")
+    if response.status in (401, 404):  # an older endpoint may check the signature first
+        message = "The worker doesn't support inspection, which requires perdure 0.7 or later."
+        return NoReport("unsupported", message, f"Upgrade it. {suggest_debugger(invocation)}")
+    try:
+        reply = msgspec.msgpack.decode(response.body, type=WorkerReply)
+        if reply.refusal is not None or reply.is_encoded:
+            return reply.refusal or reply.report
+        return msgspec.json.decode(reply.report, type=InspectionReport)
+    except msgspec.DecodeError:
+        return explain_silence(peer, f"responded with status {response.status} and no report")
+
+
+def _describe_worker(choice: Choice) -> InspectingWorker:
+    deployment, worker = choice.deployment, choice.worker
+    if worker is None:
+        return InspectingWorker(deployment=deployment.id, address=mask_credentials(deployment.uri))
+    return InspectingWorker(
+        deployment=deployment.id,
+        version=given(deployment.metadata.get(VERSION)),
+        machine=worker.machine,
+        pid=worker.pid,
+    )

@@ -1,0 +1,117 @@
+"""Chooses the worker that replays a journal for inspection."""
+
+from typing import NamedTuple
+
+from perdure.admin.api.http.context import Context
+from perdure.engine.tables.invocations import Pin, Target
+from perdure.node.registry.model import Deployment
+from perdure.node.registry.versions import PROGRAM, VERSION, is_program
+from perdure.node.workers.connections import WorkerInfo
+from perdure.proto.inspection_exchange import NoReport, suggest_debugger
+
+_CHOICE_BITS = 32
+
+
+class Choice(NamedTuple):
+    """Where to send a journal. ``worker`` is None unless the deployment's workers connect.
+
+    ``warning`` is set if this isn't the version that recorded the journal.
+    """
+
+    deployment: Deployment
+    worker: WorkerInfo | None
+    warning: str
+
+
+def choose_worker(
+    context: Context, invocation: str, target: Target, pin: Pin | None
+) -> Choice | NoReport:
+    """Prefers the version that recorded the journal, and otherwise takes the newest one."""
+    catalogue = context.registry.catalogue
+    deployments = catalogue.registry.deployments
+    route = pin and catalogue.pinned(pin.deployment_id, target.service, target.handler)
+    route = route or catalogue.latest(target.service, target.handler)
+    if route is None:
+        message = f"No deployment serves {target.handler_name()}."
+        return NoReport("no-worker", message, suggest_debugger(invocation))
+    if route.is_builtin or not route.takes_stream_frames:
+        message = (
+            f"{target.service} isn't written with perdure's Python SDK, which inspection needs."
+        )
+        return NoReport("unsupported", message, "Look at the invocation's journal instead.")
+    if route.function is not None:
+        message = f"{target.service} runs on AWS Lambda, where inspection isn't supported."
+        return NoReport("unsupported", message, suggest_debugger(invocation))
+    deployment, worker = deployments[route.deployment_id], None
+    if is_program(deployment):
+        worker = _choose_connected(context, invocation, target, deployment)
+        if isinstance(worker, NoReport):
+            return worker
+        deployment = deployments[worker.deployment]
+    warning = ""
+    if pin is not None:
+        recorded = deployments.get(pin.deployment_id)
+        if recorded is None or _code_of(recorded) != _code_of(deployment):
+            name = _code_of(recorded) if recorded is not None else f"deployment {pin.deployment_id}"
+            warning = (
+                f"This journal was recorded by {name}, which has no available worker. It was "
+                f"replayed by {_code_of(deployment)}, so the values and lines may differ from the "
+                "original ones."
+            )
+    return Choice(deployment, worker, warning)
+
+
+def _choose_connected(
+    context: Context, invocation: str, target: Target, preferred: Deployment
+) -> WorkerInfo | NoReport:
+    catalogue = context.registry.catalogue
+    deployments, program = catalogue.registry.deployments, preferred.metadata[PROGRAM]
+    latest = catalogue.latest(target.service, target.handler)
+    workers = [
+        worker
+        for worker in context.workers.workers()
+        if catalogue.pinned(worker.deployment, target.service, target.handler) is not None
+        and (
+            deployments[worker.deployment].metadata.get(PROGRAM) == program
+            or (latest is not None and worker.deployment == latest.deployment_id)
+        )
+    ]
+    if not workers:
+        message = f"No worker that serves {target.handler_name()} is connected."
+        next_step = (
+            f"Start one, or replay the journal locally with `perdure debug {invocation} PROGRAM`."
+        )
+        return NoReport("no-worker", message, next_step)
+    frozen = {worker.id for worker in context.unresponsive_processes()}
+
+    def rank(worker: WorkerInfo) -> tuple[bool, bool, bool, int, int]:
+        deployment = deployments[worker.deployment]
+        return (
+            worker.id in frozen,
+            _code_of(deployment) != _code_of(preferred),
+            worker.is_draining,
+            -deployment.created_at_ms,
+            context.entropy.bits(_CHOICE_BITS),  # so that a retry can reach another worker
+        )
+
+    best = min(workers, key=rank)
+    return explain_silence(best, "doesn't respond to pings") if best.id in frozen else best
+
+
+def explain_silence(worker: WorkerInfo | str, problem: str) -> NoReport:
+    """Explains that a worker, or the endpoint at an address, hasn't responded."""
+    if isinstance(worker, str):
+        name = f"The endpoint at {worker}"
+    else:
+        name = f"The worker on {worker.machine} (pid {worker.pid})"
+    next_step = "Check that it is running and that its event loop isn't blocked, then try again."
+    return NoReport("worker-unresponsive", f"{name} {problem}.", next_step)
+
+
+def _code_of(deployment: Deployment) -> str:
+    """Names a deployment's code. Workers with ``--only`` have a version such as ``1a2b+Gpu``."""
+    if not is_program(deployment):
+        return f"deployment {deployment.id}"
+    version = deployment.metadata.get(VERSION, "")
+    selection = f"+{','.join(sorted(deployment.services))}"
+    return f"version {version.removesuffix(selection)} of {deployment.metadata[PROGRAM]}"

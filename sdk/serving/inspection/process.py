@@ -1,0 +1,134 @@
+"""Replays a journal for inspection in a separate process, which is killed if it takes too long."""
+
+import asyncio
+import os
+import sys
+from collections.abc import Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from traceback import walk_stack
+
+import msgspec
+
+from perdure.core import limits
+from perdure.core.child_process import describe_exit
+from perdure.core.executor import start_thread
+from perdure.proto.inspection import InspectionReport
+from perdure.proto.inspection_exchange import (
+    InspectionRequest,
+    NoReport,
+    WorkerReply,
+    suggest_debugger,
+)
+from perdure.sdk.serving.app import App
+from perdure.sdk.serving.inspection.forking import Fork
+from perdure.sdk.serving.inspection.reporting import inspect_recording
+from perdure.sdk.serving.replay import Recording
+from perdure.sdk.source_location import describe_line, find_raising_line, is_users
+
+# After the time limit, the process has this long to report where the replay is stuck.
+_LAST_WORDS_S = 1.0
+
+
+class ReplayProcess:
+    """A running replay.
+
+    Raises:
+        OSError: The process can't be started.
+    """
+
+    def __init__(self, app: App, request: InspectionRequest) -> None:
+        self._invocation = request.invocation
+        self._fork = Fork(partial(_main, app, request), limits.INSPECTION_REPLAY_MEMORY_BYTES_MAX)
+
+    def read_reply(self) -> WorkerReply:
+        """Blocks until the process has ended. The report isn't encoded yet."""
+        try:
+            result = self._fork.read_result(limits.INSPECTION_REPLAY_MS / 1000 + _LAST_WORDS_S)
+        except TimeoutError:
+            return _timed_out(self._invocation, "")
+        if isinstance(result, int):
+            return _failed(self._invocation, f"its process ended with {describe_exit(result)}")
+        try:
+            return msgspec.msgpack.decode(result, type=WorkerReply)
+        except msgspec.DecodeError:
+            return _failed(self._invocation, "its process ended while sending the report")
+
+
+def _main(app: App, request: InspectionRequest) -> bytes:
+    """Runs in the fork, whose only thread is still inside the worker's event loop."""
+    finished = Future[WorkerReply]()
+    start_thread("inspection", lambda: finished.set_result(_replay(app, request)))
+    try:
+        reply = finished.result(limits.INSPECTION_REPLAY_MS / 1000)
+    except TimeoutError:
+        reply = _timed_out(request.invocation, _find_running_line())
+    return msgspec.msgpack.encode(reply)
+
+
+def _replay(app: App, request: InspectionRequest) -> WorkerReply:
+    recording = Recording(
+        request.service, request.handler, request.protocol_version, request.frames, request.failure
+    )
+    try:
+        # The copy has none of the worker's running steps. The loop is never closed, because the
+        # process is about to exit.
+        replaying = inspect_recording(app.copy(), recording, request.first, request.limit)
+        report = asyncio.SelectorEventLoop().run_until_complete(replaying)
+        edits = _describe_edits(report, app.loaded_at_ms, request.started_at_ms)
+        report = msgspec.structs.replace(report, warnings=(*report.warnings, *edits))
+        content = msgspec.json.encode(report)
+    except BaseException as error:  # bulkhead: the replay runs the program's code
+        # The message may contain values, and a refusal isn't encrypted.
+        line = find_raising_line(error)
+        cause = f"it raised {type(error).__name__}" + (f" at {line}" if line else "")
+        return _failed(request.invocation, cause)
+    if len(content) > limits.INSPECTION_BYTES_MAX:
+        message = (
+            f"The report exceeds the limit of {limits.INSPECTION_BYTES_MAX // limits.MIB} MiB."
+        )
+        return WorkerReply(refusal=NoReport("replay-failed", message, "Request a smaller page."))
+    return WorkerReply(report=content)
+
+
+def _describe_edits(
+    report: InspectionReport, loaded_at_ms: int, started_at_ms: int
+) -> Iterator[str]:
+    """Yields warnings about source files that are newer than the worker or the invocation."""
+    locations = [frame for stack in report.stacks for frame in stack.frames]
+    locations += [command.location for command in report.commands if command.location]
+    for file in sorted({location.file for location in locations}):
+        with suppress(OSError):
+            modified_at_ms = os.stat(file).st_mtime_ns // 1_000_000
+            if modified_at_ms > loaded_at_ms:
+                yield (
+                    f"{file} has changed on disk since the worker loaded it. The replay ran the "
+                    "loaded code, but the source lines shown may be from the changed file."
+                )
+            elif modified_at_ms > started_at_ms > 0:
+                yield (
+                    f"{file} was modified after this invocation started, so the values may differ "
+                    "from the original ones."
+                )
+
+
+def _find_running_line() -> str:
+    """Returns the innermost line of the program that a thread other than this one is running."""
+    own = sys._getframe()
+    for top in sys._current_frames().values():
+        for frame, _ in walk_stack(top) if top is not own else ():
+            if is_users(frame.f_code.co_filename):
+                return describe_line(frame)
+    return ""
+
+
+def _timed_out(invocation: str, line: str) -> WorkerReply:
+    message = f"The replay didn't finish within {limits.INSPECTION_REPLAY_MS / 1000:g} seconds."
+    message += f" It was stopped at {line}." if line else ""
+    return WorkerReply(refusal=NoReport("timed-out", message, suggest_debugger(invocation)))
+
+
+def _failed(invocation: str, cause: str) -> WorkerReply:
+    message = f"The replay failed: {cause}."
+    return WorkerReply(refusal=NoReport("replay-failed", message, suggest_debugger(invocation)))
