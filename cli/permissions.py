@@ -47,6 +47,7 @@ PERMISSIONS = {
     "hooks test": "`run`",
     "invocations cancel": "`act`",
     "invocations describe": "`look`",
+    "invocations inspect": "`inspect`",
     "invocations kill": "`act`",
     "invocations list": "`look`",
     "invocations move": "`act`",

@@ -583,7 +583,7 @@ INSPECTION_ROWS_PER_ITERATION = 256
 INSPECTION_BYTES_PER_ITERATION = 1 * MIB
 # Largest journal that a worker replays for inspection. It is sent in a single request.
 INSPECTED_JOURNAL_BYTES_MAX = 32 * MIB
-# How long such a replay may take, and how long the node waits for the worker. Both must end before a
+# How long such a replay may take, and how long the node waits for the worker. Both end before a
 # request that another node has forwarded times out.
 INSPECTION_REPLAY_MS = 7_000
 INSPECTION_WAIT_MS = 9_000
@@ -822,7 +822,7 @@ assert FUNCTION_BODY_BYTES_MAX > FRAME_BYTES_MAX
 # HTTP server and admin API
 assert INGRESS_BUFFERED_BYTES_MAX > 2 * MESSAGE_BYTES_MAX
 assert INSPECTION_BYTES_MAX < ADMIN_FORWARD_BYTES_MAX < FABRIC_MESSAGE_BYTES_MAX - MIB
-assert INSPECTED_JOURNAL_BYTES_MAX <= min(ADMIN_FORWARD_BYTES_MAX, FRAME_BYTES_MAX)
+assert INSPECTED_JOURNAL_BYTES_MAX <= ADMIN_FORWARD_BYTES_MAX <= FRAME_BYTES_MAX
 assert INSPECTION_REPLAY_MS < INSPECTION_WAIT_MS
 assert STATE_SHOWN_BYTES_MAX < ADMIN_FORWARD_BYTES_MAX
 # SQL queries

@@ -49,7 +49,8 @@ _SECTIONS = {
     "Streaming": ("", "stream streams.open streams.StreamWriter streams.StreamClosed Rewind"),
     "Clients": (
         "",
-        "Client ClientCall Started Status Events Selection Listed Page BulkResult Refusal Erasure",
+        "Client ClientCall Started Status Events Inspection Selection Listed Page BulkResult "
+        "Refusal Erasure",
     ),
     "Synchronous client": ("", "SyncClient SyncCall SyncStarted SyncSelection SyncListed"),
     "Serving and embedding": ("", "lifespan connected Embedded aws_lambda"),
@@ -102,8 +103,9 @@ _RETURNED = {
 }
 _MODULE_OF = {name: module for module, names in _RETURNED.items() for name in names.split()}
 _WITHOUT_CONSTRUCTOR = (
-    "Attempt BulkResult Call CurrentStep Erasure Handler Listed PayloadCodec Rewind Selection Sent "
-    "Started State Workflow streams.StreamWriter sync.Awakeable sync.Pending django.Backend"
+    "Attempt BulkResult Call CurrentStep Erasure Handler Inspection Listed PayloadCodec Rewind "
+    "Selection Sent Started State Workflow streams.StreamWriter sync.Awakeable sync.Pending "
+    "django.Backend"
 )
 # The structs that `**options` stands for.
 _OPTIONS = {

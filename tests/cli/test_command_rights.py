@@ -37,6 +37,7 @@ USES = {
     "invocations stream": (ID,),
     "invocations list": ("",),
     "invocations describe": (ID,),
+    "invocations inspect": (ID,),
     "invocations cancel": (f"{ID} --yes",),
     "invocations kill": (f"{ID} --yes",),
     "invocations purge": (f"{ID} --yes",),

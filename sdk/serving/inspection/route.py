@@ -82,7 +82,7 @@ class InspectionRoute:
             "This endpoint doesn't verify that requests come from the server, so inspection would "
             "reveal its source code and values to anyone who can reach its port.",
             "Create a key with `perdure identity create` and pass it to `App(identity_keys=...)`, "
-            "or run the program with `perdure run --connect`. In the meantime, use `perdure debug`.",
+            "or run the program with `perdure run --connect`. Until then, use `perdure debug`.",
         )
 
     def _check_request(self, request: InspectionRequest) -> NoReport | None:
@@ -126,7 +126,7 @@ class InspectionRoute:
         _respond(exchange, self._encode(outcome))
 
     def _encode(self, reply: WorkerReply) -> WorkerReply:
-        """Applies the codec here rather than in the fork, which could repeat the worker's nonces."""
+        """Applies the codec. In the fork, it might repeat the worker's nonces."""
         if reply.refusal is not None:
             return reply
         try:

@@ -18,7 +18,7 @@ TABLE = {
     Role.SERVICE: "connect",
     Role.DEPLOYER: "look deploy connect",
     Role.OPERATOR: "call complete look read act edit run",
-    Role.ADMIN: "call complete look read act edit deploy connect run own",
+    Role.ADMIN: "call complete look read inspect act edit deploy connect run own",
 }
 
 

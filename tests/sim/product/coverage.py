@@ -13,9 +13,9 @@ from tests.sim.product import program
 from tests.sim.product import scenario as s
 from tests.sim.product.generator import BULK_VERBS, SINGLE_VERBS
 
-from perdure import Client, Handler
+from perdure import App, Client, Handler
 from perdure.admin.api.http.job_registry import Verb
-from perdure.admin.api.invocations import actions
+from perdure.admin.api.invocations import actions, inspection
 from perdure.sdk.api.handler_options import HandlerOptions, ServiceOptions
 from perdure.sdk.api.steps import StepOptions
 from perdure.sdk.client.started import Handle
@@ -47,6 +47,9 @@ NOT_GENERATED = {
     "erase.compact": "rewrites files, whereas the invariants look at rows",
     "erase.dry_run": "changes nothing",
     "erase.scope": "objects and workflows aren't called in scopes here",
+    "app.identity_keys": _CONNECTION,
+    "app.inspection": "only decides who may use `single.inspect`",
+    "single.inspect": "changes nothing, and forks a process, which doesn't run in virtual time",
     "single.move": "only changes a host: see tests/sdk/test_named_hosts.py",
     "bulk.purge-journal": _SAME_ROUTINE,
     "bulk.restart-as-new": _SAME_ROUTINE,
@@ -57,15 +60,16 @@ NOT_GENERATED = {
 
 def offered() -> set[str]:
     """Returns the product's public options and its admin verbs for invocations."""
-    patches = (route.pattern for route in actions.ROUTES if route.method == "PATCH")
+    routes = [*(route for route in actions.ROUTES if route.method == "PATCH"), *inspection.ROUTES]
     return _qualify(
         declared=[*HandlerOptions.__struct_fields__, *ServiceOptions.__struct_fields__],
         step=StepOptions.__struct_fields__,
         call=[*_keywords(Handler.using), *_keywords(Client.using)],
+        app=_keywords(App),
         client=_keywords(Client),
         erase=_keywords(Client.erase),
         rerun=_keywords(Handle.restart),
-        single=[pattern.rpartition("/")[2] for pattern in patches],
+        single=[route.pattern.rpartition("/")[2] for route in routes],
         bulk=get_args(Verb),
     )
 
@@ -85,6 +89,7 @@ def generated() -> set[str]:
             *program.step_options(s.Exhaust(1)),
         ],
         call=call_options,
+        app=["codec"],
         client=["codec"],
         erase=["labels", "objects"],  # Erase
         rerun=s.Rerun.__struct_fields__,

@@ -1,0 +1,93 @@
+"""Which worker inspects an invocation, and who may ask for it, with real processes."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tests.admin.api.running_node import request, wait_for
+from tests.cli.terminal import Terminal
+from tests.sdk.connected_processes import Server, connected, ledger, server, write_program
+
+from perdure.node.invoker.request_identity import read_signing_key
+
+pytestmark = pytest.mark.slow
+
+
+def start_waiting(node: Server, folder: Path) -> str:
+    id = node.call("Shop/buy/send", {"card": "7", "seconds": 3600})["invocationId"]
+    wait_for(lambda: node.admin("GET", f"perdure/invocations/{id}")["journal_length"] > 3, bool)
+    assert ledger(folder)[-1] == "7"
+    return id
+
+
+def make_key(node: Server, name: str, **grant) -> str:
+    return node.admin("POST", "perdure/keys", {"name": name, **grant})["key"]
+
+
+def inspect(node: Server, id: str, key: str):
+    path, headers = f"/perdure/invocations/{id}/inspect", {"authorization": f"Bearer {key}"}
+    return request(node.admin_url, "POST", path, b"", headers)
+
+
+def test_permission_versions_and_command(tmp_path: Path, capsys, monkeypatch) -> None:
+    terminal = Terminal(capsys, monkeypatch)
+    with server(tmp_path / "data") as node:
+        key = make_key(node, "oncall", rights=["inspect"], services=["Shop"])
+        program = write_program(tmp_path)
+        with connected(program, node.ingress_url) as old:
+            id = start_waiting(node, tmp_path)
+            assert inspect(node, id, make_key(node, "ops", role="operator")).status == 403
+            other = make_key(node, "other", rights=["inspect"], services=["Other"])
+            assert inspect(node, id, other).status == 404
+            command = ("invocations", "inspect", id, "--admin-url", node.admin_url)
+            refused = terminal.type(*command)
+            assert refused.code == 1 and "perdure auth login" in refused.err
+            monkeypatch.setenv("PERDURE_AUTH_TOKEN", key)
+            assert "card = '7'" in terminal.type(*command).out
+
+            program.write_text(program.read_text().replace("charge(card)", "charge('edited')"))
+            with connected(program, node.ingress_url):
+                original = terminal.type(*command, "--json").json
+                assert original["warnings"] == []
+                assert original["report"]["commands"][0]["arguments"][0]["value"] == "'7'"
+                assert "changed on disk" in original["report"]["warnings"][-1]
+                node.admin("PATCH", f"invocations/{id}/kill")
+                old.terminate()
+                old.wait(60)
+                edited = inspect(node, id, key).json()
+                assert original["worker"]["version"] in edited["warnings"][0]
+                assert edited["worker"]["version"] != original["worker"]["version"]
+        wait_for(
+            lambda: inspect(node, id, key).json().get("unavailable", {}).get("code"),
+            lambda code: code == "no-worker",
+        )
+        audit = "".join(file.read_text() for file in tmp_path.glob("data/*/audit/*.jsonl"))
+        assert '"who":"key/oncall"' in audit and '"did":"inspect_invocation"' in audit
+
+
+@pytest.mark.parametrize("is_signed", [True, False])
+def test_endpoint_must_verify_requests(tmp_path: Path, capsys, monkeypatch, is_signed) -> None:
+    pem = tmp_path / "identity.pem"
+    Terminal(capsys, monkeypatch).type("identity", "create", "--out", str(pem))
+    keys = [read_signing_key(pem).public_form] if is_signed else []
+    program = write_program(tmp_path)
+    app = f"from perdure import App\napp = App(identity_keys={keys}, inspection='open')\n"
+    program.write_text(program.read_text() + app)
+    command = [sys.executable, "-m", "perdure", "run", str(program), "--port", "0", "--json"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as endpoint:
+        monkeypatch.setenv("PERDURE_INVOKER__REQUEST_IDENTITY_PRIVATE_KEY_PEM_FILE", str(pem))
+        try:
+            with server(tmp_path / "data") as node:
+                url = json.loads(endpoint.stdout.readline())["url"]
+                node.admin("POST", "deployments", {"uri": url})
+                id = start_waiting(node, tmp_path)
+                result = node.admin("POST", f"perdure/invocations/{id}/inspect")
+                if is_signed:
+                    assert result["report"]["commands"][0]["name"] == "charge"
+                else:
+                    assert result["unavailable"]["code"] == "needs-identity"
+                assert b"needs-identity" in request(url, "POST", "/inspect", b"", {}).body
+        finally:
+            endpoint.kill()
