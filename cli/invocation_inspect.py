@@ -57,7 +57,7 @@ def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> 
     elif response.report is not None:
         click.echo(str(response.with_report(response.report)))
         if (next_from := response.report.next_from) is not None:
-            print_message(f"\nTo see more steps and calls, add --from {next_from}.")
+            print_message(f"To see more steps and calls, add --from {next_from}.")
     elif response.encoded_report is not None:
         print_error(
             "the report is encrypted with the program's codec, which this command doesn't have",

@@ -583,10 +583,10 @@ INSPECTION_ROWS_PER_ITERATION = 256
 INSPECTION_BYTES_PER_ITERATION = 1 * MIB
 # Largest journal that a worker replays for inspection. It is sent in a single request.
 INSPECTED_JOURNAL_BYTES_MAX = 32 * MIB
-# How long such a replay may take, and how long the node waits for the worker. Both end before a
-# request that another node has forwarded times out.
-INSPECTION_REPLAY_MS = 7_000
-INSPECTION_WAIT_MS = 9_000
+# How long such a replay may take, which is enough for tens of thousands of steps, and how long the
+# node waits for the worker.
+INSPECTION_REPLAY_MS = 20_000
+INSPECTION_WAIT_MS = 24_000
 # Replays that one worker runs concurrently, and starts per minute.
 INSPECTION_REPLAYS_MAX = 2
 INSPECTION_REPLAYS_PER_MINUTE_MAX = 60

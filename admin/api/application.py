@@ -330,11 +330,11 @@ class AdminApplication:
             # An older leader would ignore these parameters, and restart from the beginning.
             gateway.check_version(RUNS, "reruns and retries")
         handle = partial(self._handle, match, request, exchange)
-        if partition is None:
+        if partition is None or (routing := match.route.routing) is None:
             response = await handle()
         else:
             forwarded = msgspec.structs.replace(request, partition=partition)
-            response = await forwarder.respond(forwarded, handle)
+            response = await forwarder.respond(forwarded, handle, routing.extra_wait_ms)
         return self._warnings.attach(match.route, response, warnings)
 
     async def _serve(self, forwarded: ForwardRequest) -> Response:

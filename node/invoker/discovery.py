@@ -91,7 +91,9 @@ class Discovery:
         path: str,
         headers: Headers,
         body: bytes = b"",
+        *,
         worker_id: str = "",
+        timeout_ms: int | None = None,
     ) -> DiscoveryOutcome:
         """Sends a request for a path of the protocol, and returns its complete response.
 
@@ -104,7 +106,8 @@ class Discovery:
             collector.stream.write(body)
         collector.stream.end()
         is_function = endpoint.function is not None
-        timeout_ms = FUNCTION_DISCOVERY_TIMEOUT_MS if is_function else DISCOVERY_TIMEOUT_MS
+        if timeout_ms is None:
+            timeout_ms = FUNCTION_DISCOVERY_TIMEOUT_MS if is_function else DISCOVERY_TIMEOUT_MS
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 return await collector.outcome

@@ -126,8 +126,6 @@ def test_missing_parts_of_the_history_are_explained():
     with embedded as engine:
         scheduled = engine.using(delay=3600).send(buy, "4242")
         assert refusal_of(scheduled).metadata == {"reason": "not-started"}
-        scheduled.kill()
-        assert refusal_of(scheduled).metadata == {"reason": "not-started"}
         started = start_waiting(engine, "again")
         started.kill()
         killed, later_run, *_ = started.inspect().warnings

@@ -169,7 +169,10 @@ class LeaderForwarder:
         return [OtherNode(node, led.get(node)) for node in others]
 
     async def respond(
-        self, request: ForwardRequest, handle: Callable[[], Awaitable[Response]]
+        self,
+        request: ForwardRequest,
+        handle: Callable[[], Awaitable[Response]],
+        extra_wait_ms: int = 0,
     ) -> Response:
         """Returns the response of this node, by ``handle``, if it leads the partition.
 
@@ -183,9 +186,11 @@ class LeaderForwarder:
                 pass  # the next leader responds
             else:
                 return await handle()
-        return await self.forward(request)
+        return await self.forward(request, extra_wait_ms=extra_wait_ms)
 
-    async def forward(self, request: ForwardRequest, *, wait_for_leader: bool = True) -> Response:
+    async def forward(
+        self, request: ForwardRequest, *, wait_for_leader: bool = True, extra_wait_ms: int = 0
+    ) -> Response:
         """Returns the leader's response.
 
         Retries for ``ROUTE_TIMEOUT_MS``, or with ``wait_for_leader=False`` not at all.
@@ -199,7 +204,7 @@ class LeaderForwarder:
         backoff = Backoff(ROUTE_RETRY_MS_INITIAL, ROUTE_RETRY_MS_MAX)
         while True:
             try:
-                return await self._send(request, timeout_ms / 1000)
+                return await self._send(request, (timeout_ms + extra_wait_ms) / 1000)
             except (PartitionUnavailable, Unreachable, OutcomeUnknown) as error:
                 may_be_done = isinstance(error, OutcomeUnknown) and request.method != "GET"
                 if may_be_done or loop.time() >= deadline:

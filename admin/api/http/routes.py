@@ -55,6 +55,8 @@ class Routing(msgspec.Struct, frozen=True):
     select: Callable[[Mapping[str, str], Mapping[str, str], int], PartitionId | None]
     # Query parameters that the rule adds to its route.
     query: tuple[Parameter[Any], ...] = ()
+    # How much longer than usual the leader may take to respond.
+    extra_wait_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)

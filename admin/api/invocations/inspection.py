@@ -1,7 +1,5 @@
 """/perdure/invocations/{id}/inspect: has a worker replay a journal, and returns its report."""
 
-import asyncio
-
 import msgspec
 from msgspec import UNSET
 
@@ -36,7 +34,7 @@ from perdure.node.registry.discovery_protocol import (
     Endpoint,
     common_headers,
 )
-from perdure.node.registry.versions import VERSION
+from perdure.node.registry.versions import VERSION, is_program
 from perdure.proto.inspection import InspectionReport
 from perdure.proto.inspection_exchange import (
     INSPECT_PATH,
@@ -76,7 +74,7 @@ ROUTES = Routes("reading")
     "POST",
     "/perdure/invocations/{id}/inspect",
     permission=Permission.INSPECT,
-    routing=by_invocation,
+    routing=msgspec.structs.replace(by_invocation, extra_wait_ms=limits.INSPECTION_WAIT_MS),
     query=(FROM, LIMIT),
     errors=(400, 404, 503),
 )
@@ -165,7 +163,7 @@ async def _make_body(
             first=request.get(FROM),
             limit=request.get(LIMIT),
             is_authenticated=request.caller.name != ANONYMOUS.name,
-            started_at_ms=row.progress.started_at_ms if choice.worker is None else 0,
+            started_at_ms=0 if is_program(choice.deployment) else row.progress.started_at_ms,
         )
     )
     return body if len(body) <= limits.INSPECTED_JOURNAL_BYTES_MAX else too_large
@@ -180,17 +178,18 @@ async def _send(
     is_http1 = deployment.http_version == HTTP_1
     endpoint = Endpoint(uri=deployment.uri, use_http_11=is_http1, headers=deployment.headers)
     headers = [(b"content-type", MEDIA_TYPE), *common_headers(endpoint, discovery.cluster_name)]
-    try:
-        async with asyncio.timeout(limits.INSPECTION_WAIT_MS / 1000):
-            response = await discovery.request(
-                endpoint, "POST", INSPECT_PATH, headers, body, worker.id if worker else ""
-            )
-    except TimeoutError:
-        seconds = limits.INSPECTION_WAIT_MS / 1000
-        return explain_silence(peer, f"didn't respond within {seconds:g} seconds")
+    response = await discovery.request(
+        endpoint,
+        "POST",
+        INSPECT_PATH,
+        headers,
+        body,
+        worker_id=worker.id if worker else "",
+        timeout_ms=limits.INSPECTION_WAIT_MS,
+    )
     if not isinstance(response, DiscoveryResponse):
         reason = response.message if isinstance(response, StreamFailure) else response.reason
-        return explain_silence(peer, f"didn't return a report: {reason}")
+        return explain_silence(peer, f"didn't return a report ({reason})")
     if response.status in (401, 404):  # an older endpoint may check the signature first
         message = "The worker doesn't support inspection, which requires perdure 0.7 or later."
         return NoReport("unsupported", message, f"Upgrade it. {suggest_debugger(invocation)}")

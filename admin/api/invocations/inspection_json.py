@@ -12,8 +12,8 @@ from perdure.proto.inspection_exchange import NoReport
 class InspectingWorker(msgspec.Struct, kw_only=True):
     """The worker that replayed the journal.
 
-    `version` is the version of its program. An endpoint at an address has `address` instead of
-    `version`, `machine` and `pid`.
+    `version` is the version of its program, unless it is embedded. An endpoint at an address has
+    `address` instead of `version`, `machine` and `pid`.
     """
 
     deployment: str

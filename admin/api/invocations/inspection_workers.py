@@ -13,7 +13,7 @@ _CHOICE_BITS = 32
 
 
 class Choice(NamedTuple):
-    """Where to send a journal. ``worker`` is None unless the deployment's workers connect.
+    """Where to send a journal. ``worker`` is None for an endpoint at an address.
 
     ``warning`` is set if this isn't the version that recorded the journal.
     """
@@ -44,10 +44,12 @@ def choose_worker(
         return NoReport("unsupported", message, suggest_debugger(invocation))
     deployment, worker = deployments[route.deployment_id], None
     if is_program(deployment):
-        worker = _choose_connected(context, invocation, target, deployment)
-        if isinstance(worker, NoReport):
-            return worker
-        deployment = deployments[worker.deployment]
+        connected = _choose_connected(context, invocation, target, deployment)
+        if isinstance(connected, NoReport):
+            return connected
+        deployment, worker = deployments[connected.deployment], connected
+    elif route.is_embedded:
+        worker = next((each for each in context.workers.workers() if not each.id), None)
     warning = ""
     if pin is not None:
         recorded = deployments.get(pin.deployment_id)

@@ -126,6 +126,7 @@ def _find_running_line() -> str:
 def _timed_out(invocation: str, line: str) -> WorkerReply:
     message = f"The replay didn't finish within {limits.INSPECTION_REPLAY_MS / 1000:g} seconds."
     message += f" It was stopped at {line}." if line else ""
+    message += " The handler may be in an endless loop, or its journal may be too long."
     return WorkerReply(refusal=NoReport("timed-out", message, suggest_debugger(invocation)))
 
 
