@@ -4,7 +4,7 @@ The replay stops at the end of the journal, so it says nothing about what the co
 """
 
 import asyncio
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -21,8 +21,10 @@ from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.runtime.failures import MISMATCH
 from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.serialization.payloads import decode_text
-from perdure.sdk.serving.app import App
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
+
+if TYPE_CHECKING:  # it imports this module through its endpoint
+    from perdure.sdk.serving.app import App
 
 
 class Recording(NamedTuple):
@@ -83,12 +85,12 @@ class ReplayResult(msgspec.Struct, frozen=True):
     differences: tuple[ArgumentDifference, ...] = ()
 
 
-async def check_replay(app: App, recording: Recording) -> ReplayProblem | None:
+async def check_replay(app: "App", recording: Recording) -> ReplayProblem | None:
     """Returns why an application is incompatible with a journal, or None if it is compatible."""
     return (await replay(app, recording)).problem
 
 
-async def replay(app: App, recording: Recording) -> ReplayResult:
+async def replay(app: "App", recording: Recording) -> ReplayResult:
     """Replays a journal against an application's code."""
     name = f"{recording.service}/{recording.handler}"
     handler = app.find(recording.service, recording.handler)
@@ -130,7 +132,7 @@ class _Output:
 
 
 async def _replay(
-    app: App, handler: Handler[..., object], recording: Recording, *, is_strict: bool
+    app: "App", handler: Handler[..., object], recording: Recording, *, is_strict: bool
 ) -> tuple[str, tuple[ArgumentDifference, ...]]:
     """Returns a description of the mismatch, or "" if there is none, and the differences."""
     output = _Output()

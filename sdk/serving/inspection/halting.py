@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
@@ -12,12 +12,14 @@ from perdure.sdk.errors import Failure
 from perdure.sdk.protocol.output import ClosedOutput
 from perdure.sdk.protocol.wire import InvalidMessage
 from perdure.sdk.runtime.invocation import Invocation
-from perdure.sdk.serving.app import App
 from perdure.sdk.serving.inspection.frames import ProgramFrames
 from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
 from perdure.sdk.serving.inspection.stacks import HaltedStack, find_stacks, find_task_error
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 from perdure.sdk.serving.replay import Recording
+
+if TYPE_CHECKING:  # it imports this module through its endpoint
+    from perdure.sdk.serving.app import App
 
 T = TypeVar("T")
 
@@ -48,7 +50,7 @@ class Halted(msgspec.Struct, frozen=True, kw_only=True):
 
 
 async def replay_and_halt(
-    app: App,
+    app: "App",
     recording: Recording,
     on_halt: Callable[[Halted], Awaitable[T] | T],
     *,
@@ -108,7 +110,7 @@ class _Output(ClosedOutput):
         self.closed.set()
 
 
-def _prepare(app: App, recording: Recording, output: _Output) -> tuple[Invocation, ProgramFrames]:
+def _prepare(app: "App", recording: Recording, output: _Output) -> tuple[Invocation, ProgramFrames]:
     handler = app.find(recording.service, recording.handler)
     if handler is None:
         raise CannotReplay(f"The program has no handler {recording.service}/{recording.handler}.")

@@ -5,6 +5,7 @@ import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from typing import TYPE_CHECKING
 
 from perdure.proto.inspection import (
     InspectedArgument,
@@ -14,7 +15,6 @@ from perdure.proto.inspection import (
 )
 from perdure.sdk.runtime import guard
 from perdure.sdk.runtime.invocation import Invocation
-from perdure.sdk.serving.app import App
 from perdure.sdk.serving.inspection.discrepancies import find_discrepancies
 from perdure.sdk.serving.inspection.halting import CannotReplay, Halted, replay_and_halt
 from perdure.sdk.serving.inspection.parameters import name_arguments
@@ -23,6 +23,9 @@ from perdure.sdk.serving.inspection.sources import Sources
 from perdure.sdk.serving.inspection.stacks import HaltedStack
 from perdure.sdk.serving.inspection.values import format_value, shorten
 from perdure.sdk.serving.replay import Recording
+
+if TYPE_CHECKING:  # it imports this module through its endpoint
+    from perdure.sdk.serving.app import App
 
 # A page ends early once its arguments exceed this.
 PAGE_CHARACTERS_MAX = 500_000
@@ -36,7 +39,7 @@ WATCHED_COMMANDS_MAX = 2_000
 
 
 async def inspect_recording(
-    app: App, recording: Recording, first: int = 0, limit: int = 100
+    app: "App", recording: Recording, first: int = 0, limit: int = 100
 ) -> InspectionReport:
     """Replays a journal, and reports up to ``limit`` steps and calls from entry ``first`` on.
 
