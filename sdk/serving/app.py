@@ -26,7 +26,7 @@ from perdure.sdk.serving.manifest import (
 )
 
 InspectionPolicy = Literal["authenticated", "open", "off"]
-INSPECTION_VARIABLE = "PERDURE_INSPECTION"
+_INSPECTION_VARIABLE = "PERDURE_INSPECTION"
 
 
 class App:
@@ -150,9 +150,8 @@ def find_app(module: Any) -> App:
 
 def _choose_inspection_policy(argument: InspectionPolicy | None) -> InspectionPolicy | None:
     """Returns the policy from the argument or the environment, or None if neither sets one."""
-    name, policy = "inspection", argument
-    if argument is None:
-        name, policy = INSPECTION_VARIABLE, cast("Any", os.environ.get(INSPECTION_VARIABLE) or None)
+    name = "inspection" if argument is not None else _INSPECTION_VARIABLE
+    policy = argument if argument is not None else os.environ.get(name) or None
     if policy not in (None, *get_args(InspectionPolicy)):
         raise ValueError(f'{name} must be "authenticated", "open" or "off", not {policy!r}')
-    return policy
+    return cast("InspectionPolicy | None", policy)

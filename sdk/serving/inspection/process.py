@@ -8,6 +8,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from traceback import walk_stack
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -21,11 +22,13 @@ from perdure.proto.inspection_exchange import (
     WorkerReply,
     suggest_debugger,
 )
-from perdure.sdk.serving.app import App
 from perdure.sdk.serving.inspection.forking import Fork
 from perdure.sdk.serving.inspection.reporting import inspect_recording
 from perdure.sdk.serving.replay import Recording
 from perdure.sdk.source_location import describe_line, find_raising_line, is_users
+
+if TYPE_CHECKING:  # it imports this module through its endpoint
+    from perdure.sdk.serving.app import App
 
 # After the time limit, the process has this long to report where the replay is stuck.
 _LAST_WORDS_S = 1.0
@@ -38,7 +41,7 @@ class ReplayProcess:
         OSError: The process can't be started.
     """
 
-    def __init__(self, app: App, request: InspectionRequest) -> None:
+    def __init__(self, app: "App", request: InspectionRequest) -> None:
         self._invocation = request.invocation
         self._fork = Fork(partial(_main, app, request), limits.INSPECTION_REPLAY_MEMORY_BYTES_MAX)
 
@@ -56,7 +59,7 @@ class ReplayProcess:
             return _failed(self._invocation, "its process ended while sending the report")
 
 
-def _main(app: App, request: InspectionRequest) -> bytes:
+def _main(app: "App", request: InspectionRequest) -> bytes:
     """Runs in the fork, whose only thread is still inside the worker's event loop."""
     finished = Future[WorkerReply]()
     start_thread("inspection", lambda: finished.set_result(_replay(app, request)))
@@ -67,7 +70,7 @@ def _main(app: App, request: InspectionRequest) -> bytes:
     return msgspec.msgpack.encode(reply)
 
 
-def _replay(app: App, request: InspectionRequest) -> WorkerReply:
+def _replay(app: "App", request: InspectionRequest) -> WorkerReply:
     recording = Recording(
         request.service, request.handler, request.protocol_version, request.frames, request.failure
     )
@@ -95,18 +98,12 @@ def _replay(app: App, request: InspectionRequest) -> WorkerReply:
 def _describe_edits(
     report: InspectionReport, loaded_at_ms: int, started_at_ms: int
 ) -> Iterator[str]:
-    """Yields warnings about source files that are newer than the worker or the invocation."""
+    """Warns about files that were modified between the invocation's start and the worker's."""
     locations = [frame for stack in report.stacks for frame in stack.frames]
     locations += [command.location for command in report.commands if command.location]
     for file in sorted({location.file for location in locations}):
         with suppress(OSError):
-            modified_at_ms = os.stat(file).st_mtime_ns // 1_000_000
-            if modified_at_ms > loaded_at_ms:
-                yield (
-                    f"{file} has changed on disk since the worker loaded it. The replay ran the "
-                    "loaded code, but the source lines shown may be from the changed file."
-                )
-            elif modified_at_ms > started_at_ms > 0:
+            if 0 < started_at_ms < os.stat(file).st_mtime_ns // 1_000_000 <= loaded_at_ms:
                 yield (
                     f"{file} was modified after this invocation started, so the values may differ "
                     "from the original ones."

@@ -3,6 +3,7 @@
 import os
 from collections import deque
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -17,8 +18,10 @@ from perdure.proto.inspection_exchange import (
     WorkerReply,
     suggest_debugger,
 )
-from perdure.sdk.serving.app import INSPECTION_VARIABLE, App
 from perdure.web.exchange import Exchange
+
+if TYPE_CHECKING:  # it imports this module through its endpoint
+    from perdure.sdk.serving.app import App
 
 _MINUTE_S = 60
 _RETRY = "Try again in a moment."
@@ -29,12 +32,12 @@ _NEEDS_KEY = NoReport(
     "For the web UI, run `perdure auth login` in the server's directory and open the link that it "
     "prints. `perdure invocations inspect` needs no key in that directory, unless you give it an "
     "admin URL. Anywhere else, use an API key with the `inspect` permission. To let everyone "
-    f"inspect, start the workers with `{INSPECTION_VARIABLE}=open`.",
+    "inspect, start the workers with `PERDURE_INSPECTION=open`.",
 )
 _TURNED_OFF = NoReport(
     "turned-off",
     "This program has turned inspection off.",
-    f'To turn it on, remove `inspection="off"` from its `App`, or unset `{INSPECTION_VARIABLE}`.',
+    'To turn it on, remove `inspection="off"` from its `App`, or unset `PERDURE_INSPECTION`.',
 )
 
 
@@ -44,7 +47,7 @@ class InspectionRoute:
     ``is_worker`` is true if all requests come from a server that this process has chosen.
     """
 
-    def __init__(self, app: App, clock: Clock, *, is_worker: bool) -> None:
+    def __init__(self, app: "App", clock: Clock, *, is_worker: bool) -> None:
         self._app = app
         self._clock = clock
         self._is_worker = is_worker

@@ -52,7 +52,7 @@ def test_permission_versions_and_command(tmp_path: Path, capsys, monkeypatch) ->
                 original = terminal.type(*command, "--json").json
                 assert original["warnings"] == []
                 assert original["report"]["commands"][0]["arguments"][0]["value"] == "'7'"
-                assert "changed on disk" in original["report"]["warnings"][-1]
+                assert "shop.py" in original["report"]["warnings"][-1]
                 node.admin("PATCH", f"invocations/{id}/kill")
                 old.terminate()
                 old.wait(60)
