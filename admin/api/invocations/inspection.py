@@ -129,6 +129,11 @@ def _describe_history(context: Context, id: InvocationId, row: Started | Complet
             f"This is run {run.number + 1} of the invocation. Earlier runs can't be inspected, "
             "because each run replaces the journal."
         )
+    if (move := row.progress.code_move) is not None:
+        warnings.append(
+            f"This invocation has moved to new code. Deployment {move.from_deployment} recorded "
+            f"its journal up to entry {move.after_index}, so those values may have been different."
+        )
     return warnings
 
 
