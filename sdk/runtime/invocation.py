@@ -58,7 +58,7 @@ from perdure.sdk.runtime.pool_holds import hold_pool
 from perdure.sdk.runtime.runs import encode_ending, enter_part
 from perdure.sdk.runtime.slots import HandlerSlots
 from perdure.sdk.runtime.step_table import StepTable
-from perdure.sdk.runtime.waiting import Condition, encode_suspension, find_condition
+from perdure.sdk.runtime.waiting import Condition, encode_suspension, find_condition, mark_needed
 from perdure.sdk.source_location import find_raising_line
 
 if TYPE_CHECKING:
@@ -843,6 +843,8 @@ class Invocation:
         condition = find_condition(tasks, first, self._results, signals)
         if self._task.done():  # only the cancellations of its calls are outstanding
             condition.completions.update(self._results)
+        elif condition.count_operands() > 2:  # one is the cancel signal
+            mark_needed(condition, self._task, self._results, self._timers, self._signals)
         return condition
 
     def _fail(self, payload: bytes) -> None:

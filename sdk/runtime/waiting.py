@@ -3,10 +3,13 @@
 The server resumes the invocation once the condition is true. Resuming too early only costs an
 attempt, but resuming too late would hang the invocation. Therefore only a ``gather`` of durable
 futures counts as "all of these", and everything else counts as "any of these".
+
+A handler that waits for several tasks has to be resumed for each result, but still needs them all.
+``mark_needed`` reports that to people, without changing when the condition is true.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from perdure.sdk.protocol import wire
@@ -15,8 +18,11 @@ from perdure.sdk.runtime.loop import DurableFuture
 
 _ANY = 1  # FIRST_COMPLETED
 _ALL = 4  # ALL_SUCCEEDED_OR_FIRST_FAILED, since ``gather`` raises on the first failure
+_ALL_COMPLETED = 2
 
+_Future = asyncio.Future[Any]
 _TASKS = asyncio.gather.__code__.co_filename
+_GROUP_CALLBACKS = ("_on_task_done", "task_done")  # of task groups, also those of anyio
 
 
 class Condition:
@@ -33,6 +39,9 @@ class Condition:
             self.completions.add(future.completion)
         elif future.signal is not None:
             self.signals.add(future.signal)
+
+    def count_operands(self) -> int:
+        return len(self.completions) + len(self.signals) + len(self.nested)
 
     def absorb(self, other: "Condition") -> None:
         """Flattens another tree into this node. In an "any" node, that can only resume earlier."""
@@ -79,6 +88,50 @@ def find_condition(
         top.completions.update(completions)
         top.signals.update(signals)
     return top
+
+
+def mark_needed(
+    top: Condition,
+    main: _Future,
+    results: Mapping[int, Any],
+    timers: Mapping[asyncio.TimerHandle, int],
+    signals: Mapping[int | str, Iterable[_Future]],
+) -> None:
+    """Groups the results that the task ``main`` needs all of, if there are several.
+
+    The group is an "any" node inside two "all" nodes, which have no other operand and therefore no
+    effect. The admin API recognizes this shape, and reports it as "all of".
+
+    Args:
+        results: The receiver of each outstanding completion.
+        timers: The completion ID of each timer.
+        signals: The futures of each awaited signal.
+    """
+    futures = {
+        completion: _future_of(completion, receiver) for completion, receiver in results.items()
+    }
+    futures |= {completion: _sleeper_of(timer) for timer, completion in timers.items()}
+    leaves = [each for each in futures.values() if isinstance(each, asyncio.Future)]
+    needed = _find_needed(main, [*leaves, *(each for queue in signals.values() for each in queue)])
+
+    def split(node: Condition) -> Condition:
+        part = Condition(_ANY)
+        part.completions = {each for each in node.completions if id(futures.get(each)) in needed}
+        part.signals = {
+            each for each in node.signals if not needed.isdisjoint(map(id, signals.get(each, ())))
+        }
+        part.nested = [each for each in node.nested if split(each).count_operands()]
+        return part
+
+    group = split(top)
+    if group.count_operands() < 2:
+        return
+    top.completions -= group.completions
+    top.signals -= group.signals
+    inner, outer = Condition(_ALL_COMPLETED), Condition(_ALL_COMPLETED)
+    inner.nested, outer.nested = [group], [inner]
+    moved = set(group.nested)
+    top.nested = [*(each for each in top.nested if each not in moved), outer]
 
 
 def encode_suspension(condition: Condition, version: int) -> bytes:
@@ -152,3 +205,62 @@ def _all_of(gathering: Any) -> Condition | None:
         else:
             return None
     return group
+
+
+def _find_needed(main: _Future, futures: Iterable[_Future]) -> set[int]:
+    """Returns the ``id()`` of every future that has to finish before the task ``main`` can.
+
+    The search starts at ``futures``, because only their callbacks show who is waiting for them.
+    """
+    inputs: dict[int, list[_Future]] = {}
+    pending = list(futures)
+    for future in pending:
+        for dependent in _dependents(future):
+            if id(dependent) not in inputs:
+                pending.append(dependent)
+            inputs.setdefault(id(dependent), []).append(future)
+    needed = [main]
+    for future in needed:
+        needed += inputs.pop(id(future), ())
+    return set(map(id, needed))
+
+
+def _dependents(future: _Future) -> Iterator[_Future]:
+    """Yields the futures and tasks that can't finish before this one, unless something fails."""
+    for callback, _ in future._callbacks or ():
+        dependent = _dependent_of(callback)
+        if isinstance(dependent, asyncio.Future) and not dependent.done():
+            yield dependent
+
+
+def _dependent_of(callback: Any) -> object:
+    owner = getattr(callback, "__self__", None)
+    if isinstance(owner, asyncio.Task):
+        return owner
+    code = getattr(getattr(callback, "func", callback), "__code__", None)
+    if code is None:
+        return None
+    cells = dict(zip(code.co_freevars, getattr(callback, "__closure__", None) or (), strict=False))
+    if code.co_name in _GROUP_CALLBACKS:
+        group = cells["self"].cell_contents if "self" in cells else owner
+        return getattr(group, "_on_completed_fut", None)  # set once its block has been left
+    if code.co_filename != _TASKS:
+        return None
+    if code.co_name == "_release_waiter":  # ``wait_for``, before Python 3.12
+        return callback.args[0]
+    if "return_when" in cells:  # ``wait``
+        is_race = cells["return_when"].cell_contents == asyncio.FIRST_COMPLETED
+        return None if is_race else cells["waiter"].cell_contents
+    return cells["outer"].cell_contents if "outer" in cells else None  # ``gather`` and ``shield``
+
+
+def _future_of(completion: int, receiver: Any) -> object:
+    """Returns the future that the receiver of a completion settles, if there is one."""
+    future = getattr(getattr(receiver, "func", receiver), "__self__", None)
+    return future if getattr(future, "completion", None) == completion else None
+
+
+def _sleeper_of(timer: Any) -> object:
+    """Returns the future of the ``asyncio.sleep`` that a timer ends. Timeouts have none."""
+    is_sleep = getattr(timer._callback, "__name__", "") == "_set_result_unless_cancelled"
+    return timer._args[0] if is_sleep else None

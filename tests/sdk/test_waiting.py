@@ -97,6 +97,15 @@ async def _with_task() -> None:
     await asyncio.gather(branch(), ask(2))
 
 
+async def _race() -> None:
+    await asyncio.wait([ask(1), ask(2)], return_when=asyncio.FIRST_COMPLETED)
+
+
+def needed(*results: int) -> object:
+    """Returns the group of results that are all needed, but each of which resumes the handler."""
+    return pb.ALL_COMPLETED, [], [(pb.ALL_COMPLETED, [], [(_ANY, list(results), [])])]
+
+
 async def _unclear() -> None:
     async def hold(lock: asyncio.Lock) -> None:
         async with lock:
@@ -118,9 +127,10 @@ async def _after_timeout() -> None:
         (_gather, (_ANY, [1], [(_ALL, [2, 4, "paid"], [])])),
         (_nested, (_ANY, [1], [(_ALL, [6], [(_ALL, [2, 4], [])])])),
         (_with_timeout, (_ANY, [1, 1], [(_ALL, [3, 5], [])])),
-        (_shared, (_ANY, [2, 4, 1], [])),
-        (_with_task, (_ANY, [2, 4, 1], [])),
-        (_unclear, (_ANY, [1, 2, 1, 17], [])),
+        (_shared, (_ANY, [1], [needed(2, 4)])),
+        (_with_task, (_ANY, [1], [needed(2, 4)])),
+        (_race, (_ANY, [1, 2, 3, 4, 1], [])),
+        (_unclear, (_ANY, [1, 1], [needed(2, 17)])),
         (_after_timeout, (_ANY, [3, 1], [])),
     ],
 )
@@ -134,6 +144,22 @@ def test_suspension_is_a_tree(
 @step
 async def _export() -> None:
     """Is cancelled before it starts."""
+
+
+def test_running_step_is_needed_like_a_call() -> None:
+    async def branch() -> None:
+        await ask(1)
+
+    async def main() -> None:
+        await asyncio.gather(branch(), _export())
+
+    async def report() -> object:
+        invocation, _ = begin(main)
+        condition = pb.Future.FromString(invocation._find_condition().encode())
+        invocation.on_connection_lost()
+        return show(condition)
+
+    assert asyncio.run(report()) == (_ANY, [1], [needed(1, 3)])
 
 
 @pytest.mark.parametrize(
