@@ -55,6 +55,7 @@ from perdure.admin.api.http.routes import Match, Route, Router
 from perdure.admin.api.invocations import (
     actions,
     batches,
+    children,
     detail,
     explanation,
     ingress_call,
@@ -141,6 +142,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *input_previews.ROUTES,
     *detail.ROUTES,
     *explanation.ROUTES,
+    *children.ROUTES,
     *times.ROUTES,
     *replay.ROUTES,
     *inspection.ROUTES,

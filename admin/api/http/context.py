@@ -5,6 +5,7 @@ from typing import Any, TypeVar, Unpack
 
 import msgspec
 
+from perdure.admin.api.http.background_scans import BackgroundScans
 from perdure.admin.api.http.forwarding import LeaderForwarder
 from perdure.admin.api.http.job_registry import JobRegistry
 from perdure.admin.api.http.requests import Request, Response, empty_response, json_response
@@ -32,6 +33,7 @@ class Context(NodeComponents, frozen=True, kw_only=True):
     forwarder: LeaderForwarder
     admin_url: Callable[[], str]
     shared: SharedResults = msgspec.field(default_factory=SharedResults)
+    scans: BackgroundScans = msgspec.field(default_factory=BackgroundScans)
     totals: TotalsHistory = msgspec.field(default_factory=TotalsHistory)
     jobs: JobRegistry = msgspec.field(default_factory=JobRegistry)
 

@@ -26,6 +26,7 @@ AwaitedKind = Literal["key", "pool", "call", "timer", "awakeable", "promise", "s
 AWAITED_MAX = 16
 """The number of things that are named. A handler may await thousands."""
 
+_ALTERNATIVES_MAX = 2
 _ALL = (Combinator.ALL_COMPLETED, Combinator.ALL_SUCCEEDED_OR_FIRST_FAILED)
 # Signals below this index are built in.
 _FIRST_AWAKEABLE = 17
@@ -41,6 +42,7 @@ class AwaitedStep(msgspec.Struct, kw_only=True):
     started the wait. `name` is an object key, a scope with its limit key, or the name of a promise,
     signal or step. `id` identifies an awakeable, and `until` is when a timer fires.
     `is_unique` is true if `invocation` has to be waited for because it has the same unique key.
+    `is_alternative` is true if this alone would end a wait for all of the others, like a timeout.
     """
 
     kind: AwaitedKind
@@ -51,17 +53,20 @@ class AwaitedStep(msgspec.Struct, kw_only=True):
     id: Given[str] = UNSET
     until: Given[Time] = UNSET
     is_unique: Given[bool] = UNSET
+    is_alternative: Given[bool] = UNSET
 
 
 class Waiting(msgspec.Struct, frozen=True):
     """All that an invocation waits for. ``count`` includes what isn't named.
 
-    ``is_all``: it goes on when all of them have ended, rather than one.
+    ``is_all``: it continues when all of them have ended, rather than one. None if the SDK doesn't
+    say. ``is_sample``: ``count`` is a lower bound, because only some results are being watched.
     """
 
     awaited: tuple[AwaitedStep, ...] = ()
     count: int = 0
-    is_all: bool = False
+    is_all: bool | None = False
+    is_sample: bool = False
 
 
 class Journal(msgspec.Struct, frozen=True):
@@ -91,19 +96,35 @@ class Journal(msgspec.Struct, frozen=True):
 
 def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
     """Returns what a future stands for. Completions of older entries are counted, not named."""
+    awaited, count = _name_leaves(journal, future, entries_max)
+    future = _unwrap(future)
+    is_all = _is_all(future)
+    if is_all is False and len(future.nested) == 1 and _is_all(future.nested[0]):
+        loose = msgspec.structs.replace(future, nested=())
+        others, other_count = _name_leaves(journal, loose, entries_max)
+        if len(others) == other_count <= _ALTERNATIVES_MAX and count - other_count > 1:
+            needed = [each for each in awaited if each not in others]
+            awaited = [msgspec.structs.replace(each, is_alternative=True) for each in others]
+            awaited = [*needed[: AWAITED_MAX - other_count], *awaited]
+    return Waiting(tuple(awaited), count, is_all if count > 1 else False)
+
+
+def _name_leaves(
+    journal: Journal, future: Future, entries_max: int
+) -> tuple[list[AwaitedStep], int]:
+    """Returns the leaves of a future that can be named, and the number of all leaves."""
     completions, signals, names = _leaves(future)
-    awaited = [_awakeable(journal.id, index) for index in signals]
-    awaited += [AwaitedStep(kind="signal", name=name) for name in names]
-    pending_ids = set(completions)
-    for index, entry, message in journal.commands_back(entries_max) if pending_ids else ():
-        ids = {getattr(message, name) for name in COMMANDS[entry.type].completion_fields}
-        if ids & pending_ids:
-            pending_ids -= ids
-            awaited.append(_begun_by(journal, index, entry, message))
-            if not pending_ids or len(awaited) >= AWAITED_MAX:
-                break
+    awaited = [_awakeable(journal.id, index) for index in sorted(signals)[:AWAITED_MAX]]
+    awaited += [AwaitedStep(kind="signal", name=name) for name in sorted(names)[:AWAITED_MAX]]
     count = len(completions) + len(signals) + len(names)
-    return Waiting(tuple(awaited[:AWAITED_MAX]), max(count, len(awaited)), _is_all(future))
+    for index, entry, message in journal.commands_back(entries_max) if completions else ():
+        ids = {getattr(message, name) for name in COMMANDS[entry.type].completion_fields}
+        if ids & completions:
+            completions -= ids
+            awaited.append(_begun_by(journal, index, entry, message))
+            if not completions or len(awaited) >= AWAITED_MAX:
+                break
+    return awaited[:AWAITED_MAX], count
 
 
 def has_output(journal: Journal, entries_max: int) -> bool:
@@ -126,7 +147,7 @@ def last_steps(journal: Journal, entries_max: int) -> Waiting:
             steps.append(_begun_by(journal, index, entry, message))
         if not command.is_awaited:
             break
-    return Waiting(tuple(steps), len(steps), False)
+    return Waiting(tuple(steps), len(steps), None)
 
 
 def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> AwaitedStep:
@@ -138,7 +159,7 @@ def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> Await
         case pb.CallCommandMessage():
             return _call(journal, index, entry.call, message)
         case pb.AttachInvocationCommandMessage() | pb.GetInvocationOutputCommandMessage():
-            return AwaitedStep(kind="call", index=index, invocation=given(_attached(message)))
+            return AwaitedStep(kind="call", index=index, invocation=given(attached_to(message)))
         case pb.GetPromiseCommandMessage():
             target = f"{journal.target.service}/{journal.target.key}"
             return AwaitedStep(kind="promise", index=index, name=message.key, target=target)
@@ -151,9 +172,7 @@ def _call(
     journal: Journal, index: int, call: CallInfo | None, message: pb.CallCommandMessage
 ) -> AwaitedStep:
     """Returns an awaited call. ``call`` is None if a rerun has kept it from an earlier run."""
-    key = f"/{message.key}" if message.key else ""
-    target = f"{message.service_name}{key}/{message.handler_name}"
-    awaited = AwaitedStep(kind="call", index=index, target=target)
+    awaited = AwaitedStep(kind="call", index=index, target=target_of(message))
     callee = call.own_child if call is not None else None
     callee = callee or journal.callee_of(message.invocation_id_notification_idx)
     if callee is not None:
@@ -163,7 +182,13 @@ def _call(
     return awaited
 
 
-def _attached(message: Any) -> str | None:
+def target_of(message: Any) -> str:
+    """Returns the target of a call or send, such as ``Service/key/handler``."""
+    key = f"/{message.key}" if message.key else ""
+    return f"{message.service_name}{key}/{message.handler_name}"
+
+
+def attached_to(message: Any) -> str | None:
     """Returns the invocation that a command attaches to."""
     match message.WhichOneof("target"):
         case "invocation_id":
@@ -186,19 +211,48 @@ def _awakeable(id: InvocationId, index: int) -> AwaitedStep:
     return AwaitedStep(kind="awakeable", id=format_awakeable_id(id, index))
 
 
-def _leaves(future: Future) -> tuple[list[int], list[int], list[str]]:
+def _leaves(future: Future) -> tuple[set[int], set[int], set[str]]:
     """Returns the completions, signals and named signals of a tree, without the cancel signal."""
-    completions, signals, names = [*future.completions], [*future.signals], [*future.names]
-    for nested in future.nested:
-        more = _leaves(nested)
-        completions += more[0]
-        signals += more[1]
-        names += more[2]
-    return completions, [each for each in signals if each != CANCEL_SIGNAL], names
+    completions, signals, names = set[int](), set[int](), set[str]()
+    nodes = [future]
+    for node in nodes:
+        completions.update(node.completions)
+        signals.update(node.signals)
+        names.update(node.names)
+        nodes += node.nested
+    return completions, signals - {CANCEL_SIGNAL}, names
 
 
-def _is_all(future: Future) -> bool:
-    is_wrapper = not (future.completions or future.names or {*future.signals} - {CANCEL_SIGNAL})
-    if is_wrapper and len(future.nested) == 1:  # SDKs wrap each wait in "this or a cancellation"
-        return _is_all(future.nested[0])
-    return future.combinator in _ALL and all(map(_is_all, future.nested))
+def _only_child(future: Future) -> Future | None:
+    """Returns the nested node of a future that has no other operand, except for a cancellation."""
+    has_leaves = future.completions or future.names or {*future.signals} - {CANCEL_SIGNAL}
+    return future.nested[0] if len(future.nested) == 1 and not has_leaves else None
+
+
+def _is_marked(future: Future) -> bool:
+    """Returns whether the Python SDK needs all results of a future, but is resumed for each.
+
+    ``mark_needed`` in ``sdk/runtime/waiting.py`` makes this shape.
+    """
+    inner = _only_child(future)
+    if inner is None or _only_child(inner) is None:
+        return False
+    return future.combinator == inner.combinator == Combinator.ALL_COMPLETED
+
+
+def _unwrap(future: Future) -> Future:
+    """Removes nodes without effect. SDKs wrap each wait in "this or a cancellation"."""
+    while not _is_marked(future) and (child := _only_child(future)) is not None:
+        future = child
+    return future
+
+
+def _is_all(future: Future) -> bool | None:
+    """Returns whether all leaves are needed, or None if neither "all" nor "one" is accurate."""
+    future = _unwrap(future)
+    operands = (future.completions, future.signals, future.names, future.nested)
+    if _is_marked(future) or sum(map(len, operands)) == 1:
+        return True
+    if future.combinator in _ALL:
+        return all(map(_is_all, future.nested)) or None
+    return None if future.combinator == Combinator.UNKNOWN else False

@@ -76,7 +76,7 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
     viewer = limited_viewer(request.caller)
     reader = InvocationReader(context, ENTRIES_SHOWN, viewer, caller=request.caller)
     await reader.query_pool(parse_invocation(request.parameters["id"]))
-    target, row = _find(context, request)
+    target, row = find_invocation(context, request)
     invocation = invocation_json.detail(
         reader.summary(target, row),
         row,
@@ -123,7 +123,7 @@ async def get_journal_entry(context: Context, request: Request) -> Response:
 
     Without the `read` permission, only the size of the value is returned.
     """
-    target, row = _find(context, request)
+    target, row = find_invocation(context, request)
     text = request.parameters["index"]
     is_index = text.isascii() and text.isdecimal() and int(text) < _journal_length(row)
     store = context.gateway.store(partition_key_of(target))
@@ -142,7 +142,7 @@ async def get_journal_entry(context: Context, request: Request) -> Response:
     return payload_response(payload_of(entry), name, request.get(RANGE))
 
 
-def _find(context: Context, request: Request) -> tuple[InvocationId, Invocation]:
+def find_invocation(context: Context, request: Request) -> tuple[InvocationId, Invocation]:
     """Returns the invocation that a request names.
 
     Raises:

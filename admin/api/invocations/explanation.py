@@ -13,6 +13,7 @@ from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, parse_invocation
 from perdure.admin.api.invocations.reading import ENTRIES_SHOWN, InvocationReader, link_of
 from perdure.admin.api.invocations.redaction import visible_link
+from perdure.admin.api.invocations.root_cause import find_leads, trace_failure
 from perdure.admin.api.invocations.status_reason import Action, actions_on
 from perdure.admin.api.invocations.wait_graph import (
     LINKS_MAX,
@@ -24,6 +25,7 @@ from perdure.admin.api.invocations.wait_graph import (
 )
 from perdure.core.errors import NotFound, PerdureError
 from perdure.core.ids import parse_invocation_id, partition_key_of, partition_of
+from perdure.engine.tables.invocations import Completed, Invocation
 from perdure.node.access.permissions import Permission
 
 # Timeout for following a chain of waiting invocations through other nodes.
@@ -48,6 +50,8 @@ class Why(msgspec.Struct, kw_only=True):
     describes the whole chain, and `is_cut` is true if it was truncated. In a deadlock, `circle`
     lists the invocations involved and `objects` the objects, or handlers with unique keys, that
     they are waiting for. `actions` lists what an operator can do with this invocation.
+    The chain ends at the invocation that most needs a person, and for a failed invocation, at the
+    call whose failure caused it. `is_partial` is true while its calls are still being searched.
     """
 
     id: str
@@ -57,6 +61,7 @@ class Why(msgspec.Struct, kw_only=True):
     circle: Given[list[str]] = msgspec.UNSET
     objects: Given[list[str]] = msgspec.UNSET
     is_cut: bool = False
+    is_partial: Given[bool] = msgspec.UNSET
 
 
 @ROUTES.add(
@@ -81,9 +86,10 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     summary = reader.summary(target, row)
     lacks_host = summary.reason is not msgspec.UNSET and summary.reason.code == "host_missing"
     start = link_of(summary)
-    chain = Chain([start], [], False)
+    actions = actions_on(row, reader.session(target, row), lacks_host)
+    chain, is_partial = Chain([start], [], False), False
     if request.get(LINKS) > _ALONE:
-        chain = await _walk_chain(context, reader, start)
+        chain, is_partial = await _find_chain(context, reader, start, row)
     viewer = limited_viewer(request.caller)
     if viewer is not None:
         links = [visible_link(each, viewer) for each in chain.links]
@@ -92,19 +98,36 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     return Why(
         id=start.id,
         sentence=describe(chain),
-        actions=actions_on(row, reader.session(target, row), lacks_host),
+        actions=actions,
         chain=chain.links,
         circle=chain.circle or msgspec.UNSET,
         objects=objects or msgspec.UNSET,
         is_cut=chain.is_cut,
+        is_partial=is_partial or msgspec.UNSET,
     )
 
 
-async def _walk_chain(context: Context, reader: InvocationReader, start: Link) -> Chain:
+async def _find_chain(
+    context: Context, reader: InvocationReader, start: Link, row: Invocation
+) -> tuple[Chain, bool]:
+    """Returns the chain to the root cause, and whether the search for it is still running."""
+    key = ("why", start.id, row.spec.accepted_lsn, isinstance(row, Completed))
+    if isinstance(row, Completed):
+        causes = await context.scans.read(key, [start], trace_failure(context, start))
+        return Chain(causes.value, [], len(causes.value) == LINKS_MAX), causes.is_partial
+    # The search may be some seconds old, so it only chooses the way. Each link is read again.
+    leads = await context.scans.read(key, dict[str, str](), find_leads(context, start))
+    chain = await _walk_chain(context, reader, start, leads.value)
+    return chain, leads.is_partial or leads.is_stale
+
+
+async def _walk_chain(
+    context: Context, reader: InvocationReader, start: Link, leads: dict[str, str] | None = None
+) -> Chain:
     """Follows the chain, also through partitions of other nodes."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + WHY_MS_MAX / 1000
-    search = traverse(start)
+    search = traverse(start, leads)
     try:
         next_id = next(search)
         while True:

@@ -250,7 +250,8 @@ def _waiting_of(
         return Waiting()
     journal = _journal_of(store, id, row, row.progress.journal_length)
     if isinstance(row, Suspended):
-        return waiting_for(journal, row.awaiting, entries_max)
+        waiting = waiting_for(journal, row.awaiting, entries_max)
+        return msgspec.structs.replace(waiting, is_sample=row.resumes_on_failure)
     if session is None or not session.is_running:
         return Waiting()
     if session.awaiting_on is not None:

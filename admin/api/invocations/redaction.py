@@ -9,7 +9,7 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.invocations.awaited import AwaitedStep, Waiting
+from perdure.admin.api.invocations.awaited import AwaitedStep
 from perdure.admin.api.invocations.status_reason import Reason, ReasonCode, waits
 from perdure.admin.api.invocations.wait_graph import OTHER_SERVICE, Link
 from perdure.node.access.caller import Caller
@@ -43,8 +43,9 @@ def visible_reason(reason: Reason, viewer: Caller) -> Reason:
     waits_for = reason.waits_for or []
     awaited = [_visible_awaited(each, viewer) for each in waits_for]
     if awaited != waits_for:
-        waiting = Waiting(tuple(awaited), reason.waits_for_count or 0, bool(reason.waits_for_all))
+        waiting = msgspec.structs.replace(reason.to_waiting(), awaited=tuple(awaited))
         shown = waits(waiting, reason.since)
+        shown.error = reason.error
         if reason.cancel_reason is not UNSET:
             shown.name_cancellation(reason.cancel_reason, bool(reason.waits_for_cleanup))
     if reason.deadlock is not UNSET:
@@ -56,10 +57,12 @@ def visible_reason(reason: Reason, viewer: Caller) -> Reason:
 def visible_link(link: Link, viewer: Caller) -> Link:
     """Returns a link of a chain. Other services have no name, and a reason without names."""
     reason = link.reason
-    if link.target and _may_see(viewer, link.target):
+    if link.target and may_see(viewer, link.target):
         return msgspec.structs.replace(link, reason=reason and visible_reason(reason, viewer))
     if reason:
-        text = _WITHOUT_NAMES.get(reason.code, reason.sentence)
+        # Any sentence may quote the error of a step that is being retried.
+        usual = _WITHOUT_NAMES["failing"] if reason.error else reason.sentence
+        text = _WITHOUT_NAMES.get(reason.code, usual)
         reason = Reason(
             code=reason.code, short=text, sentence=text, since=reason.since, next_at=reason.next_at
         )
@@ -76,12 +79,12 @@ def visible_objects(objects: Iterable[str], viewer: Caller) -> list[str]:
 
 
 def _visible_awaited(awaited: AwaitedStep, viewer: Caller) -> AwaitedStep:
-    if awaited.kind != "call" or not awaited.target or _may_see(viewer, awaited.target):
+    if awaited.kind != "call" or not awaited.target or may_see(viewer, awaited.target):
         return awaited
-    return AwaitedStep(kind="call", index=awaited.index)
+    return AwaitedStep(kind="call", index=awaited.index, is_alternative=awaited.is_alternative)
 
 
-def _may_see(viewer: Caller, target: str) -> bool:
+def may_see(viewer: Caller, target: str) -> bool:
     """Returns whether a caller may see a target, such as ``Service/key/handler``."""
     place, _, handler = target.rpartition("/")
     service, _, key = _split_object(place)

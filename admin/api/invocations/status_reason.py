@@ -10,7 +10,7 @@ from typing import Literal
 import msgspec
 from msgspec import UNSET
 
-from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
 from perdure.admin.api.invocations.awaited import AwaitedStep, Waiting
 from perdure.admin.api.invocations.cancel_reasons import (
     CANCEL_PHRASES,
@@ -27,7 +27,7 @@ from perdure.admin.api.invocations.running_steps import (
 )
 from perdure.core.errors import JournalMismatch
 from perdure.core.ids import InvocationId, format_invocation_id
-from perdure.engine.outcomes import OUTCOME_NAMES, outcome_of
+from perdure.engine.outcomes import OUTCOME_NAMES, guess_outcome, outcome_of
 from perdure.engine.tables.invocations import (
     Completed,
     Failure,
@@ -99,6 +99,7 @@ _SHORT_CHARACTERS = 200
 _MESSAGE_CHARACTERS = 1_000
 _NAMED_MAX = 3
 _UNITS = (("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000))
+_RETRYING = ("failing", "working", "silent")
 _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 
 
@@ -111,6 +112,9 @@ class Reason(msgspec.Struct, kw_only=True):
     limiting rule, and `deadlock` lists the objects and the handlers with unique keys that are
     deadlocked with this invocation. `cancel_reason` is set while the invocation is being cancelled,
     and `waits_for_cleanup` once only the calls that it has cancelled have yet to end.
+    `waits_for_all` is false if one result is enough, and absent if the SDK doesn't say. `error` is
+    the start of the error message, if the invocation is failing, or has failed or paused with one.
+    `waits_for_more` is true if `waits_for_count` is only a lower bound.
     """
 
     code: ReasonCode
@@ -126,6 +130,8 @@ class Reason(msgspec.Struct, kw_only=True):
     deadlock: Given[list[str]] = UNSET
     cancel_reason: Given[CancelReasonName] = UNSET
     waits_for_cleanup: Given[bool] = UNSET
+    waits_for_more: Given[bool] = UNSET
+    error: Given[str] = UNSET
 
     def name_cancellation(self, cancel_reason: CancelReasonName, waits_for_cleanup: bool) -> None:
         """Begins both texts with why the invocation is being cancelled."""
@@ -142,6 +148,12 @@ class Reason(msgspec.Struct, kw_only=True):
         if self.waits_for_cleanup:
             text = f"its handler has ended, but calls that it cancelled are cleaning up; {text}"
         return f"being cancelled {CANCEL_PHRASES[self.cancel_reason]}; {text}"
+
+    def to_waiting(self) -> Waiting:
+        """Returns what the invocation is waiting for, as ``waits`` takes it."""
+        is_all = None if self.waits_for_all is UNSET else self.waits_for_all
+        awaited, count = tuple(self.waits_for or ()), self.waits_for_count or 0
+        return Waiting(awaited, count, is_all, bool(self.waits_for_more))
 
     def name_deadlock(self) -> None:
         """Makes the deadlock the short text."""
@@ -189,8 +201,19 @@ class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
 def reason_of(facts: ReasonInputs) -> Reason:
     """Returns the reason for the state of an invocation."""
     reason = _by_status(facts)
+    if (error := _error_of(facts, reason.code)) is not None:
+        reason.error = _one_line(error)
     if not isinstance(facts.row, Completed) and (cancel_reason := cancel_reason_of(facts.row)):
         reason.name_cancellation(cancel_reason, facts.waits_for_cleanup)
+    return reason
+
+
+def reason_of_result(failure: Failure | None, since: Time) -> Reason:
+    """Returns the reason of an invocation that is only known by the result that its caller got."""
+    code = "succeeded" if failure is None else OUTCOME_NAMES[guess_outcome(failure)]
+    reason = Reason(code=code, short=code, sentence=code, since=since)
+    if failure is not None and code == "failed":
+        _name_failure(reason, failure)
     return reason
 
 
@@ -246,6 +269,20 @@ def _by_status(facts: ReasonInputs) -> Reason:
             return _completed(row, facts.result)
         case Queued() as row:
             return _queued(row, facts)
+
+
+def _error_of(facts: ReasonInputs, code: ReasonCode) -> str | None:
+    """Returns the message of the failed attempt that explains the state, if there is one."""
+    session, event = facts.session, facts.last_event
+    if session is None:
+        failure = event.failure if event is not None and code in ("failing", "gave_up") else None
+    elif session.is_backing_off or session.is_incompatible:
+        failure = session.failure
+    elif (step_failure := report_of(session.steps).failure) is not None:
+        return step_failure.message
+    else:
+        failure = session.failure if session.failures_since_command and code in _RETRYING else None
+    return failure.message if failure is not None else None
 
 
 def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:
@@ -618,10 +655,14 @@ def _completed(row: Completed, result: Result | None) -> Reason:
     if cancel_reason := cancel_reason_of(row):
         reason.short = reason.sentence = f"cancelled {CANCEL_PHRASES[cancel_reason]}"
     elif reason.code == "failed":
-        message = _one_line(failure.message)
-        reason.short = _clip(f"failed: [{failure.code}] {message}", _SHORT_CHARACTERS)
-        reason.sentence = f"failed with code {failure.code}: {_clip(message)}"
+        _name_failure(reason, failure)
     return reason
+
+
+def _name_failure(reason: Reason, failure: Failure) -> None:
+    message = reason.error = _one_line(failure.message)
+    reason.short = _clip(f"failed: [{failure.code}] {message}", _SHORT_CHARACTERS)
+    reason.sentence = f"failed with code {failure.code}: {_clip(message)}"
 
 
 # --- Waiting ------------------------------------------------------------------------------------
@@ -630,13 +671,12 @@ def _completed(row: Completed, result: Result | None) -> Reason:
 def waits(waiting: Waiting, since: Time) -> Reason:
     """Returns the reason of an invocation that waits for steps, signals or other invocations."""
     awaited = waiting.awaited
-    if not awaited:
-        count = f"{waiting.count} earlier steps" if waiting.count > 1 else "an earlier step"
-        text = f"waiting for {count}"
+    if not awaited and waiting.count <= 1:
+        text = "waiting for an earlier step"
         return Reason(
             code="several", short=text, sentence=text, since=since, waits_for_count=waiting.count
         )
-    if waiting.count == 1:
+    if waiting.count == 1 and not waiting.is_sample:
         (only,) = awaited
         short, sentence = _alone(only)
         code = only.kind
@@ -649,20 +689,31 @@ def waits(waiting: Waiting, since: Time) -> Reason:
             waits_for=[only],
             waits_for_count=1,
         )
-    named = ", ".join(_name(each) for each in awaited[:_NAMED_MAX])
-    rest = waiting.count - min(len(awaited), _NAMED_MAX)
-    more = f" and {rest} more" if rest else ""
-    which = "all of" if waiting.is_all else "one of"
+    alternatives = [each for each in awaited if each.is_alternative]
+    named = [each for each in awaited if not each.is_alternative][:_NAMED_MAX]
+    count = waiting.count - len(alternatives)
+    amount = f"at least {count}" if waiting.is_sample else str(count)
+    if waiting.is_all or alternatives:
+        short = f"waiting for all of {amount}"
+    elif waiting.is_all is None:
+        short = f"waiting for {amount} results"
+    else:
+        short = f"waiting for one of {amount}"
+    sentence = short + "".join(f", or {_name(each)}" for each in alternatives)
+    if named:
+        sentence += f": {', '.join(map(_name, named))}"
+        sentence += f" and {count - len(named)} more" if count > len(named) else ""
     times = [each.until for each in awaited if each.until is not UNSET]
     return Reason(
         code="several",
-        short=f"waiting for {which} {waiting.count}",
-        sentence=f"waiting for {which} {waiting.count}: {named}{more}",
+        short=short,
+        sentence=sentence,
         since=since,
         next_at=min(times) if times else UNSET,
-        waits_for=list(awaited),
+        waits_for=list(awaited) or UNSET,
         waits_for_count=waiting.count,
-        waits_for_all=waiting.is_all,
+        waits_for_all=given(waiting.is_all),
+        waits_for_more=waiting.is_sample or UNSET,
     )
 
 

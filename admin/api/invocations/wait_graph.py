@@ -2,10 +2,12 @@
 
 The search asks for one invocation after the other, so that its caller can read tables or ask other
 nodes. It ends at an invocation that waits for no other one, or at one that it has met before:
-then these wait for each other, and none of them can go on.
+then these wait for each other, and none of them can go on. If there are several ways, it takes
+the one that ends at the invocation that most needs a person.
 """
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+import re
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from itertools import pairwise
 
 import msgspec
@@ -13,7 +15,7 @@ from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Given
 from perdure.admin.api.invocations.awaited import AwaitedStep
-from perdure.admin.api.invocations.status_reason import Reason
+from perdure.admin.api.invocations.status_reason import Reason, ReasonCode, waits
 from perdure.admin.invocation_status import PublicStatus
 
 OTHER_SERVICE = "another service"
@@ -24,6 +26,22 @@ LINKS_MAX = 20
 
 _READS_MAX = 256
 _TOLD_MAX = 4
+_CIPHERTEXT = re.compile(r"(\[encoded [^\[\]]{1,200}: )[A-Za-z0-9+/=]*\]?")
+
+# How urgently an invocation needs a person. The first ones never continue without one.
+_STOPPED, _FAILING, _SUSPICIOUS = 3, 2, 1
+_URGENCY: dict[ReasonCode, int] = {
+    "gave_up": _STOPPED,
+    "by_operator": _STOPPED,
+    "code_changed": _STOPPED,
+    "failing": _FAILING,
+    "no_process": _FAILING,
+    "host_missing": _FAILING,
+    "crash_suspect": _FAILING,
+    "worker_disconnected": _FAILING,
+    "worker_unresponsive": _FAILING,
+    "silent": _SUSPICIOUS,
+}
 
 
 class Link(msgspec.Struct, kw_only=True):
@@ -51,11 +69,48 @@ Search = Generator[str, Link | None, Chain]
 """Yields the id of an invocation to read, and is sent the invocation, or None if it is unknown."""
 
 
-def traverse(start: Link) -> Search:
-    """Searches the invocations that one waits for."""
-    search = _Search(start)
+def urgency_of(reason: Given[Reason]) -> int:
+    """Returns how urgently an invocation needs a person, or 0 if it doesn't."""
+    if reason is UNSET:
+        return 0
+    # A step that keeps failing is "working" during each of its attempts.
+    return max(_URGENCY.get(reason.code, 0), _FAILING if reason.error else 0)
+
+
+def awaited_by(link: Link) -> list[str]:
+    """Returns the invocations that a link's reason names as awaited."""
+    return [each.invocation for each in _waits_of(link) if each.invocation]
+
+
+def has_unnamed_waits(link: Link) -> bool:
+    """Returns whether an invocation is waiting for more than its reason names."""
+    reason = link.reason
+    if reason is UNSET:
+        return False
+    return bool(reason.waits_for_more) or (reason.waits_for_count or 0) > len(_waits_of(link))
+
+
+def must_wait(link: Link, id: str) -> bool:
+    """Returns whether an invocation can't continue before its unfinished call ``id`` has ended."""
+    reason = link.reason
+    if reason is UNSET or not (reason.waits_for_count == 1 or reason.waits_for_all):
+        return False
+    return id in awaited_by(link) or has_unnamed_waits(link)
+
+
+def without_ciphertext(message: str) -> str:
+    """Returns a message without the encrypted parts, which differ even for the same text."""
+    return _CIPHERTEXT.sub(r"\1", message)
+
+
+def traverse(start: Link, leads: Mapping[str, str] | None = None) -> Search:
+    """Searches the invocations that one waits for.
+
+    ``leads`` maps an invocation to the call to follow first, which its reason may not name.
+    """
+    search = _Search(start, leads or {})
     circle = yield from search.visit([start.id])
-    path = search.closed if circle else search.longest
+    path = search.closed if circle else search.best
     return Chain([search.links[id] for id in path], circle, search.is_cut and not circle)
 
 
@@ -110,11 +165,12 @@ def describe(chain: Chain) -> str:
 
 
 class _Search:
-    """A search in depth. ``longest``: the longest path so far; ``closed``: one with a circle."""
+    """A search in depth. ``best``: the path to the root cause; ``closed``: one with a circle."""
 
-    def __init__(self, start: Link) -> None:
+    def __init__(self, start: Link, leads: Mapping[str, str]) -> None:
         self.links = {start.id: start}
-        self.longest = [start.id]
+        self.best = [start.id]
+        self._leads = leads
         self.closed: list[str] = []
         self.is_cut = False
         self._left: set[str] = set()  # nothing that these wait for closes a circle
@@ -122,12 +178,13 @@ class _Search:
 
     def visit(self, path: list[str]) -> Generator[str, Link | None, list[str]]:
         """Returns the first circle behind the last invocation of a path, or an empty list."""
-        if len(path) > len(self.longest):
-            self.longest = path
+        if self._rank(path) > self._rank(self.best):
+            self.best = path
         last = self.links[path[-1]]
-        for id in _awaited_by(last):
+        lead = [self._leads[last.id]] if last.id in self._leads else []
+        for id in dict.fromkeys([*lead, *awaited_by(last)]):
             if id in path:
-                if _must_end(last):
+                if must_wait(last, id):
                     self.closed = path
                     return path[path.index(id) :]
                 continue
@@ -144,19 +201,17 @@ class _Search:
                     continue
                 self.links[id] = link
             circle = yield from self.visit([*path, id])
-            if circle and _must_end(last):
+            if circle and (last.id not in circle or must_wait(last, id)):
                 return circle
         self._left.add(last.id)
         return []
 
+    def _rank(self, path: list[str]) -> tuple[int, int]:
+        return urgency_of(self.links[path[-1]].reason), len(path)
+
 
 def _waits_of(link: Link) -> list[AwaitedStep]:
     return (link.reason.waits_for or []) if link.reason else []
-
-
-def _awaited_by(link: Link) -> list[str]:
-    """Returns the invocations that one waits for."""
-    return [each.invocation for each in _waits_of(link) if each.invocation]
 
 
 def _waits_for_object(link: Link) -> bool:
@@ -170,17 +225,17 @@ def _unique_handlers(links: Sequence[Link]) -> set[str]:
     return {link.target or OTHER_SERVICE for link in links if link.id in holders}
 
 
-def _must_end(link: Link) -> bool:
-    """Returns whether an invocation goes on only when each one that it waits for has ended."""
-    reason = link.reason
-    return isinstance(reason, Reason) and (
-        reason.waits_for_count == 1 or bool(reason.waits_for_all)
-    )
-
-
 def _lead(link: Link, awaited: Link) -> str:
     """Returns the beginning of a sentence about an invocation that waits for the next one."""
     reason = link.reason
+    if isinstance(reason, Reason) and link.status == "completed":
+        if reason.error and awaited.reason and reason.error == awaited.reason.error:
+            return f"failed because of {_name(awaited)}"
+        return f"{_text(link)}; before that, its call to {_name(awaited)}"
+    if isinstance(reason, Reason) and not _may_await(link, awaited):
+        return f"{_text(link)}; it has also called {_name(awaited)}"
+    if isinstance(reason, Reason) and reason.code == "several":
+        return reason.introduce(f"{_count_waits(reason)} {_name(awaited)}")
     if isinstance(reason, Reason) and reason.code == "call":
         return reason.introduce(f"waiting for {_name(awaited)}")
     if isinstance(reason, Reason) and reason.code == "key_held" and reason.waits_for:
@@ -189,6 +244,21 @@ def _lead(link: Link, awaited: Link) -> str:
         position = f", position {reason.place}" if reason.place and reason.place > 1 else ""
         return f"waiting for key {reason.waits_for[0].name!r}{position}, held by {_name(awaited)}"
     return f"{_text(link)}; {_name(awaited)}"
+
+
+def _may_await(link: Link, other: Link) -> bool:
+    """Returns whether a link is waiting for another, or may be, if one of them is redacted."""
+    has_hidden = any(each.kind == "call" and not each.invocation for each in _waits_of(link))
+    is_hidden = not link.target or has_hidden
+    return is_hidden or other.id in awaited_by(link) or has_unnamed_waits(link)
+
+
+def _count_waits(reason: Reason) -> str:
+    """Returns the words that introduce one of several awaited results."""
+    waiting = reason.to_waiting()
+    if waiting.count <= 1 and not waiting.is_sample:
+        return "waiting for"
+    return f"{waits(waiting, reason.since).short}, including"
 
 
 def _name(link: Link) -> str:

@@ -19,6 +19,7 @@ from perdure.admin.api.invocations.status_reason import (
     ReasonInputs,
     actions_on,
     reason_of,
+    waits,
 )
 from perdure.core.ids import (
     InvocationId,
@@ -409,7 +410,25 @@ def journal(*complete: int, length: int = len(ENTRIES), id: InvocationId = ME) -
     ],
 )
 def test_completions_are_traced_to_their_steps(future: Future, expected: list[AwaitedStep]) -> None:
-    assert waiting_for(journal(), future, 100) == Waiting(tuple(expected), len(expected))
+    waiting = waiting_for(journal(), future, 100)
+    assert (waiting.awaited, waiting.count) == (tuple(expected), len(expected))
+
+
+@pytest.mark.parametrize(
+    ("combinator", "short"),
+    [
+        (Combinator.ALL_COMPLETED, "waiting for all of 2"),
+        (Combinator.ALL_SUCCEEDED_OR_FIRST_FAILED, "waiting for all of 2"),
+        (Combinator.FIRST_COMPLETED, "waiting for one of 2"),
+        (Combinator.FIRST_SUCCEEDED_OR_ALL_FAILED, "waiting for one of 2"),
+        (Combinator.UNKNOWN, "waiting for 2 results"),
+    ],
+)
+def test_reason_claims_only_what_the_sdk_has_reported(combinator: Combinator, short: str) -> None:
+    group = Future(combinator, (1, 5))
+    future = Future(Combinator.FIRST_COMPLETED, signals=(CANCEL_SIGNAL,), nested=(group,))
+    for entries_max in (0, 100):
+        assert waits(waiting_for(journal(), future, entries_max), T7).short == short
 
 
 def test_older_steps_are_counted_and_not_named() -> None:

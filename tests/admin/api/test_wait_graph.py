@@ -75,7 +75,7 @@ def follow_all(*links: Link) -> Chain:
             [link("a", "b", "c"), link("b"), link("c", "a")],
             "ab",
             "",
-            "waiting for b and c; b: fails",
+            "waiting for one of 2, including b: fails",
         ),
         ([link("a", "b"), link("b", status="completed")], "a", "", "waiting for b"),
     ],
@@ -104,3 +104,15 @@ def test_unknown_link_says_why() -> None:
     chain = follow_all(link("a", "b"), Link(id="b", unknown="partition 7 has no leader"))
     assert describe(chain) == "waiting for b: can't be read: partition 7 has no leader"
     assert chain.links[1].reason is UNSET
+
+
+@pytest.mark.parametrize("code", ["failing", "gave_up", "no_process", "code_changed"])
+def test_invocation_that_needs_a_person_comes_before_a_longer_chain(code: str) -> None:
+    stuck = Link(id="d", reason=Reason(code=code, short="", sentence="stuck", since=""))
+    chain = follow_all(link("a", "b", "d", is_all=True), link("b", "c"), link("c"), stuck)
+    assert describe(chain) == "waiting for all of 2, including d: stuck"
+
+
+def test_deadlock_below_a_race_is_reported() -> None:
+    chain = follow_all(link("a", "b", "c"), link("b"), link("c", "d"), link("d", "c"))
+    assert chain.circle == ["c", "d"]

@@ -1,0 +1,124 @@
+"""Long reads that run in the background, so that a request never waits for more than a moment.
+
+Requests with the same key share one scan. Unlike ``SharedResults``, a scan has a partial result.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Hashable
+from contextlib import aclosing
+from typing import Any, Generic, TypeVar, cast
+
+import msgspec
+
+from perdure.core.errors import PartitionUnavailable, PerdureError
+from perdure.core.structured_logging import logger
+
+T = TypeVar("T")
+
+SCAN_WAIT_S = 0.1
+"""How long a request waits for a scan."""
+
+# A result is reused for this many times as long as its scan took, within a limit.
+_REUSE_FACTOR = 20
+_REUSE_S_MAX = 30.0
+# A scan that nobody has asked about for this long is stopped, and its result is dropped.
+_IDLE_S = 30.0
+_SCANS_MAX = 64
+
+log = logger("admin")
+
+
+class ScanResult(msgspec.Struct, Generic[T], frozen=True):
+    """``is_partial``: no scan has finished yet. ``is_stale``: a newer result is on its way."""
+
+    value: T
+    is_partial: bool
+    is_stale: bool
+
+
+class _Scan:
+    """The scans of one key. ``result`` is partial until the first of them has finished."""
+
+    def __init__(self, initial: Any) -> None:
+        self.result = initial
+        self.is_partial = True
+        self.task: asyncio.Task[None] | None = None
+        self.requested_at = self.fresh_until = 0.0
+
+    def start(self, progress: AsyncGenerator[Any, None]) -> asyncio.Task[None]:
+        """Returns the running scan, or starts one."""
+        if self.task is None or self.task.done():
+            self.task = asyncio.create_task(self._run(progress), name="admin scan")
+        return self.task
+
+    async def _run(self, progress: AsyncGenerator[Any, None]) -> None:
+        loop = asyncio.get_running_loop()
+        started_at, latest = loop.time(), self.result
+        try:
+            async with aclosing(progress):
+                async for latest in progress:
+                    if self.is_partial:
+                        self.result = latest
+                    if loop.time() - self.requested_at > _IDLE_S:
+                        return
+                    await asyncio.sleep(0)
+        except PerdureError:  # the partition has moved, and its new leader gets the next request
+            return
+        except Exception as error:  # bulkhead: no request may be waiting for this task
+            log.error("admin.request.failed", cause=error, target="a background scan")
+            return
+        self.result, self.is_partial = latest, False
+        seconds = loop.time() - started_at
+        self.fresh_until = loop.time() + min(seconds * _REUSE_FACTOR, _REUSE_S_MAX)
+
+
+class BackgroundScans:
+    """The scans that clients have recently asked about, the least recent first."""
+
+    def __init__(self) -> None:
+        self._scans: dict[Hashable, _Scan] = {}
+
+    async def read(
+        self, key: Hashable, initial: T, progress: AsyncGenerator[T, None]
+    ) -> ScanResult[T]:
+        """Returns the latest result for a key.
+
+        Args:
+            initial: The result before the scan has yielded one.
+            progress: Yields the result so far after each small piece of work. It is only started
+                if no scan is running for this key, and the last result is too old.
+        """
+        scan = self._find(key, initial)
+        is_stale = scan.requested_at >= scan.fresh_until
+        if is_stale:
+            _, pending = await asyncio.wait([scan.start(progress)], timeout=SCAN_WAIT_S)
+            is_stale = bool(pending)
+        return ScanResult(scan.result, scan.is_partial, is_stale)
+
+    async def read_once(self, key: Hashable, progress: AsyncGenerator[T, None]) -> T:
+        """Waits for the complete result of a scan of something that never changes.
+
+        Raises:
+            PartitionUnavailable: The scan was interrupted.
+        """
+        scan = self._find(key, None)
+        if scan.is_partial:
+            await asyncio.wait([scan.start(progress)])
+        if scan.is_partial:
+            raise PartitionUnavailable("reading was interrupted: retry the request")
+        return cast(T, scan.result)
+
+    def _find(self, key: Hashable, initial: object) -> _Scan:
+        now = asyncio.get_running_loop().time()
+        self._drop_idle(now)
+        scan = self._scans[key] = self._scans.pop(key, _Scan(initial))
+        scan.requested_at = now
+        return scan
+
+    def _drop_idle(self, now: float) -> None:
+        for key, scan in list(self._scans.items()):
+            if len(self._scans) <= _SCANS_MAX and now - scan.requested_at <= _IDLE_S:
+                return
+            del self._scans[key]
+            if scan.task is not None:
+                scan.task.cancel()
