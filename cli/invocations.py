@@ -53,6 +53,7 @@ _UNCONFIRMED = ("pause",)
 _STARTED = ("invoked", "suspended", "paused", "inboxed")
 _LIMIT = 50
 _LIMIT_MAX = 100_000
+_WHY_REQUESTS_MAX = 100
 _PAGE = 500
 _JOURNAL_LIMIT = 200
 # A failure may be a whole HTML page, and a key many thousand characters.
@@ -207,7 +208,14 @@ def describe(context: CliContext, invocation_id: str, journal_limit: int) -> Non
 def _why(context: CliContext, path: str) -> Document:
     """Returns why the invocation is in its state. Nodes of an older release can't say."""
     try:
-        return {"why": context.client.get(f"{path}/why")}
+        why = context.client.get(f"{path}/why")
+        for _ in range(_WHY_REQUESTS_MAX):
+            if not why.get("is_partial"):
+                break
+            why = context.client.get(f"{path}/why")  # the node waits a moment for its search
+        if why.get("is_partial"):
+            print_message("Its calls are still being searched. Repeat the command for the cause.")
+        return {"why": why}
     except AdminApiError as error:
         if error.code not in (NotFound.code, NotImplementedHere.code):
             raise
