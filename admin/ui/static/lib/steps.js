@@ -118,7 +118,8 @@ export function folded(steps, open = -1, standsOut = () => false) {
     const group = groups[groups.length - 1];
     const last = group?.[group.length - 1];
     const isSame = last && last.kind === step.kind && last.name === step.name && last.note === step.note && !standsOut(last.index) && !standsOut(step.index);
-    if (isSame && step.ended !== null && !step.failure && !last.failure && last.ended !== null) group.push(step);
+    // A send has no result, so only its own row can show how it ended.
+    if (isSame && step.kind !== "send" && step.ended !== null && !step.failure && !last.failure && last.ended !== null) group.push(step);
     else groups.push([step]);
   }
   return groups.flatMap((group) => {

@@ -11,6 +11,7 @@ import { Actions } from "./actions.js";
 import { ApiError, path, useData } from "./api.js";
 import { Attempts } from "./attempts.js";
 import { At, Id, Missing, Status, Target, Took } from "./basics.js";
+import { ChildRows, ChildState, Children, childOf } from "./children.js";
 import { Chunk } from "./chunk.js";
 import { Failure } from "./failure.js";
 import { html } from "./html.js";
@@ -108,6 +109,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   const isLong = all.length > 12;
   const until = invocation.completed_at ?? invocation.saved_at;
   return html`<section class="steps" aria-label=${within ? `Steps of ${invocation.target}` : "Steps"}>
+    <${Children} invocation=${invocation} isCut=${first > 0} /><${ChildRows} invocation=${invocation} />
     ${!within && inspection}
     <header class="section-head">
       ${within ? html`<${Status} of=${invocation} /><${Target} of=${invocation} />` : html`<h2>Steps</h2>`}
@@ -157,6 +159,7 @@ function Row({ step, timeline }) {
           <${Icon} name=${step.failure || failing ? "failing" : step.icon} class=${step.failure || failing ? "bad" : ""} />
           <span class="step-text">${step.note && html`<span class="muted">${step.note} </span>`}${step.name}<${Qualifiers} step=${step} /></span>
         </button>
+        <${ChildState} invocation=${invocation} step=${step} />
       </td>
       <td class="bars" aria-hidden="true">
         <span class="track">${bar && html`<span class=${`bar-${tone}${isOver ? "" : " growing"}`} style=${bar}></span>`}
@@ -189,7 +192,7 @@ function Detail({ step, timeline, failing }) {
       <${Entry} id=${invocation.id} index=${step.index} title=${inputOf(step)} />
       ${step.completion !== null && html`<${Entry} id=${invocation.id} index=${step.completion} title="Result" />`}
       ${timeline.canRestart && step.index > 0 && step.kind !== "output" && html`<${Actions} id=${invocation.id} names=${[invocation.status === "completed" ? "restart-from" : "interrupt-from"]} from=${step.index} onDone=${() => {}} isSmall=${true} />`}
-      ${step.child && html`<${Called} id=${step.child} within=${`${within}${step.index}.`} />`}
+      ${childOf(invocation, step) && html`<${Called} id=${childOf(invocation, step)} within=${`${within}${step.index}.`} />`}
     `}
   </div>`;
 }
