@@ -18,8 +18,9 @@ T = TypeVar("T")
 SCAN_WAIT_S = 0.1
 """How long a request waits for a scan."""
 
-# A result is reused for this many times as long as its scan took, within a limit.
-_REUSE_FACTOR = 20
+# A result is reused for this many times as long as its scan took, up to ``_REUSE_S_MAX``. The
+# smaller factor applies regardless, so that a very long scan doesn't run most of the time.
+_REUSE_FACTOR, _REUSE_FACTOR_MIN = 20, 5
 _REUSE_S_MAX = 30.0
 # A scan that nobody has asked about for this long is stopped, and its result is dropped.
 _IDLE_S = 30.0
@@ -69,7 +70,8 @@ class _Scan:
             return
         self.result, self.is_partial = latest, False
         seconds = loop.time() - started_at
-        self.fresh_until = loop.time() + min(seconds * _REUSE_FACTOR, _REUSE_S_MAX)
+        reuse_s = min(seconds * _REUSE_FACTOR, _REUSE_S_MAX)
+        self.fresh_until = loop.time() + max(reuse_s, seconds * _REUSE_FACTOR_MIN)
 
 
 class BackgroundScans:

@@ -76,7 +76,7 @@ async def list_children(context: Context, request: Request) -> Children:
 async def count_children(context: Context, request: Request) -> ChildCounts:
     """Count an invocation's calls and sends by status, and group the failures by error.
 
-    A large fan-out is counted in the background, and its counts are reused for up to 30 seconds.
+    A large fan-out is counted in the background, and its counts are reused for a while.
     If the caller is restricted to certain services, calls to other services are omitted.
     """
     parent, row = find_invocation(context, request)
