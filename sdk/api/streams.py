@@ -3,6 +3,7 @@
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
 from types import TracebackType
 from typing import Any, NamedTuple, Protocol, Self
 
@@ -23,6 +24,14 @@ _CONFIRMED_BYTES = 128 * 1024  # the server confirms messages at least this ofte
 _ATTEMPTS_MAX = 1024
 _ENTROPY = SystemEntropy()
 _pieces: OrderedDict[str, set[str]] = OrderedDict()
+_NO_INVOCATION = (
+    "there is no running invocation to publish to. Call streams.open() in a step, with perdure 0.3 "
+    "or later as the server. In a step's thread, use `copy_context().run`"
+)
+stand_in_writer: "ContextVar[Callable[[], StreamWriter] | None]" = ContextVar(
+    "stand_in_writer", default=None
+)
+"""Creates the writers of a step that a debugger runs outside of its invocation."""
 
 
 class _Request(Protocol):
@@ -74,6 +83,8 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
             "streams.open() must be called in a step, because a replay would publish the messages "
             "again. In a handler, use `await stream(...)`"
         )
+    elif (stand_in := stand_in_writer.get()) is not None:
+        return stand_in()
     else:
         found = pieces.find_address() if pieces is not None else ""
         if pieces is not None and piece:
@@ -81,10 +92,7 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
         elif pieces is not None:
             piece = pieces.name_unretracted(writer_id)
     if not found:
-        raise OutsideHandler(
-            "there is no running invocation to publish to. Call streams.open() in a step, with "
-            "perdure 0.3 or later as the server. In a step's thread, use `copy_context().run`"
-        )
+        raise OutsideHandler(_NO_INVOCATION)
     writer = Writer(writer_id, name, piece, tries)
     if ctx is not None or pieces is None:
         return StreamWriter(writer, lambda: found, lambda: None)
