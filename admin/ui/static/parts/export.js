@@ -1,11 +1,42 @@
 // Saves an invocation with its journal as a file, with or without its values.
 
 import { useState } from "../vendor/libraries.js";
-import { get, path } from "./api.js";
+import { get, path, request } from "./api.js";
 import { Dialog } from "./dialog.js";
 import { html } from "./html.js";
 
 const PAGE = 500;
+const FRAME_HEADER_BYTES = 8; // type, flags and, at offset 4, the length of the payload
+const CHUNK_BYTES = 3 * 8192; // few enough to pass as arguments, and whole groups of base64
+
+/** Reads a page of frames. @param {string} id @param {number} first */
+async function readFrames(id, first) {
+  const response = await request("GET", path`perdure/invocations/${id}/replay?from=${first}`);
+  if (!response.ok) throw new Error((await response.json().catch(() => null))?.message ?? `status ${response.status}`);
+  const bytes = new Uint8Array(await response.arrayBuffer());
+  const view = new DataView(bytes.buffer);
+  let count = 0;
+  let text = "";
+  for (let at = 0; at < bytes.length; at += FRAME_HEADER_BYTES + view.getUint32(at + 4)) count++;
+  for (let at = 0; at < bytes.length; at += CHUNK_BYTES) text += btoa(String.fromCharCode(...bytes.subarray(at, at + CHUNK_BYTES)));
+  return { count, text };
+}
+
+/** Reads the journal as a worker receives it, for `perdure debug`: pages of frames in base64.
+ * @param {string} id @param {number | undefined} run */
+async function readReplay(id, run) {
+  const describe = () => get(path`perdure/invocations/${id}?limit=1`);
+  let page = await readFrames(id, 0);
+  const pages = [page.text];
+  // Read after the first page, this covers every entry that its start message announces.
+  const { journal_length = 0 } = await describe();
+  for (let count = page.count; page.count && count <= journal_length; count += page.count) {
+    page = await readFrames(id, count);
+    pages.push(page.text);
+  }
+  if ((await describe()).run_number !== run) throw new Error("the invocation started a new run during the export");
+  return { pages };
+}
 
 /** Reads an invocation with all of its journal. @param {string} id @param {boolean} hasValues @param {(count: number) => void} onRead */
 async function read(id, hasValues, onRead) {
@@ -24,7 +55,10 @@ async function read(id, hasValues, onRead) {
   }
   const { next_from: _, ...rest } = first;
   const times = await get(path`perdure/invocations/${id}/times`).catch(() => null); // unknown to older releases
-  return { ...rest, journal, times, saved_at: new Date().toISOString() };
+  const why = await get(path`perdure/invocations/${id}/why`).catch(() => undefined);
+  // The file is still useful without a replay, and `perdure debug` reports the reason.
+  const replay = hasValues ? await readReplay(id, first.run_number).catch((error) => ({ error: error.message })) : undefined;
+  return { ...rest, journal, times, why, saved_at: new Date().toISOString(), replay };
 }
 
 /** @param {{ id: string, onClose: () => void }} props */
@@ -51,7 +85,7 @@ export function Export({ id, onClose }) {
 
   return html`<${Dialog} title="Export invocation" onClose=${onClose}>
     <form onSubmit=${save}>
-      <p>Download the invocation, its steps and its failures as JSON, for example to attach to a ticket.</p>
+      <p>Download the invocation, its steps and its failures as JSON, for example to attach to a ticket. With inputs and results, <code>perdure debug</code> can replay the file.</p>
       <label class="check"><input type="checkbox" checked=${hasValues} onChange=${(/** @type {any} */ event) => setValues(event.target.checked)} />Include inputs and results (may contain sensitive data)</label>
       <p class="muted" role="status">${progress}</p>
       <div class="dialog-buttons"><button type="button" onClick=${onClose}>Cancel</button><button type="submit" class="main">Export</button></div>
