@@ -31,7 +31,7 @@ _TRACES_OFF = "OTEL_SDK_DISABLED"
 
 
 @contextmanager
-def _without_traces() -> Iterator[None]:
+def without_traces() -> Iterator[None]:
     """Disables trace export, so that replays don't show up in production traces."""
     before = os.environ.get(_TRACES_OFF)
     os.environ[_TRACES_OFF] = "true"
@@ -76,7 +76,7 @@ def _without_output() -> Iterator[None]:
     "--allow-skipped", is_flag=True, help="Succeed even if some journals can't be fetched."
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
-@_without_traces()
+@without_traces()
 def check(
     program: str,
     server: str | None,

@@ -27,6 +27,7 @@ SECTIONS = {
         "init": "Create a starter project.",
         "dev": "Run a Python program for development, reloading it on save.",
         "check": "Check that new code is compatible with in-flight invocations.",
+        "debug": "Replay an invocation locally in a debugger.",
     },
     "Running nodes and workers": {
         "up": "Start a node, optionally with workers for a Python program.",

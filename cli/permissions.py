@@ -32,6 +32,7 @@ PERMISSIONS = {
     "databases list": "`look`",
     "databases put": "`own`",
     "databases remove": "`run`",
+    "debug": "`look` and `read`, and `connect` to use the workers' hash seed",
     "deployments describe": "`look`",
     "deployments list": "`look`",
     "deployments register": "`deploy`",

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from perdure.proto.frames import Frame, FrameReader, encode_frame
+from perdure.proto.frames import HEADER_BYTES, Frame, FrameReader, MessageType, encode_frame
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.protocol import wire
 from perdure.sdk.serving.manifest import PROTOCOL_MAX
@@ -61,20 +61,20 @@ async def fetch_journals(
         page = msgspec.json.decode(await admin.request("GET", f"{path}{cursor}", b"", {}))
         for row in page["invocations"]:
             try:
-                frames = await _fetch_frames(admin, row["id"])
+                frames = await fetch_frames(admin, row["id"])
             except TerminalError as error:
                 if error.code not in (*_GONE, *_UNAVAILABLE):
                     raise
                 if error.code in _UNAVAILABLE and on_skipped is not None:
                     on_skipped(Skipped(row["id"], row["service"], row["handler"], str(error)))
             else:
-                yield row["id"], _recording(row, frames)
+                yield row["id"], to_recording(row, frames)
         if "cursor" not in page:
             return
         cursor = f"&cursor={quote(page['cursor'], safe='')}"
 
 
-async def _fetch_frames(admin: Admin, invocation: str) -> bytes:
+async def fetch_frames(admin: Admin, invocation: str) -> bytes:
     """Fetches a journal page by page. An older server sends all of it as the first page.
 
     It starts over if a new run replaces the journal between two pages.
@@ -99,6 +99,20 @@ async def _fetch_frames(admin: Admin, invocation: str) -> bytes:
     )
 
 
+def trim_journal(content: bytes) -> bytes | None:
+    """Returns the entries that a journal's start announces, or None if any of them is missing."""
+    frames = FrameReader(len(content)).feed(content)
+    if not frames or frames[0].type != MessageType.START:
+        return None
+    try:
+        count = 1 + dict(wire.fields(frames[0].payload)).get(_KNOWN_ENTRIES_FIELD, 0)
+    except wire.InvalidMessage:
+        return None
+    if len(frames) < count:
+        return None
+    return content[: sum(HEADER_BYTES + len(frame.payload) for frame in frames[:count])]
+
+
 async def _fetch_page(admin: Admin, invocation: str, first: int) -> list[Frame]:
     path = f"/perdure/invocations/{invocation}/replay?from={first}"
     content = await admin.request("GET", path, b"", {})
@@ -115,7 +129,8 @@ def _journal_gone(invocation: str) -> TerminalError:
     return TerminalError(f"the journal of {invocation} no longer exists", code=HTTPStatus.NOT_FOUND)
 
 
-def _recording(row: dict[str, Any], frames: bytes) -> Recording:
+def to_recording(row: dict[str, Any], frames: bytes) -> Recording:
+    """Combines a journal with its invocation, as the admin API describes it."""
     version = row.get("protocol_version", PROTOCOL_MAX)
     failure = row.get("last_failure", {}).get("message", "")
     has_begun = row["status"] not in _ACCEPTED

@@ -37,8 +37,8 @@ class Difference(msgspec.Struct):
     hint: str = ""  # the likely cause, if it is known
 
 
-def save(folder: Path, invocation: str, recording: Recording) -> None:
-    """Writes a journal into a folder.
+def save(folder: Path, invocation: str, recording: Recording) -> Path:
+    """Writes a journal into a folder, and returns its file.
 
     Raises:
         OSError: it can't be written.
@@ -46,7 +46,23 @@ def save(folder: Path, invocation: str, recording: Recording) -> None:
     disk = OsDisk(folder)
     place = f"{_escape(recording.service)}/{_escape(recording.handler)}"
     disk.make_folder(place)
-    disk.replace(f"{place}/{_escape(invocation)}.v{recording.version}", recording.frames)
+    file = f"{place}/{_escape(invocation)}.v{recording.version}"
+    disk.replace(file, recording.frames)
+    return folder / file
+
+
+def load_file(file: Path) -> tuple[str, Recording] | None:
+    """Returns a saved journal with its invocation's ID, or None if the file isn't named like one.
+
+    Raises:
+        OSError: It can't be read.
+    """
+    match = _VERSION.fullmatch(file.name)
+    if match is None:
+        return None
+    folder = file.absolute().parent
+    service, handler = unquote(folder.parent.name), unquote(folder.name)
+    return match[1], Recording(service, handler, int(match[2]), file.read_bytes())
 
 
 def load(folder: Path) -> Iterator[tuple[str, Recording]]:
@@ -57,10 +73,9 @@ def load(folder: Path) -> Iterator[tuple[str, Recording]]:
     """
     is_empty = True
     for file in sorted(folder.glob("*/*/*")):
-        if match := _VERSION.fullmatch(file.name):
+        if saved := load_file(file):
             is_empty = False
-            service, handler = (unquote(part.name) for part in (file.parents[1], file.parent))
-            yield match[1], Recording(service, handler, int(match[2]), file.read_bytes())
+            yield saved
     if is_empty:
         raise FileNotFoundError(
             f"{folder} has no journals. Save some with `perdure check --save {folder}`"

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from http import HTTPStatus
 from itertools import count
-from os import PathLike
+from os import PathLike, fspath
 from pathlib import Path
 from typing import Any, Literal, ParamSpec, TypeVar, Unpack, overload
 from urllib.parse import urlencode
@@ -18,7 +18,7 @@ import msgspec
 import pytest
 
 from perdure.core.limits import FRAME_BYTES_MAX
-from perdure.embed.check.journals import Comparison, describe, load
+from perdure.embed.check.journals import Comparison, describe, load, load_file
 from perdure.embed.testing.engine_in_test import FAILURES_MAX, EngineInTest
 from perdure.embed.testing.fixture_client import FixtureClient, run_here
 from perdure.embed.testing.limit_rules import LimitOptions, encode_rule
@@ -35,7 +35,7 @@ from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.resources import close_resources
 from perdure.sdk.api.steps import Step
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
-from perdure.sdk.errors import TerminalError, Unreachable
+from perdure.sdk.errors import JournalMismatch, TerminalError, Unreachable
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import guard
@@ -319,6 +319,44 @@ class Durable:
 
         self._do(compare())
         _raise_differences(comparison)
+
+    def reproduce(
+        self,
+        journal: str | PathLike[str],
+        program: str | PathLike[str],
+        *,
+        run_step: int | None = None,
+        failed_at: int | None = None,
+    ) -> None:
+        """Replays one saved journal up to its failure, and raises the error if it recurs.
+
+        ``perdure debug --save-test`` writes a test that calls this.
+
+        Args:
+            journal: A file written by ``perdure debug --save-test`` or ``perdure check --save``.
+            program: The program with the handler: a file, a module or ``module:app``.
+            run_step: The number of a failing step in the journal. That step runs once, with the
+                recomputed arguments and its real side effects. By default, no step runs.
+            failed_at: The number of the first command that was recorded because of the failure,
+                such as a compensation. The code may diverge from there on. Defaults to the
+                invocation's result, if that is a failure.
+
+        Raises:
+            ReplayDiffers: The code diverges from the journal before the failure.
+            FileNotFoundError: The file isn't a saved journal.
+        """
+        __tracebackhide__ = True
+        from perdure.embed.check.reproduction import find_recurring_error  # rarely needed
+        from perdure.sdk.serving.program import load_app
+
+        if (saved := load_file(Path(journal))) is None:
+            raise FileNotFoundError(f"{journal} is not a saved journal, such as Shop/buy/inv_1.v7")
+        app = load_app(fspath(program))
+        error = self._do(find_recurring_error(app, saved[1], run_step, failed_at))
+        if isinstance(error, JournalMismatch):
+            raise ReplayDiffers(str(error)).with_traceback(error.__traceback__)
+        if error is not None:
+            raise error
 
     # --- For runs ---------------------------------------------------------------------------------
 

@@ -168,8 +168,8 @@ async def buy() -> None:
 """,
     "schedules.toml": '[nightly]\ncall = "A/b"\nevery = "PT1H"\n',
 }
-# It needs a real node.
-ELSEWHERE = {"doctor"}
+# They need a real node.
+ELSEWHERE = {"debug", "doctor"}
 TOKEN = "eyJ.a.b\n"
 ROUTER = Router(ROUTES)
 

@@ -8,6 +8,8 @@ from tests.ui.conftest import Visitor
 from tests.ui.orders import BAD_CARD, GOOD_CARD
 from tests.ui.running_shop import RunningShop
 
+from perdure.cli.debugging.subject import read_subject
+
 pytestmark = pytest.mark.slow
 
 
@@ -433,6 +435,7 @@ def test_saved_invocation_is_opened_again(visitor: Visitor, running: RunningShop
     page.get_by_label("Include inputs and results").check()
     with page.expect_download() as download:
         page.get_by_role("dialog").get_by_role("button", name="Export").click()
+    assert read_subject(download.value.path()).recording.has_begun  # as `perdure debug` reads it
     other = visitor.open("file")
     other.locator("input[type=file]").set_input_files(download.value.path())
     other.get_by_role("heading", level=1).filter(has_text="mailbox unavailable").wait_for()

@@ -1,0 +1,75 @@
+"""Rejects steps, calls and other durable operations that are typed at a debugger's prompt.
+
+Outside a handler, a step runs as a plain function. At a breakpoint it would be matched against the
+journal and derail the replay. The methods are patched, rather than given hooks, so that workers
+pay nothing for this. Editors have no hook for their prompt, so the check looks at the stack.
+"""
+
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import wraps
+from types import FrameType
+from typing import Any
+
+from perdure.embed.check import local_steps
+from perdure.sdk.api.calls import CallOptions
+from perdure.sdk.api.steps import Step
+from perdure.sdk.api.sync import SyncStep
+from perdure.sdk.protocol.journal import Journal
+from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.threads import HandlerThread
+
+_STEP = (
+    "steps don't run in `perdure debug`, because they have side effects. To run the failing step "
+    "on this machine, use the `runstep` command or --run-step"
+)
+_CALL = "calls and sends don't work at the prompt: `perdure debug` sends nothing to the server"
+_OTHER = "durable operations don't work at the prompt, because the journal has no entry for them"
+_GUARDED: tuple[tuple[type, str, str], ...] = (
+    (Step, "__call__", _STEP),
+    (SyncStep, "__call__", _STEP),
+    (CallOptions, "_request", _CALL),
+    (Journal, "next_completion", _OTHER),
+    (Journal, "next_signal", _OTHER),
+    (Journal, "add", _OTHER),
+)
+_DEBUGGERS = ("bdb", "pdb", "_pydevd_bundle")
+# An editor that has launched the command has frames beyond these, which don't count.
+_REPLAY = (Invocation.drive.__code__, Invocation._unwind.__code__, HandlerThread._main.__code__)
+
+
+class NotReplayed(RuntimeError):
+    """Raised at the prompt for an operation that only the replayed handler may perform."""
+
+
+@contextmanager
+def rejecting_prompt_calls() -> Iterator[None]:
+    """Makes durable operations raise ``NotReplayed`` if a debugger is evaluating them."""
+    with ExitStack() as stack:
+        for owner, name, reason in _GUARDED:
+            method = vars(owner)[name]
+            stack.callback(setattr, owner, name, method)
+            setattr(owner, name, _guard(method, reason))
+        yield
+
+
+def _guard(method: Callable[..., Any], reason: str) -> Callable[..., Any]:
+    @wraps(method)
+    def guarded(*args: Any, **kwargs: Any) -> Any:
+        if not _is_allowed(sys._getframe(1), is_step=reason is _STEP):
+            raise NotReplayed(reason)
+        return method(*args, **kwargs)
+
+    return guarded
+
+
+def _is_allowed(frame: FrameType | None, *, is_step: bool) -> bool:
+    while frame is not None:
+        if frame.f_code in _REPLAY:
+            return True
+        if str(frame.f_globals.get("__name__")).partition(".")[0] in _DEBUGGERS:
+            return False
+        frame = frame.f_back
+    # A step that runs locally may call other steps, in any thread.
+    return not is_step or local_steps.is_running()

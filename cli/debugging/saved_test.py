@@ -1,0 +1,97 @@
+"""Writes a pytest test that replays a journal up to its failure."""
+
+import os
+import re
+from pathlib import Path
+
+from perdure.cli.debugging.subject import CannotDebug, Subject
+from perdure.embed.check import journals
+from perdure.embed.check.reproduction import Replay
+
+# Every value is inserted with `repr`, so that users' text can't become code.
+_HEADER = '''"""Replays an invocation up to its failure. Written by `perdure debug --save-test`.
+
+The journal contains production data: review it before you commit or share it.
+"""
+
+from pathlib import Path
+
+from perdure.testing import Durable
+
+HERE = Path(__file__).parent
+JOURNAL = HERE / {journal!r}
+PROGRAM = {program}
+'''
+_HANDLER_TEST = """
+
+def test_{name}(durable: Durable) -> None:
+    durable.reproduce(JOURNAL, PROGRAM{options})
+"""
+_STEP_TEST = """STEP = {step!r}
+# The invocation failed in this step, so only running it can show that the bug is fixed. It runs
+# with production's arguments and has its real side effects, unless the test mocks what it calls.
+MAY_RUN_STEP = {may_run!r}
+
+
+def test_{name}(durable: Durable) -> None:
+    assert MAY_RUN_STEP, f"check that it is safe to run step {{STEP}}, then set MAY_RUN_STEP = True"
+    durable.reproduce(JOURNAL, PROGRAM{options})
+"""
+_ID_CHARACTERS = 8
+
+
+def default_path(subject: Subject) -> Path:
+    """Returns a file in ``tests/``, or in the current directory if there is no such folder."""
+    folder = Path("tests") if Path("tests").is_dir() else Path()
+    return folder / f"test_{_name(subject)}.py"
+
+
+def save_test(file: Path, subject: Subject, program: str, replay: Replay, may_run: bool) -> Path:
+    """Writes a test and its journal, and returns the journal's file.
+
+    ``may_run`` lets the test run the failing step, if there is one.
+
+    Raises:
+        CannotDebug: One of them exists, or can't be written.
+    """
+    folder = file.with_name(f"{file.stem}_journal")
+    for path in (file, folder):
+        if os.path.lexists(path):
+            raise CannotDebug(f"{path} already exists", "remove it, or pass --save-test FILE")
+    step, options = replay.failing_step, ""
+    if step is not None:
+        options = f", run_step={step.number}"
+    elif replay.first_cleanup is not None:
+        options = f", failed_at={replay.first_cleanup}"
+    try:
+        folder.mkdir(parents=True)
+        journal = journals.save(folder, subject.description.id, subject.recording)
+        source = (_HEADER + (_STEP_TEST if step else _HANDLER_TEST)).format(
+            journal=journal.relative_to(file.parent).as_posix(),
+            program=_locate(program, file.parent),
+            name=_name(subject),
+            options=options,
+            step=step and step.name,
+            may_run=may_run,
+        )
+        with file.open("x", encoding="utf-8") as output:
+            output.write(source)
+    except OSError as error:
+        message = f"can't write {error.filename or file}: {error.strerror}"
+        raise CannotDebug(message, "choose another location with --save-test FILE") from error
+    return journal
+
+
+def _name(subject: Subject) -> str:
+    recording, suffix = subject.recording, subject.description.id[-_ID_CHARACTERS:]
+    name = f"{recording.service}_{recording.handler}_{suffix}"
+    return re.sub(r"[^a-z0-9]+", "_", name.lower()).strip("_")
+
+
+def _locate(program: str, folder: Path) -> str:
+    """Returns an expression for the program that works from any directory, if it is a file."""
+    path, colon, app = program.partition(":")
+    if not path.endswith(".py"):
+        return repr(program)
+    relative = os.path.relpath(Path(path).resolve(), folder.resolve())
+    return f"HERE / {relative + colon + app!r}"

@@ -1,0 +1,259 @@
+"""Loads the invocation to debug, from a server or a file, and explains why that can fail."""
+
+import asyncio
+import base64
+import shlex
+from contextlib import suppress
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from perdure.cli.errors import AdminApiError
+from perdure.cli.journals import JournalClient, JournalSource
+from perdure.cli.output import plain, print_error
+from perdure.core.text_files import explain_unreadable, to_utf8
+from perdure.embed.check import journals
+from perdure.embed.check.fetching import fetch_frames, to_recording, trim_journal
+from perdure.sdk.errors import TerminalError
+from perdure.sdk.serving.replay import Recording
+
+_DENIED = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+FAILING = ("failing", "code_changed", "gave_up", "crash_suspect")  # codes of reasons
+_EXPECTED_FILE = (
+    "pass a file from Export on an invocation's page, or a journal from `perdure check --save`"
+)
+
+
+class CannotDebug(click.ClickException):
+    """The reason why an invocation can't be debugged, with the next step."""
+
+    def __init__(self, message: str, advice: str) -> None:
+        super().__init__(message)
+        self.advice = advice
+
+    def show(self, file: object = None) -> None:
+        print_error(self.message, advice=plain(self.advice))
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """The last failed attempt."""
+
+    message: str = ""
+    stacktrace: str = ""
+    command_index: int | None = None
+
+
+class Event(msgspec.Struct, frozen=True):
+    """A failed attempt, pause or suspension."""
+
+    failure: Failure = Failure()
+
+
+class Result(msgspec.Struct, frozen=True):
+    """How a completed invocation has ended."""
+
+    outcome: str = ""
+    message: str = ""
+
+
+class Reason(msgspec.Struct, frozen=True):
+    """Why an invocation has its status."""
+
+    code: str = ""
+    sentence: str = ""
+
+
+class StepAttempts(msgspec.Struct, frozen=True):
+    """An unfinished step that has failed attempts."""
+
+    step: str
+    command_index: int | None = None
+
+
+class Link(msgspec.Struct, frozen=True):
+    """An invocation in a chain of waiting invocations."""
+
+    id: str
+    target: str = ""
+    reason: Reason = Reason()
+
+
+class Why(msgspec.Struct, frozen=True):
+    """The chain of invocations that one is waiting for, starting with itself."""
+
+    sentence: str = ""
+    chain: tuple[Link, ...] = ()
+    circle: tuple[str, ...] = ()
+
+
+class Description(msgspec.Struct, frozen=True):
+    """What the server knows about an invocation. A saved journal has only the first two fields."""
+
+    id: str
+    target: str
+    status: str = ""
+    reason: Reason = Reason()
+    result: Result = Result()
+    last_failure: Failure | None = None
+    failures_in_a_row: int = 0
+    events: tuple[Event, ...] = ()
+    step_attempts: tuple[StepAttempts, ...] = ()
+    run_number: int = 1
+    why: Why = Why()
+    sdk_version: str = ""
+
+    @property
+    def failure(self) -> Failure:
+        """The error that ended the invocation or its last attempt, unless it has recovered."""
+        if self.result.outcome == "failed":
+            return Failure(self.result.message)
+        if self.result.outcome == "killed" and self.events:
+            return self.events[-1].failure
+        is_failing = self.reason.code in FAILING or self.failures_in_a_row or self.step_attempts
+        return self.last_failure if self.last_failure and is_failing else Failure()
+
+
+class Subject(NamedTuple):
+    """The invocation to debug."""
+
+    description: Description
+    recording: Recording
+
+
+class _Replay(msgspec.Struct):
+    pages: list[str] = []
+    error: str = ""
+
+
+class _Export(msgspec.Struct):
+    """The fields of an exported file that aren't in ``Description``."""
+
+    service: str
+    handler: str
+    status: str
+    protocol_version: int = 0  # validated here, and read by `to_recording`
+    replay: _Replay | None = None
+
+
+def fetch_subject(admin: JournalClient, invocation: str) -> Subject:
+    """Fetches an invocation and its journal, with read requests only.
+
+    Raises:
+        CannotDebug: It doesn't exist, has no journal, or the caller lacks a permission.
+    """
+    path = f"/perdure/invocations/{quote(invocation, safe='')}"
+    try:
+        row: dict[str, Any] = dict(admin.get(path, {"limit": "1"}))
+    except AdminApiError as error:
+        raise _explain_refusal(error.status, error.message, _advise_on_id(error)) from error
+    with suppress(AdminApiError):
+        row["why"] = admin.get(f"{path}/why")
+    if "deployment" in row:
+        with suppress(AdminApiError):  # it may have been removed
+            deployment = admin.get(f"/deployments/{quote(row['deployment'], safe='')}")
+            row["sdk_version"] = deployment.get("sdk_version", "")
+    if "step_attempts" in row and not row.get("last_failure", {}).get("stacktrace"):
+        with suppress(AdminApiError):
+            _add_step_failure(admin, path, row)
+    description = msgspec.convert(row, Description)
+    _check_retained(description, row)
+    try:
+        frames = asyncio.run(fetch_frames(JournalSource(admin), description.id))
+    except TerminalError as error:
+        advice = f"see `perdure invocations describe {description.id}`"
+        raise _explain_refusal(error.code, error.message, advice) from error
+    return _make_subject(description, row, frames)
+
+
+def read_subject(file: Path) -> Subject:
+    """Reads a file that the UI has exported, or a journal from ``perdure check --save``.
+
+    Raises:
+        CannotDebug: It is unreadable, damaged or something else, or has no journal to replay.
+    """
+    try:
+        saved = journals.load_file(file)
+        if saved is None:
+            return _read_export(file, to_utf8(file.read_bytes()))
+    except (OSError, ValueError) as error:
+        raise CannotDebug(f"{file} {explain_unreadable(error)}", _EXPECTED_FILE) from error
+    invocation, recording = saved
+    description = Description(invocation, f"{recording.service}/{recording.handler}")
+    return Subject(description, recording._replace(frames=_trim(file, recording.frames)))
+
+
+def _read_export(file: Path, content: bytes) -> Subject:
+    try:
+        # Only the text around the journal can be damaged by saving it in another encoding.
+        row = msgspec.json.decode(content.decode(errors="replace"))
+        description, export = msgspec.convert(row, Description), msgspec.convert(row, _Export)
+    except msgspec.DecodeError as error:
+        raise CannotDebug(
+            f"{file} is not an exported invocation: {error}", _EXPECTED_FILE
+        ) from None
+    _check_retained(description, row)
+    advice = (
+        "export it again with “Include inputs and results” from a server with perdure 0.7 or "
+        f"later, or fetch it with `perdure debug {shlex.quote(description.id)} PROGRAM`"
+    )
+    if export.replay is None:
+        raise CannotDebug(
+            f"{file} can't be replayed: it was exported without values, or before perdure 0.7",
+            advice,
+        )
+    if export.replay.error:
+        raise CannotDebug(f"{file} was exported without its journal: {export.replay.error}", advice)
+    try:
+        frames = b"".join(map(base64.b64decode, export.replay.pages))
+    except ValueError:
+        frames = b""
+    return _make_subject(description, row, _trim(file, frames))
+
+
+def _add_step_failure(admin: JournalClient, path: str, row: dict[str, Any]) -> None:
+    """Adds the last failure of a step that its worker retries, which ends no attempt."""
+    completion = admin.get(f"{path}/times").get("failing_completion_id")
+    history: Any = admin.get(f"{path}/attempts/{completion}") if completion else {}
+    if failures := [each for each in history.get("attempts", ()) if "stacktrace" in each]:
+        row["last_failure"] = failures[-1]
+
+
+def _make_subject(description: Description, row: dict[str, Any], frames: bytes) -> Subject:
+    recording = to_recording(row, frames)
+    return Subject(description, recording._replace(failure=description.failure.message))
+
+
+def _trim(file: Path, frames: bytes) -> bytes:
+    if (whole := trim_journal(frames)) is None:
+        raise CannotDebug(f"the journal in {file} is incomplete or damaged", "save it again")
+    return whole
+
+
+def _check_retained(description: Description, row: dict[str, Any]) -> None:
+    if description.status == "completed" and not row.get("journal_length"):
+        raise CannotDebug(
+            f"{description.id} has no journal: it has expired or was purged, or the invocation "
+            "ended before it started",
+            "debug a more recent invocation. To keep journals for longer, raise the service's "
+            "`journal_retention`",
+        )
+
+
+def _advise_on_id(error: AdminApiError) -> str:
+    advice = "find the ID with `perdure invocations list`"
+    if error.status == HTTPStatus.NOT_FOUND:
+        return f"it may have expired or be on another server: check --admin-url, or {advice}"
+    return advice
+
+
+def _explain_refusal(status: int, message: str, advice: str) -> CannotDebug:
+    if status in _DENIED:
+        advice = (
+            "set PERDURE_AUTH_TOKEN to a key with the `look` and `read` permissions, or ask "
+            "someone who has one to export the invocation with its values from the UI"
+        )
+    return CannotDebug(f"can't fetch the journal: {message}", advice)

@@ -1,0 +1,117 @@
+"""Runs one step of a replayed invocation on this machine, once, and records nothing.
+
+Retries, timeouts and middleware don't apply, and stream messages are discarded. A step with
+``process=True`` runs in this process, so that a debugger can see it.
+"""
+
+import asyncio
+import inspect
+import threading
+from contextvars import Context
+from functools import partial
+from typing import Any, NoReturn, cast
+
+from perdure.core.entropy import SystemEntropy
+from perdure.core.executor import start_thread
+from perdure.sdk.api.current_step import CurrentStep, stand_in
+from perdure.sdk.api.once.transactions import Record, current_record
+from perdure.sdk.api.resources import close_resources
+from perdure.sdk.api.steps import Step
+from perdure.sdk.api.streams import StreamWriter, stand_in_writer
+from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.serialization.copies import copy_call
+from perdure.sdk.serialization.untyped import encode_message
+from perdure.sdk.serving.inspection.recorder import ReplayedCommand
+
+_running = set[CurrentStep]()
+
+
+class _RolledBack(BaseException):
+    """Replaces the commit of a ``once`` step."""
+
+
+class _DiscardingWriter(StreamWriter):
+    def __init__(self) -> None:
+        self._is_closed = True
+
+    async def __aexit__(self, *_: object) -> None: ...
+
+    async def send(self, message: Any) -> None:
+        encode_message(message)  # which raises as in production
+
+    async def flush(self) -> None: ...
+
+
+def run_locally(invocation: Invocation, command: ReplayedCommand, context: Context) -> Any:
+    """Runs a step with the arguments from a replay, and returns or raises what it does.
+
+    It has production's idempotency key, so an external service can tell that it is a retry. The
+    transaction of a ``once`` step is rolled back, because production would repeat its writes.
+    ``context`` has the handler's context variables.
+    """
+    start, current = invocation.start, CurrentStep()
+    current.invocation_id, current.name = start.name, command.name
+    current._key = f"{start.name}-{start.seed:x}-{command.completion}"
+    results: list[Any] = []
+    errors: list[BaseException] = []
+    has_ended = threading.Event()
+
+    def run() -> None:
+        stand_in.set(current)
+        stand_in_writer.set(_DiscardingWriter)
+        try:
+            results.append(_call(command))
+        except BaseException as error:  # bulkhead: the caller gets it
+            errors.append(error)
+        has_ended.set()
+
+    _running.add(current)
+    try:
+        # The caller's thread has a running event loop, so the step can't start its own there.
+        start_thread("perdure-step", partial(context.copy().run, run))
+        has_ended.wait()
+    finally:
+        _running.discard(current)
+    if errors:
+        raise errors[0]
+    return results[0]
+
+
+def is_running() -> bool:
+    """Returns whether ``run_locally`` is in progress."""
+    return bool(_running)
+
+
+def _call(command: ReplayedCommand) -> Any:
+    step = cast("Step[Any, Any]", command.target)
+    results: list[Any] = []
+
+    def encode(result: Any) -> bytes:
+        """Raises as production would, if the result doesn't match the return annotation."""
+        assert step._codec is not None, "the step was called"
+        content: bytes = step._codec.record(result)[0]
+        results.append(result)
+        return content
+
+    if step.is_once:
+        # With production's row ID, the step would block its retries or find their result.
+        row = f"debug/{SystemEntropy().bits(64):x}"
+        current_record.set(Record(row, step.name, encode, _roll_back, may_be_committed=False))
+    call = partial(step.function, *command.args, **command.kwargs)
+    try:
+        result = copy_call(call, has_values=step.has_values, scope=step.scope)()
+        encode(asyncio.run(_finish(result)) if inspect.isawaitable(result) else result)
+    except _RolledBack:
+        pass
+    return results[0]
+
+
+async def _finish(work: Any) -> Any:
+    try:
+        return await work
+    finally:
+        await close_resources()
+
+
+def _roll_back() -> NoReturn:
+    raise _RolledBack

@@ -1,0 +1,215 @@
+"""Replays one journal up to its failure, for ``perdure debug`` and the tests that it writes."""
+
+import asyncio
+import re
+import sys
+from collections.abc import Callable, Collection, Iterator
+from contextvars import Context, copy_context
+from functools import cached_property
+from types import TracebackType
+from typing import Any, TypeVar
+
+from perdure.embed.check.local_steps import run_locally
+from perdure.proto.step_errors import TRACEBACK
+from perdure.sdk.errors import JournalMismatch, TerminalError, UndecodablePayload
+from perdure.sdk.protocol import wire
+from perdure.sdk.protocol.journal import Journal
+from perdure.sdk.runtime import guard
+from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.serving.app import App
+from perdure.sdk.serving.inspection.halting import Halted, replay_and_halt
+from perdure.sdk.serving.inspection.recorder import ReplayedCommand
+from perdure.sdk.serving.replay import Recording
+from perdure.sdk.source_location import skip_to_users
+
+T = TypeVar("T")
+_COMMAND_NUMBER = re.compile(r"recorded #(\d+)")
+
+
+class Replay:
+    """One replay of a journal. Its findings are available while ``on_halt`` runs.
+
+    Attributes:
+        nondeterminism: A message for each line that has read a clock or a random number.
+    """
+
+    halted: Halted
+    _invocation: Invocation
+
+    def __init__(self, app: App, recording: Recording, failing: Collection[int | str] = ()) -> None:
+        """``failing`` has the numbers or names of the steps that the server reports as failing."""
+        self.nondeterminism: dict[str, None] = {}
+        self._app = app
+        self._recording = recording
+        self._failing = failing
+        self._contexts: dict[int, Context] = {}  # of the steps that haven't succeeded, by number
+        self._handling: dict[int, BaseException | None] = {}  # None: a saga is compensating
+
+    async def run(self, on_halt: Callable[[], T]) -> T:
+        """Replays the journal, and returns the result of ``on_halt``.
+
+        Raises:
+            CannotReplay: The program lacks the handler, or the journal is unusable.
+        """
+
+        def halt(halted: Halted) -> T:
+            self.halted = halted
+            return on_halt()
+
+        return await replay_and_halt(
+            self._app, self._recording, halt, on_start=self._on_start, on_command=self._on_command
+        )
+
+    @property
+    def runnable_steps(self) -> list[ReplayedCommand]:
+        """The steps that have failed or have no result, unless they diverge from the journal."""
+        diverges = isinstance(self.halted.error, JournalMismatch)
+        return [
+            command
+            for command in self.halted.commands
+            if command.kind == "step" and command.status != "succeeded"
+            if command.index is not None or not diverges
+        ]
+
+    @cached_property
+    def failing_step(self) -> ReplayedCommand | None:
+        """The step that is being retried, or whose failure has failed the invocation."""
+        error, steps = self.halted.error, self.runnable_steps
+        if error is None:
+            numbers = {
+                stack.command.number
+                for stack in self.halted.stacks
+                if stack.kind == "failed" and stack.command is not None
+            }
+            known = numbers or self._failing
+            unfinished = (step for step in steps if step.status == "unfinished")
+            return next((s for s in unfinished if s.number in known or s.name in known), None)
+        if not self._recording.has_failed:
+            return None
+        messages = {each.message for each in _walk(error) if isinstance(each, TerminalError)}
+        for step in steps:
+            if (failure := self._read_failure(step)) is not None and failure.message in messages:
+                return step
+        return None
+
+    @property
+    def first_cleanup(self) -> int | None:
+        """The number of the first step or call that the handler made because it had failed."""
+        if self.halted.error is None or not self._recording.has_failed:
+            return None
+        causes = {id(each) for each in _walk(self.halted.error)}
+        handled = self._handling.items()
+        return next((n for n, error in handled if error is None or id(error) in causes), None)
+
+    def read_traceback(self, step: ReplayedCommand) -> str:
+        """Returns the traceback that the journal has for a failed step, if any."""
+        failure = self._read_failure(step)
+        return "" if failure is None else self.decode(failure.metadata.get(TRACEBACK, ""))
+
+    def decode(self, text: str) -> str:
+        """Decodes a text from the server, if the program's codec is able to."""
+        try:
+            return self._app.payloads.decode_text(text)
+        except UndecodablePayload:
+            return text
+
+    def run_step(self, step: ReplayedCommand) -> Any:
+        """Runs a step on this machine, and returns or raises what it does."""
+        return run_locally(self._invocation, step, self._contexts[step.number])
+
+    def _on_start(self, invocation: Invocation) -> None:
+        self._invocation = invocation
+        if invocation.loop.watch is None:  # in a test, the fixture's guard is stricter
+            guard.protect(invocation.loop, self.nondeterminism.setdefault)
+            # Only report: a debugger needs I/O, and the handler should behave as in production.
+            invocation.loop.is_guarded = False
+
+    def _on_command(self, command: ReplayedCommand) -> None:
+        if command.kind == "step" and command.status != "succeeded":
+            self._contexts[command.number] = copy_context()
+        if self._invocation.shields:
+            self._handling[command.number] = None
+        elif (error := sys.exception()) is not None:
+            self._handling[command.number] = error
+
+    def _read_failure(self, step: ReplayedCommand) -> TerminalError | None:
+        if (content := self._failures.get(step.completion)) is None:
+            return None
+        try:
+            return self._app.payloads.decode_error(wire.read_failure(content))
+        except UndecodablePayload:
+            return None
+
+    @cached_property
+    def _failures(self) -> dict[int | None, bytes]:
+        journal = Journal(self._recording.version)
+        journal.feed(self._recording.frames)
+        failures = (each for each in journal.notifications if each.kind == wire.FAILURE)
+        return {each.completion: each.content for each in failures}
+
+
+async def find_recurring_error(
+    app: App, recording: Recording, run_step: int | None, failed_at: int | None
+) -> BaseException | None:
+    """Returns the error that a test should raise. See ``Durable.reproduce``."""
+    replay = Replay(app, recording)
+    if run_step is not None:
+        failed_at = run_step + 1
+    elif failed_at is None and recording.has_failed:
+        journal = Journal(recording.version)
+        journal.feed(recording.frames)
+        failed_at = journal.commands_to_replay  # the last command is the result
+    # The end of the replay removes the tracebacks from its errors.
+    tracebacks: list[tuple[BaseException, TracebackType | None]] = []
+
+    def on_halt() -> BaseException | None:
+        error = replay.halted.error
+        if error is None or not _is_failure(replay, recording, run_step, failed_at):
+            error = None if run_step is None else _run_step(replay, run_step)
+        if error is not None:
+            tracebacks.extend((each, each.__traceback__) for each in _walk(error))
+        return error
+
+    error = await replay.run(on_halt)
+    for each, traceback in tracebacks:
+        BaseException.with_traceback(each, skip_to_users(traceback))
+    return error
+
+
+def _is_failure(
+    replay: Replay, recording: Recording, run_step: int | None, failed_at: int | None
+) -> bool:
+    """Returns whether the error that ended a replay fails a test."""
+    error = replay.halted.error
+    if isinstance(error, JournalMismatch):
+        number = _COMMAND_NUMBER.search(str(error))
+        return failed_at is None or number is None or int(number[1]) < failed_at
+    if isinstance(error, asyncio.CancelledError):
+        return False
+    if replay.halted.invocation.has_ended:  # with a terminal error, which may well be the fix
+        return recording.has_failed and run_step is None
+    return True
+
+
+def _run_step(replay: Replay, number: int) -> BaseException | None:
+    step = next((each for each in replay.runnable_steps if each.number == number), None)
+    if step is None:
+        text = f"The replay doesn't reach a failed or unfinished step #{number}."
+        return replay.halted.error or JournalMismatch(text)
+    try:
+        replay.run_step(step)
+    except Exception as error:  # bulkhead: the test raises it
+        return error
+    return None
+
+
+def _walk(error: BaseException) -> Iterator[BaseException]:
+    """Yields an error, the errors that led to it, and the members of its groups."""
+    pending: list[BaseException | None] = [error]
+    seen = set[int]()
+    while pending:
+        if (each := pending.pop()) is not None and id(each) not in seen:
+            seen.add(id(each))
+            yield each
+            pending += [each.__cause__, each.__context__]
+            pending += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
