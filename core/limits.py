@@ -416,6 +416,12 @@ EAGER_STATE_BYTES_MAX = MESSAGE_BYTES_MAX
 EVENTS_PER_INVOCATION_MAX = 100
 EVENT_TEXT_CHARACTERS_MAX = 8 * KIB
 EVENT_AWAITED_MAX = 256
+# The history of a step or handler holds its first attempt and the latest ones, so many in total.
+# `apply` reads this, so a change needs a new apply version.
+RECORDED_ATTEMPTS_MAX = 10
+# The log lines that a failure may carry. A worker holds as many for each running attempt.
+FAILURE_LOG_LINES_MAX = 200
+FAILURE_LOG_BYTES_MAX = 8 * KIB
 # A suspended invocation watches at most this many results of one "all of these" combinator, because
 # each result rewrites its row. `apply` reads this, so a change needs a new apply version.
 WATCHED_RESULTS_MAX = 1_000

@@ -17,6 +17,7 @@ _OF_CLIENTS = frozenset(
         "AUTH_TOKEN_FILE",
         "CA_FILE",
         "CONCURRENCY",
+        "FAILURE_LOG_LINES",
         "HOSTNAME",
         "INSPECTION",
         "LIFELINE",

@@ -257,6 +257,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.JOURNAL: _by(_leading_invocation),
     TableId.NOTIFICATIONS: _by(_leading_invocation),
     TableId.EVENTS: _by(_leading_invocation),
+    TableId.ATTEMPT_HISTORIES: _by(_leading_invocation),
     TableId.LOCKS: _by_object,
     TableId.INBOX: _by_object,
     TableId.STATE: _by_object,

@@ -256,7 +256,9 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case PatchState():
             objects.patch_state(context, command)
         case Announce():
-            context.actions.append(LeaderAnnounced(command.epoch, command.incarnation))
+            context.actions.append(
+                LeaderAnnounced(command.epoch, command.incarnation, context.store.time_ms)
+            )
         case CompletePromise():
             return objects.complete_pending_promise(context, command)
         case Publish():

@@ -7,11 +7,19 @@ steps, which are all that a service at an address reports.
 Payloads are MessagePack; new fields are appended with a default.
 """
 
+from typing import Annotated
+
 import msgspec
 from msgspec.structs import replace
 
 REPORT = 0x03F2
 """The type of the frame that carries a ``StepReport``, in the response of an attempt."""
+
+ATTEMPT = 0x03F6
+"""The type of the frame that carries an ``AttemptReport``. It needs apply version 7."""
+
+HANDLER = 0
+"""Stands for the handler where the completion id of a step is expected."""
 
 CLAIMS_PATH = "/steps"
 """``GET`` returns the ids of all invocations for which the worker has steps, concatenated."""
@@ -94,10 +102,35 @@ class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     retry_at_ms: int = 0
 
 
+_Unsigned = Annotated[int, msgspec.Meta(ge=0, le=0xFFFF_FFFF)]
+_Time = Annotated[int, msgspec.Meta(ge=0)]
+
+
+class AttemptReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An attempt of a step that has failed, or that has succeeded after a failure.
+
+    For the ``HANDLER``, it only adds details to the failure that ends the invocation's attempt.
+    ``host`` and ``pid`` are set only at an address. A codec encodes the last three fields.
+    """
+
+    completion: _Unsigned
+    name: str = ""
+    number: _Unsigned = 0
+    started_at_ms: _Time = 0
+    ended_at_ms: _Time = 0
+    is_success: bool = False
+    host: str = ""
+    pid: _Unsigned = 0
+    message: str = ""
+    stacktrace: str = ""
+    logs: str = ""
+
+
 NO_STEPS = StepReport()
 
 encode_report = msgspec.msgpack.Encoder().encode
 decode_report = msgspec.msgpack.Decoder(StepReport).decode
+decode_attempt = msgspec.msgpack.Decoder(AttemptReport).decode
 
 
 def without_delays(encoded: bytes) -> bytes:

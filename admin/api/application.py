@@ -54,6 +54,7 @@ from perdure.admin.api.http.requests import (
 from perdure.admin.api.http.routes import Match, Route, Router
 from perdure.admin.api.invocations import (
     actions,
+    attempts,
     batches,
     children,
     detail,
@@ -144,6 +145,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *explanation.ROUTES,
     *children.ROUTES,
     *times.ROUTES,
+    *attempts.ROUTES,
     *replay.ROUTES,
     *inspection.ROUTES,
     *removal.ROUTES,

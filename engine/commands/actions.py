@@ -119,10 +119,14 @@ class ScanPools(msgspec.Struct, frozen=True):
 
 
 class LeaderAnnounced(msgspec.Struct, frozen=True):
-    """An announcement was applied: its writer leads now."""
+    """An announcement was applied: its writer leads now.
+
+    ``previous_time_ms`` is the time of the record before it, when its predecessor was still alive.
+    """
 
     epoch: int
     incarnation: int
+    previous_time_ms: int = 0
 
 
 class WorkflowDropped(msgspec.Struct, frozen=True):

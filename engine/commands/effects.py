@@ -3,6 +3,7 @@
 import msgspec
 
 from perdure.core.labels import Labels
+from perdure.engine.tables.attempt_history import EndedAttempt
 from perdure.engine.tables.futures import Future
 from perdure.engine.tables.invocations import Failure, RunningSteps
 from perdure.engine.tables.journal import AttemptFailure, CallInfo
@@ -131,6 +132,20 @@ class RequestPermit(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=Fal
     pool: str
 
 
+class RecordAttempt(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=False):
+    """Adds an attempt to the history of a step, or of the handler if ``completion`` is 0."""
+
+    completion: int
+    step: str
+    attempt: EndedAttempt
+
+
+class RecordRetry(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=False):
+    """An attempt has started after the last one in the handler's history."""
+
+    started_at_ms: int
+
+
 Effect = (
     Append
     | CompleteRun
@@ -147,4 +162,6 @@ Effect = (
     | SetLabels
     | HoldBack
     | RequestPermit
+    | RecordAttempt
+    | RecordRetry
 )

@@ -25,6 +25,8 @@ from perdure.engine.commands.effects import (
     Fail,
     HoldBack,
     PauseAttempt,
+    RecordAttempt,
+    RecordRetry,
     ReportSteps,
     RequestPermit,
     SetLabels,
@@ -32,6 +34,7 @@ from perdure.engine.commands.effects import (
     Yield,
 )
 from perdure.engine.invocations import notifications
+from perdure.engine.invocations.attempt_history import record_in_history
 from perdure.engine.invocations.await_tree import evaluate, sample
 from perdure.engine.invocations.child_workflows import identify_start
 from perdure.engine.invocations.children import unfinished_cancelled_calls
@@ -109,6 +112,8 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
         match effect:
             case AttemptFailed():
                 journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
+            case RecordAttempt() | RecordRetry():
+                record_in_history(context, command.id, journal, effect)
             case ReportSteps():
                 journal.steps = effect.steps
             case BindHost():

@@ -61,13 +61,14 @@ class JournalWriter:
 
     __slots__ = (
         "_code_move",
-        "_commands",
         "_context",
         "_events",
         "_has_attachers",
         "_id",
         "_started_at_ms",
         "cancellation",
+        "command_count",
+        "has_attempt_history",
         "host",
         "length",
         "modified_at_ms",
@@ -79,7 +80,7 @@ class JournalWriter:
         self._context = context
         self._id = invocation
         self.length = progress.journal_length
-        self._commands = progress.command_count
+        self.command_count = progress.command_count
         self.pin = progress.pin
         self.modified_at_ms = progress.modified_at_ms
         self._started_at_ms = progress.started_at_ms
@@ -89,6 +90,7 @@ class JournalWriter:
         self.host = progress.host
         self.cancellation = progress.cancellation
         self._code_move = progress.code_move
+        self.has_attempt_history = progress.has_attempt_history
 
     def append(self, type_code: int, payload: bytes, call: CallInfo | None = None) -> int:
         """Appends an entry and returns its index."""
@@ -98,7 +100,7 @@ class JournalWriter:
         context.store.journal.put(self._id, index_suffix(index), entry)
         self.length = index + 1
         if COMMAND_FIRST <= type_code < NOTIFICATION_FIRST:
-            self._commands += 1
+            self.command_count += 1
         self.modified_at_ms = context.now_ms
         return index
 
@@ -148,7 +150,7 @@ class JournalWriter:
         """Returns the current counters for the invocation's row."""
         return Progress(
             self.length,
-            self._commands,
+            self.command_count,
             self.pin,
             self.modified_at_ms,
             self._started_at_ms,
@@ -158,6 +160,7 @@ class JournalWriter:
             self.host,
             self.cancellation,
             self._code_move,
+            self.has_attempt_history,
         )
 
     def set_pin(self, pin: Pin, *, is_requested: bool = False) -> None:

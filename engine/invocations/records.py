@@ -82,6 +82,8 @@ def trim_journal(end: Termination) -> None:
     if not (end.is_retained and end.spec.journal_retention_ms):
         store.journal.clear(end.id)
         store.events.clear(end.id)
+        if progress.has_attempt_history:
+            store.attempt_histories.clear(end.id)
         end.progress = msgspec.structs.replace(progress, journal_length=0, command_count=0)
 
 
@@ -92,12 +94,16 @@ def replace_journal(handover: Handover) -> None:
         store.journal.clear(handover.id)
         store.notifications.clear(handover.id)
         store.events.clear(handover.id)
+        if handover.row.progress.has_attempt_history:
+            store.attempt_histories.clear(handover.id)
 
 
 def delete_journal(removal: Removal) -> None:
-    """Deletes the journal and its events."""
+    """Deletes the journal and its events and attempts."""
     removal.context.store.journal.clear(removal.id)
     removal.context.store.events.clear(removal.id)
+    if removal.record is not None and removal.record.progress.has_attempt_history:
+        removal.context.store.attempt_histories.clear(removal.id)
 
 
 def begin_outcome_index(store: PartitionStore) -> None:

@@ -235,7 +235,7 @@ RESOURCES = (
     Resource(
         name="journal",
         tables=(
-            *(TableId.JOURNAL, TableId.NOTIFICATIONS, TableId.EVENTS),
+            *(TableId.JOURNAL, TableId.NOTIFICATIONS, TableId.EVENTS, TableId.ATTEMPT_HISTORIES),
             *(TableId.CHUNKS, TableId.CHUNK_COUNTS, TableId.CHUNK_ROOTS),
         ),
         on_continue=records.replace_journal,

@@ -315,6 +315,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     the input. ``modified_at_ms`` changes when entries are stored, and when the invocation is
     pinned, suspended or resumed. ``host`` is where all attempts of a sticky invocation run, and is
     otherwise empty. ``code_move`` is the latest move to another deployment.
+    ``has_attempt_history`` lets invocations without failures skip the table of attempts.
     """
 
     journal_length: int
@@ -328,6 +329,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
     host: str = ""
     cancellation: Cancellation | None = None
     code_move: CodeMove | None = None
+    has_attempt_history: bool = False
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):

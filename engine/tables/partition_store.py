@@ -17,6 +17,7 @@ import msgspec
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
+from perdure.engine.tables.attempt_history import AttemptHistory
 from perdure.engine.tables.calls import CallRow
 from perdure.engine.tables.coalescing import CoalescedInput, OpenGroup
 from perdure.engine.tables.invocations import CallerSink, Invocation, Result, Status
@@ -121,6 +122,9 @@ class PartitionStore(Layers):
         self.journal = JournalTable(self)
         self.notifications: Groups[int] = Groups(self, TableId.NOTIFICATIONS, int)
         self.events: Groups[Event] = Groups(self, TableId.EVENTS, Event)
+        self.attempt_histories: Groups[AttemptHistory] = Groups(
+            self, TableId.ATTEMPT_HISTORIES, AttemptHistory
+        )
         self.late_awakeables: Groups[Entry] = Groups(self, TableId.LATE_AWAKEABLES, Entry)
         self.awakeable_forwards: Groups[int] = Groups(self, TableId.AWAKEABLE_FORWARDS, int)
         self.locks: Rows[Lock] = Rows(self, TableId.LOCKS, Lock)

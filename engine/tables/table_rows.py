@@ -73,6 +73,7 @@ class TableId(IntEnum):
     INITIAL_STATE = 54
     CALLS = 57
     WORKFLOW_USES = 58
+    ATTEMPT_HISTORIES = 60
     INVOKED_HOSTS = 64
 
 
@@ -85,6 +86,7 @@ _OF_INVOCATIONS = frozenset(
         TableId.JOURNAL,
         TableId.NOTIFICATIONS,
         TableId.EVENTS,
+        TableId.ATTEMPT_HISTORIES,
         TableId.GATHERED,
         TableId.POOL_TICKETS,
         TableId.INVOKED_HOSTS,

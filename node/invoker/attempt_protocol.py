@@ -60,7 +60,16 @@ from perdure.proto.frames import (
 from perdure.proto.journal_commands import COMMANDS, type_name
 from perdure.proto.pool_holds import HOLD, Hold, decode_hold
 from perdure.proto.rate_limits import PERMIT_REQUEST
-from perdure.proto.step_reports import REPORT, StepReport, decode_report, encode_report
+from perdure.proto.step_reports import (
+    ATTEMPT,
+    HANDLER,
+    REPORT,
+    AttemptReport,
+    StepReport,
+    decode_attempt,
+    decode_report,
+    encode_report,
+)
 from perdure.proto.stream_frames import PUBLICATION
 from perdure.proto.worker_slots import RECALLED
 
@@ -144,6 +153,8 @@ class Attempt:
     takes_reports = False  # the service is a worker
     takes_attempt_counts = False  # the service may report failed attempts, even at an address
     report: StepReport | None = None  # the latest one, until it is taken
+    step_attempts: tuple[AttemptReport, ...] = ()  # until they are taken
+    handler_report: AttemptReport | None = None  # details of the failure that ends this attempt
     labels: Labels | None = ()  # after the effects so far; None until all nodes are upgraded
     holds: tuple[Hold, ...] = ()  # until they are taken
     permit_requests: tuple[str, ...] = ()  # step names, until they are taken
@@ -426,8 +437,8 @@ class Attempt:
             if type_code == PUBLICATION and self.takes_publications:
                 self.publications.append(parse_publication(frame))
                 return None
-            if type_code == REPORT and (self.takes_reports or self.takes_attempt_counts):
-                self._on_report(decode_report(payload), effects, flags)
+            if type_code in (REPORT, ATTEMPT) and (self.takes_reports or self.takes_attempt_counts):
+                self._on_report(frame, effects, flags)
                 return None
             if type_code == SET_LABELS:
                 self._on_labels(payload, effects, flags)
@@ -446,7 +457,14 @@ class Attempt:
         what = "custom entry" if type_code >= CUSTOM_FIRST else type_name(type_code)
         raise AttemptError(f"unexpected message from the service: {what}")
 
-    def _on_report(self, report: StepReport, effects: list[Effect], flags: list[bool]) -> None:
+    def _on_report(self, frame: Frame, effects: list[Effect], flags: list[bool]) -> None:
+        if frame.type == ATTEMPT:
+            if (attempt := decode_attempt(frame.payload)).completion == HANDLER:
+                self.handler_report = attempt
+            else:
+                self.step_attempts += (attempt,)
+            return
+        report = decode_report(frame.payload)
         if self.takes_reports:
             self.report = report
             return

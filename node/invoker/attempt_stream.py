@@ -370,6 +370,8 @@ class AttemptStream:
         """Starts the check for inactivity; called when the attempt has run for a while."""
         if not self.is_closed and self._timer is None:
             self._timer = self._loop.call_later(0, self._check_time)
+            if self.session.is_retry_unrecorded and not self._has_ended:
+                self.session.record_retry()
 
     # --- Events of the stream ---------------------------------------------------------------------
 
@@ -405,6 +407,9 @@ class AttemptStream:
         self._mark_active()
         if protocol.report is not None:
             self._take_report(protocol.report)
+        if protocol.step_attempts:
+            reports, protocol.step_attempts = protocol.step_attempts, ()
+            self.session.on_step_attempts(reports)
         if protocol.holds or protocol.permit_requests:
             self._take_pool_frames()
         if protocol.publications:

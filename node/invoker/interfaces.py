@@ -27,7 +27,7 @@ from perdure.node.registry.callee import Resolver
 from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.model import Function
 from perdure.node.tracing.tracer_type import Tracer
-from perdure.proto.step_reports import StepReport
+from perdure.proto.step_reports import AttemptReport, StepReport
 from perdure.proto.stream_frames import Publication
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import StreamListener
@@ -257,6 +257,7 @@ class Session(Protocol):
     id: InvocationId
     ports: SessionPorts
     retry_state: RetryState
+    is_retry_unrecorded: bool
 
     def propose(self, effects: list[Effect], done: Callable[[Outcome], None]) -> bool:
         """Appends effects of the attempt to the log.
@@ -274,6 +275,14 @@ class Session(Protocol):
 
     def on_report(self, report: StepReport) -> None:
         """Notes which steps the attempt's worker is running."""
+        ...
+
+    def on_step_attempts(self, reports: Sequence[AttemptReport]) -> None:
+        """Adds attempts to the histories of their steps."""
+        ...
+
+    def record_retry(self) -> None:
+        """Notes in the handler's history that the running attempt has started."""
         ...
 
     def request_permit(self, flow: FlowControl, step: str) -> None:

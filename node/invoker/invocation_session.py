@@ -10,7 +10,7 @@ never interleave.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from perdure.core.errors import (
@@ -24,7 +24,7 @@ from perdure.core.ids import InvocationId, format_invocation_id
 from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.core.structured_logging import logger
 from perdure.engine.commands.actions import NoOutput, Outcome, Recorded
-from perdure.engine.commands.apply_version import STEP_RETRY_TIMES
+from perdure.engine.commands.apply_version import ATTEMPT_HISTORIES, STEP_RETRY_TIMES
 from perdure.engine.commands.commands import Effects
 from perdure.engine.commands.effects import (
     Append,
@@ -35,6 +35,7 @@ from perdure.engine.commands.effects import (
     Effect,
     End,
     Fail,
+    RecordRetry,
     Suspend,
     Yield,
 )
@@ -53,6 +54,11 @@ from perdure.node.invoker.attempt_protocol import (
     Suspended,
     Terminal,
     fail,
+)
+from perdure.node.invoker.attempt_records import (
+    find_interruption,
+    record_of_handler,
+    records_of_reports,
 )
 from perdure.node.invoker.attempt_stats import FAILURES, AttemptEnd
 from perdure.node.invoker.attempt_stream import AttemptStream
@@ -83,7 +89,7 @@ from perdure.node.invoker.step_owners import StepOwners
 from perdure.node.invoker.waiting_steps import WaitingSteps
 from perdure.node.invoker.worker_slots import DeploymentSlots
 from perdure.node.registry.catalogue import Route
-from perdure.proto.step_reports import StepFailure, StepReport
+from perdure.proto.step_reports import AttemptReport, StepFailure, StepReport
 
 log = logger("invoker")
 
@@ -116,6 +122,7 @@ class InvocationSession:
     _is_waiting_for_fence = False  # there is something to send
     waiting_steps: WaitingSteps | None = None  # of the latest attempt, if any has waited for a slot
     permits: RetryPermits | None = None  # of the running attempt, once it has requested one
+    is_retry_unrecorded = False  # the history doesn't show yet that a retry has started
     host_queue = ""  # set by the invoker, unless the invocation is in its handler's own queue
 
     def __init__(
@@ -472,6 +479,45 @@ class InvocationSession:
         if self._is_winding_down:
             self._loop.call_soon(self._restart_if_cancelled)
 
+    def on_step_attempts(self, reports: Sequence[AttemptReport]) -> None:
+        if self.ports.store.apply_version >= ATTEMPT_HISTORIES:
+            for effects in records_of_reports(reports, self.find_worker()):
+                self.propose(effects, _ignore)
+
+    def record_retry(self) -> None:
+        self.is_retry_unrecorded = False
+        if self.ports.store.apply_version >= ATTEMPT_HISTORIES:
+            self.propose([RecordRetry(self.last_start_at_ms)], _ignore)
+
+    def record_interruption(self, leader_seen_at_ms: int) -> None:
+        """Records the attempt that an earlier leader was running in this session, if any."""
+        store = self.ports.store
+        row = store.invocations.get(self.id)
+        if store.apply_version >= ATTEMPT_HISTORIES and isinstance(row, Invoked):
+            effect = find_interruption(store, self.id, row, leader_seen_at_ms)
+            is_recorded = effect is not None and self.propose([effect], _ignore)
+            self.is_retry_unrecorded = is_recorded or row.progress.has_attempt_history
+
+    def _with_history(self, effects: list[Effect], failed: Failed | None) -> list[Effect]:
+        """Returns an attempt's last effects, and one that adds it to the handler's history."""
+        attempt = self._attempt
+        is_reached = failed is None or failed.is_reached
+        if attempt is None or not is_reached or self.ports.store.apply_version < ATTEMPT_HISTORIES:
+            return effects
+        worker = self.find_worker()
+        steps = self._owners.steps_of(self.id, None) if self._owners is not None else None
+        if worker and steps and steps.worker and steps.worker.id == worker.id:
+            worker = steps.worker  # which still has its host and pid after it has disconnected
+        self.is_retry_unrecorded = True
+        record = record_of_handler(
+            attempt.started_at_ms,
+            worker,
+            attempt.protocol.handler_report,
+            failed.failure if failed is not None else None,
+            is_disconnected=failed is not None and failed.is_connection_loss,
+        )
+        return [*effects, record]
+
     def request_permit(self, flow: FlowControl, step: str) -> None:
         if self.permits is None:
             assert self._attempt is not None, "it has sent the request"
@@ -638,6 +684,8 @@ class InvocationSession:
                 attempts = hook_effects_at_end(
                     self.ports.store, self.attempt_count, self.retry_state
                 )
+                if self._attempt is not None and self._attempt.protocol.handler_report is not None:
+                    effects = self._with_history(effects, None)
                 self._record_end(AttemptEnd.COMPLETED, [*effects, *attempts, end], None)
             case Suspended():
                 delivered = self._attempt.delivered if self._attempt is not None else 0
@@ -723,9 +771,10 @@ class InvocationSession:
         )
         is_new = isinstance(decision, Retry) and bool(decision.effects)
         _log_failure(self.ports.store, self.id, failed, is_new=is_new)
+        last = self._with_history(effects, failed)
         if self._is_pausing() and failed.behavior is not Behavior.FAIL:
             delay_ms = decision.delay_ms if isinstance(decision, Retry) else 0.0
-            recorded = [*effects, Yield(failed.failure)]
+            recorded = [*last, Yield(failed.failure)]
             self._record_end(AttemptEnd.RETRIED, recorded, delay_ms)
             return
         if self._cannot_observe_cancellation(failed, decision, effects):
@@ -733,12 +782,12 @@ class InvocationSession:
             return
         if isinstance(decision, GiveUp):
             attempts = hook_effects_at_end(self.ports.store, self.attempt_count, self.retry_state)
-            self._record_end(AttemptEnd.FAILED, [*effects, *attempts, decision.effect], None)
+            self._record_end(AttemptEnd.FAILED, [*last, *attempts, decision.effect], None)
             return
         retrying = hook_effects_at_retry(
             self.ports.store, self.attempt_count, self.retry_state, failed.failure
         )
-        recorded = [*effects, *decision.effects, *retrying]
+        recorded = [*last, *decision.effects, *retrying]
         long_back_off = self._back_off(failed, decision)
         if long_back_off is not None:  # frees the pool slots of the invocation during the delay
             self._record_end(AttemptEnd.RETRIED, [*recorded, long_back_off], None)

@@ -107,17 +107,20 @@ class Invoker:
         self._is_finished = asyncio.Event()
         self._is_start_due = False  # at the end of this turn of the event loop
         self._enqueued = 0
-        self._took_over_at_ms = 0
+        self._took_over_at_ms = self._takeover_lsn = self._leader_seen_at_ms = 0
         self.delayed_failures = DelayedFailures(ports.store)
 
-    def take_over(self) -> int:
+    def take_over(self, leader_seen_at_ms: int = 0) -> int:
         """Resumes the invoked invocations when this node becomes the leader. Returns their number.
 
         Followers ignore actions, so these invocations have to be found in the tables.
+        ``leader_seen_at_ms`` is the time of the previous leader's last record.
         """
         if self._owners is not None:
             self._owners.take_over()
         self._took_over_at_ms = self._ports.clock.now_ms()
+        self._takeover_lsn = self._ports.store.applied_lsn
+        self._leader_seen_at_ms = leader_seen_at_ms
         self._backlog.load()
         resumed = self._count_queued()
         self._enqueued += resumed
@@ -373,7 +376,10 @@ class Invoker:
             session.host_queue = queue
         if invocation in self._counters:
             session.retry_state = RetryState(*self._counters.pop(invocation))
+            session.is_retry_unrecorded = True
             self.delayed_failures.discard(invocation)
+        if number <= self._takeover_lsn:
+            session.record_interruption(self._leader_seen_at_ms)
         self._sessions[invocation] = session
         self._session_slots.acquire(queue)
         self._acquire_slot(session)

@@ -34,6 +34,7 @@ from perdure.node.partition.invocation_phases import (
     time_spent,
     with_waits,
 )
+from perdure.proto.step_reports import HANDLER
 
 # Reading a journal entry takes up to 6 us, and larger entries count as several. With this pause per
 # entry and handler, sampling all handlers costs 0.3 % of the CPU.
@@ -116,12 +117,15 @@ def read_course(
     first = max(length - entries_max, 0)
     entries = (store.journal.get(id, index_suffix(index)) for index in range(first, length))
     events = [event for _, event in store.events.scan(id)] if row.progress.event_count else []
+    has_history = row.progress.has_attempt_history
+    history = store.attempt_histories.get(id, index_suffix(HANDLER)) if has_history else None
     return InvocationTimeline(
         row=row,
         now_ms=now_ms,
         entries=[entry for entry in entries if entry is not None],
         first=first,
         events=events,
+        recorded_attempts=history.attempts if history is not None else (),
     )
 
 

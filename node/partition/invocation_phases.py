@@ -1,7 +1,7 @@
 """Divides the time of an invocation into phases, and its work into steps. Pure.
 
-Both follow from its row, its journal and its events. Equal failures in a row are recorded once, so
-the attempts after the first of them are part of a back-off, unless the session still knows them.
+Both follow from its row, its journal and its events. Equal failures in a row leave one event, so
+the others are part of a back-off, unless the handler's history or the session still knows them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -11,13 +11,14 @@ import msgspec
 
 from perdure.engine.invocations.await_tree import Arrival, evaluate_notification
 from perdure.engine.invocations.notifications import CANCEL_SIGNAL
+from perdure.engine.tables.attempt_history import EndedAttempt
 from perdure.engine.tables.invocations import Completed, Inboxed, Invocation, Queued, Scheduled
 from perdure.engine.tables.journal import Entry, Event, EventKind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, is_command
 from perdure.proto.journal_commands import COMMANDS, decode_entry
 
-PhaseKind = Literal["turn", "work", "failed", "waiting", "back_off", "paused"]
+PhaseKind = Literal["turn", "work", "failed", "waiting", "back_off", "paused", "interrupted"]
 
 # What follows an event.
 _AFTER: dict[int, PhaseKind] = {
@@ -58,7 +59,7 @@ class InvocationTimeline(msgspec.Struct, frozen=True, kw_only=True):
 
     ``entries`` is the end of its journal, from index ``first`` on. ``failed_attempts`` are the last
     ones of the session, each with its beginning and end. ``attempt_began_at_ms``: of the running
-    attempt, else 0.
+    attempt, else 0. ``recorded_attempts`` are those in the handler's history.
     """
 
     row: Invocation
@@ -68,6 +69,7 @@ class InvocationTimeline(msgspec.Struct, frozen=True, kw_only=True):
     events: Sequence[Event] = ()
     failed_attempts: Sequence[tuple[int, int]] = ()
     attempt_began_at_ms: int = 0
+    recorded_attempts: Sequence[EndedAttempt] = ()
 
 
 def phases_of(course: InvocationTimeline) -> list[Phase]:
@@ -90,7 +92,54 @@ def phases_of(course: InvocationTimeline) -> list[Phase]:
         at_ms = _resumed_at_ms(course, event, next_ms)
         phases.append(Phase(_AFTER[event.kind], ended_at_ms, at_ms))
     phases.append(Phase("turn" if isinstance(row, Queued) else "work", at_ms, until_ms))
-    return _joined(_with_attempts(phases, course))
+    if not course.recorded_attempts:
+        return _joined(_with_attempts(phases, course))
+    for attempt in course.recorded_attempts:
+        phases = _with_recorded(phases, course, attempt, until_ms)
+    return _joined(phases)
+
+
+def _with_recorded(
+    phases: list[Phase], course: InvocationTimeline, attempt: EndedAttempt, until_ms: int
+) -> list[Phase]:
+    """Replaces the phases from the start of a recorded attempt until the next one."""
+    began_at_ms, ended_at_ms = attempt.started_at_ms, min(attempt.ended_at_ms, until_ms)
+    is_latest = attempt is course.recorded_attempts[-1]
+    retried_at_ms = attempt.retried_at_ms or (course.attempt_began_at_ms if is_latest else 0)
+    # The start of a short attempt isn't recorded, but whatever it leaves behind is.
+    times = [
+        *(event.appended_at_ms for event in course.events),
+        *(entry.appended_at_ms for entry in course.entries if _is_from_attempt(entry)),
+    ]
+    next_ms = min((at_ms for at_ms in times if at_ms > ended_at_ms), default=until_ms)
+    next_ms = max(min(next_ms, retried_at_ms or until_ms), ended_at_ms)
+    before = [
+        # The event of this failure doesn't show when its attempt began.
+        Phase("work" if kind == "failed" and end_ms >= ended_at_ms else kind, start_ms, began_at_ms)
+        if end_ms > began_at_ms
+        else Phase(kind, start_ms, end_ms)
+        for kind, start_ms, end_ms in phases
+        if start_ms < began_at_ms
+    ]
+    after = [
+        phase
+        for phase in phases
+        if phase.ended_at_ms > next_ms or phase.began_at_ms >= max(next_ms, ended_at_ms + 1)
+    ]
+    if after and is_latest and retried_at_ms and after[0].kind == "back_off":
+        after[0] = after[0]._replace(kind="work")
+    is_paused = any(each.kind == "paused" and each.began_at_ms == ended_at_ms for each in phases)
+    gap: PhaseKind = "interrupted" if attempt.is_interrupted else "back_off"
+    return [
+        *before,
+        Phase("work" if attempt.is_interrupted else "failed", began_at_ms, ended_at_ms),
+        Phase("paused" if is_paused else gap, ended_at_ms, next_ms),
+        *(phase._replace(began_at_ms=max(phase.began_at_ms, next_ms)) for phase in after),
+    ]
+
+
+def _is_from_attempt(entry: Entry) -> bool:
+    return is_command(entry.type) or entry.type == MessageType.RUN_COMPLETION
 
 
 def _resumed_at_ms(course: InvocationTimeline, event: Event, latest_ms: int) -> int:
@@ -103,7 +152,7 @@ def _resumed_at_ms(course: InvocationTimeline, event: Event, latest_ms: int) -> 
         entry = course.entries[index]
         if entry.appended_at_ms > latest_ms:
             break
-        if is_command(entry.type) or entry.type == MessageType.RUN_COMPLETION:
+        if _is_from_attempt(entry):
             return entry.appended_at_ms
         arrival = _arrival(entry)
         if pending is not None and arrival is not None:
@@ -240,7 +289,7 @@ def _waits_of(steps: Iterable[Step]) -> list[tuple[int, int]]:
 
 
 def _joined(phases: Iterable[Phase]) -> list[Phase]:
-    """Leaves out empty phases, except failures, and joins equal ones in a row.
+    """Leaves out empty phases, except failures and interruptions, and joins equal ones in a row.
 
     Times of different origins may overlap by some milliseconds: the earlier phase counts.
     """
@@ -250,7 +299,7 @@ def _joined(phases: Iterable[Phase]) -> list[Phase]:
         phase = Phase(kind, began_at_ms, max(ended_at_ms, began_at_ms))
         if joined and joined[-1].kind == kind != "failed":
             joined[-1] = Phase(kind, joined[-1].began_at_ms, phase.ended_at_ms)
-        elif phase.ended_at_ms > began_at_ms or kind == "failed":
+        elif phase.ended_at_ms > began_at_ms or kind in ("failed", "interrupted"):
             joined.append(phase)
     return joined
 
@@ -264,5 +313,5 @@ def time_spent(phases: Iterable[Phase]) -> TimeBreakdown:
         sums["turn"],
         sums["work"] + sums["failed"],
         sums["waiting"] + sums["paused"],
-        sums["back_off"],
+        sums["back_off"] + sums["interrupted"],
     )

@@ -520,7 +520,7 @@ class Leader:
             for part in self._parts:
                 part.stop()
         else:
-            resumed = self.invoker.take_over()
+            resumed = self.invoker.take_over(announced.previous_time_ms)
             for part in self._parts:
                 part.start()
             self.streams.start()

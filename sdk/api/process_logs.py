@@ -7,7 +7,9 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
+from weakref import WeakSet
 
 from perdure.sdk.api.process_errors import (
     PackedError,
@@ -17,7 +19,9 @@ from perdure.sdk.api.process_errors import (
     unpack_error,
     unpack_value,
 )
-from perdure.sdk.runtime.logs import filter_all_handlers
+from perdure.sdk.runtime import logs
+
+_forwarded = WeakSet[logging.LogRecord]()
 
 
 class _LoggerSettings(NamedTuple):
@@ -30,13 +34,15 @@ class _LoggerSettings(NamedTuple):
 class LogSettings(NamedTuple):
     disabled_level: int
     loggers: dict[str, _LoggerSettings]
+    is_observed: bool = False  # the worker wants even the records that none of its handlers get
 
 
 class PackedRecord(NamedTuple):
-    logger: str  # whose handlers receive it
+    logger: str | None  # whose handlers receive it
     is_filtered: bool  # by the logger that created it
     attributes: dict[str, PackedValue]
     error: list[PackedError] | None
+    is_repeated: bool = False  # it has been sent before, for another logger
 
 
 def read_settings() -> LogSettings:
@@ -45,18 +51,21 @@ def read_settings() -> LogSettings:
         for each in (logging.root, *logging.root.manager.loggerDict.copy().values())
         if isinstance(each, logging.Logger)
     }
-    return LogSettings(logging.root.manager.disable, loggers)
+    return LogSettings(logging.root.manager.disable, loggers, logs.observer is not None)
 
 
 def forward_records(settings: LogSettings, send: Callable[[PackedRecord], None]) -> None:
     """Gives this process the worker's loggers. Handlers that the step adds later work as usual."""
-    filter_all_handlers()
+    logs.filter_all_handlers()
     logging.disable(settings.disabled_level)
     for name, (level, propagate, disabled, has_handlers) in settings.loggers.items():
         logger = logging.getLogger(name)
         logger.level, logger.propagate, logger.disabled = level, propagate, disabled
         logger.handlers = [_Forwarder(logger, send)] if has_handlers else []
     logging.root.setLevel(logging.root.level)  # clears the cached levels of all loggers
+    logs.observe_records(
+        partial(_forward_unhandled, send, os.getpid()) if settings.is_observed else None
+    )
 
 
 def handle_record(packed: PackedRecord) -> None:
@@ -66,7 +75,10 @@ def handle_record(packed: PackedRecord) -> None:
         error = unpack_error(packed.error)
         record.exc_info = type(error), error, error.__traceback__
     if packed.is_filtered or logging.getLogger(record.name).filter(record):
-        _call_handlers(logging.getLogger(packed.logger).handlers, record)
+        if packed.logger is not None:
+            _call_handlers(logging.getLogger(packed.logger).handlers, record)
+        if logs.observer is not None and not packed.is_repeated:
+            logs.observer(record)
 
 
 class _Forwarder(logging.Handler):
@@ -80,23 +92,35 @@ class _Forwarder(logging.Handler):
         try:
             if os.getpid() == self._pid:  # a fork's messages would interleave with ours
                 with suppress(OSError):  # the step has ended, and the worker no longer listens
-                    self._send(self._pack(record))
+                    self._send(_pack(record, self._logger))
                     return
             _call_handlers(self._replaced or [logging.StreamHandler()], record)
         except Exception:  # bulkhead: as in any handler, a bad record doesn't fail its caller
             self.handleError(record)
 
-    def _pack(self, record: logging.LogRecord) -> PackedRecord:
-        attributes = vars(record) | {"exc_info": None}
-        if record.args:
-            attributes |= {"msg": record.getMessage(), "args": ()}
-        error = record.exc_info[1] if record.exc_info else None
-        return PackedRecord(
-            self._logger,
-            bool(logging.getLogger(record.name).filters),
-            {name: pack_value(value) for name, value in attributes.items()},
-            None if error is None else pack_error(error),
-        )
+
+def _forward_unhandled(
+    send: Callable[[PackedRecord], None], pid: int, record: logging.LogRecord
+) -> None:
+    if os.getpid() == pid and record not in _forwarded:
+        with suppress(Exception):  # the record is malformed, or the worker no longer listens
+            send(_pack(record, None))
+
+
+def _pack(record: logging.LogRecord, logger: str | None) -> PackedRecord:
+    attributes = vars(record) | {"exc_info": None}
+    if record.args:
+        attributes |= {"msg": record.getMessage(), "args": ()}
+    error = record.exc_info[1] if record.exc_info else None
+    is_repeated = record in _forwarded
+    _forwarded.add(record)
+    return PackedRecord(
+        logger,
+        bool(logging.getLogger(record.name).filters),
+        {name: pack_value(value) for name, value in attributes.items()},
+        None if error is None else pack_error(error),
+        is_repeated,
+    )
 
 
 def _call_handlers(handlers: list[logging.Handler], record: logging.LogRecord) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
 from functools import cache, partial
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from perdure.core.executor import PoolExecutor
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
@@ -18,6 +18,10 @@ from perdure.sdk.api.current_step import CurrentStep, lock
 from perdure.sdk.api.django_connections import close_connections
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.slots import thread_limit
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.invocation import Invocation
+    from perdure.sdk.runtime.log_tail import LogTail
 
 # A step's thread closes its database connections once it has been idle this long.
 STEP_THREAD_IDLE_MS = 5_000
@@ -28,6 +32,9 @@ class Execution(Protocol):
 
     name: str
     progress: bytes | None
+
+    @property
+    def invocation(self) -> "Invocation": ...
 
     @property
     def invocation_id(self) -> str: ...
@@ -52,6 +59,7 @@ class StepAttempt(CurrentStep):
 
     # Class-level defaults, which most attempts never change.
     is_committing = False
+    logs: "LogTail | None" = None  # from its first log record on, if failures carry them
     _has_begun = False  # the function has started in its thread
     _outcome: "asyncio.Future[Any] | None" = None  # of the function, while it runs elsewhere
     _interrupt: Callable[[], object] | None = None
@@ -69,6 +77,10 @@ class StepAttempt(CurrentStep):
         self._last_progress = execution.progress
         self.attempt = attempt
         self.is_last_attempt = is_last
+
+    @property
+    def invocation(self) -> "Invocation":
+        return self._execution.invocation
 
     @property
     def invocation_id(self) -> str:  # type: ignore[override]

@@ -19,7 +19,7 @@ from perdure.core.limits import (
 )
 from perdure.core.supervisor_link import request_replacement
 from perdure.proto.frames import MessageType
-from perdure.proto.step_reports import StepCrash, StepFailure
+from perdure.proto.step_reports import AttemptReport, StepCrash, StepFailure
 from perdure.proto.supervision import RunningStep
 from perdure.sdk import strict_mode
 from perdure.sdk.api.current_step import executing, running_step
@@ -114,7 +114,7 @@ class StepExecution:
     """
 
     # Class-level defaults, which most executions never change.
-    started_at_ms = slot_taken_at_ms = 0
+    started_at_ms = slot_taken_at_ms = _retried_at_ms = 0
     failed_attempts = 0  # including those in other processes
     retry_at_ms = 0
     is_awaiting_retry = False
@@ -183,6 +183,10 @@ class StepExecution:
         if attempt is None or slots is None or not attempt.is_awaiting_invocation:
             return []
         return slots.limits(_runs_in_thread(self._step))
+
+    @property
+    def invocation(self) -> Invocation:
+        return self._invocation
 
     @property
     def invocation_id(self) -> str:
@@ -459,6 +463,7 @@ class StepExecution:
                 raised = caught
                 if self._is_cancelled or await self._hand_over(caught, earlier_signals):
                     return None
+                self._report_attempt(caught)
                 delay_s, wait_s, is_last = self._plan_retry(caught, tries)
                 cause = self._pause_if_in_doubt(caught, is_last)
                 result = find_result(cause, options.final, is_replayed=False)
@@ -544,6 +549,7 @@ class StepExecution:
             await self._wait_if_expired(reason)
             if invocation.is_draining:
                 await asyncio.Event().wait()  # the end of the attempt stops the step
+        self._retried_at_ms = invocation.clock.now_ms()
         return not invocation.is_over
 
     async def _wait_for_permit(self, error: BaseException | None) -> None:
@@ -609,6 +615,21 @@ class StepExecution:
             has_limit=self._fails_by_crashing,
             retry_ms=0 if attempt.is_last_attempt else round(retry.delay(attempt.attempt) * 1000),
         )
+
+    def _report_attempt(self, error: BaseException | None) -> None:
+        """Queues the attempt that has just ended for the step's history on the server."""
+        from perdure.sdk.runtime.attempt_reports import complete_report  # rarely needed
+
+        invocation, attempt = self._invocation, cast("StepAttempt", running_step.get())
+        if self._live is None or not invocation.has_attempt_history:
+            return
+        logs = ""
+        if error is not None and (tail := invocation.logs or attempt.logs) is not None:
+            logs = tail.for_step(self.completion, attempt.logs).text()
+        started_at_ms = max(self.started_at_ms, self._retried_at_ms, self.slot_taken_at_ms)
+        period = started_at_ms, invocation.clock.now_ms()
+        report = AttemptReport(self.completion, self.name, attempt.attempt, *period, error is None)
+        self._live.add_attempt(complete_report(report, invocation, error, logs))
 
     def _report_failure(self, error: BaseException, tries: int) -> None:
         """Tells the server about retries that it would otherwise never see."""
@@ -730,16 +751,20 @@ class StepExecution:
 
         If that fails, the invocation is paused, because a retry would repeat the side effects.
         """
-        if isinstance(value, Recorded):
-            return value.content
         try:
-            content, self.result.returned = self._encode_checked(value)
-            return content
+            if isinstance(value, Recorded):
+                content = value.content
+            else:
+                content, self.result.returned = self._encode_checked(value)
         except Exception as error:  # bulkhead: pauses the invocation and reports it
             fault = self._ask_for_result("has run, but", error)
             log_fault(self._start.name, fault)
+            self._report_attempt(fault)
             self.fail_attempt(fault, None)
             return None
+        if self.failed_attempts:
+            self._report_attempt(None)
+        return content
 
     def _encode_in_transaction(self, value: Any) -> bytes:
         """Serializes the result of a ``once`` step. An error rolls back its transaction."""

@@ -18,6 +18,7 @@ from perdure.core.clock import Clock
 from perdure.core.limits import STEP_LASTING_MS, STEP_PROGRESS_MS
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.proto.step_reports import (
+    ATTEMPT,
     NO_STEPS,
     REPORT,
     FailedAttempts,
@@ -62,6 +63,7 @@ from perdure.sdk.runtime.waiting import Condition, encode_suspension, find_condi
 from perdure.sdk.source_location import find_raising_line
 
 if TYPE_CHECKING:
+    from perdure.sdk.runtime.log_tail import LogTail
     from perdure.sdk.runtime.observer import Observer
 
 # The server is notified immediately of a sleep longer than this, the default inactivity timeout.
@@ -89,6 +91,7 @@ class Invocation:
     on_end: Callable[[Any], None] | None = None  # called with the handler's task once all tasks end
     observer: "Observer | None" = None  # set in a replay that is being inspected
     labels: LabelState | None = None
+    logs: "LogTail | None" = None  # from its first log record on, if failures carry them
     is_draining = False  # this process is stopping, so it retries no step
     _reported = NO_STEPS  # what the server knows about the steps
     _report_timer: asyncio.Handle | None = None
@@ -177,6 +180,11 @@ class Invocation:
         return self.start.attempts_report is not None and self.start.supports_hosts
 
     @property
+    def has_attempt_history(self) -> bool:
+        """True if the server accepts reports of attempts, which needs apply version 7 as well."""
+        return self.keeps_retry_times
+
+    @property
     def awaits_only_running_steps(self) -> bool:
         """True if no timer, call, signal or recorded result could let the handler continue."""
         futures = (future for waiting in self._signals.values() for future in waiting)
@@ -263,6 +271,8 @@ class Invocation:
             return
         if not self.steps.end(completion, result):
             return
+        if self.steps.live is not None and self.steps.live.unreported:
+            self._add_attempts()
         if self.steps.failed_attempts and self.steps.are_running:
             self._report_counts()  # in a large gather, the report lists many steps
         elif self._reported is not NO_STEPS:
@@ -355,6 +365,7 @@ class Invocation:
         is_open = not self.is_over or steps.are_stopping
         if start is None or not is_open or not self.runs_steps:
             return
+        self._add_attempts()
         now_ms, counts = self.clock.now_ms(), tuple(steps.failed_attempts.values())
         if start.step_report is not None:
             report = make_report(steps.live, steps.progress, counts, now_ms, is_failing)
@@ -372,6 +383,21 @@ class Invocation:
             self._output.write(encode_frame(REPORT, encode_report(report)))
         else:
             self.journal.send(REPORT, encode_report(report))
+
+    def _add_attempts(self) -> None:
+        """Sends the attempts that steps have queued for their histories."""
+        live = self.steps.live
+        if live is not None and not (self.loop.is_paused or self.is_over):
+            for reports in live.unreported.values():
+                for report in reports:
+                    self.journal.send(ATTEMPT, encode_report(report))
+            live.unreported.clear()
+
+    def _add_logs(self, terminal: TerminalError | None = None) -> None:
+        if self.logs is not None:
+            from perdure.sdk.runtime.attempt_reports import send_handler_report  # rarely needed
+
+            send_handler_report(self, terminal)
 
     def on_progress(self, step: LiveStep, value: bytes) -> None:
         """Notes a step's progress, which the next report carries."""
@@ -433,6 +459,7 @@ class Invocation:
             elif self.observer is not None:
                 self.observer.on_abort()
             self._add_report(is_failing=True)
+            self._add_logs()
             self.journal.end(MessageType.ERROR, encode_error(error, self.payloads))
         raise AttemptOver
 
@@ -641,8 +668,10 @@ class Invocation:
         """Adopts the running steps and the progress of earlier attempts."""
         start = self.start
         if start.id in self._registry:
-            for step in [*self.hold_live_steps().steps.values()]:
+            live = self.hold_live_steps()
+            for step in [*live.steps.values()]:
                 if step.history[0] != start.seed:  # it belongs to an earlier run
+                    live.unreported.clear()
                     step.cancel()
         if start.retries and start.attempts_report is None:
             self.steps.retried_commands = self.journal.commands_to_replay
@@ -799,6 +828,7 @@ class Invocation:
             result = task.result()
         elif isinstance(failure, TerminalError):
             result = self.payloads.encode_error(failure)
+            self._add_logs(failure)
         elif isinstance(failure, JournalMismatch):
             raise failure
         else:
@@ -820,6 +850,8 @@ class Invocation:
                 self._warn_of_changed_arguments()
         if self.next_declaration is not None:
             self.steps.stop_all()  # the next run couldn't reach them
+        if self.steps.live is not None and self.steps.live.unreported:
+            self._add_attempts()
         self.has_ended = True
         self.journal.end(MessageType.END)
         self._unwind()
@@ -827,6 +859,7 @@ class Invocation:
     def _suspend(self) -> None:
         condition = self._find_condition()
         payload = encode_suspension(condition, self.journal.version)
+        self._add_attempts()
         self.journal.end(MessageType.SUSPENSION, payload)
         self._unwind()
 
@@ -849,6 +882,7 @@ class Invocation:
 
     def _fail(self, payload: bytes) -> None:
         self._add_report(is_failing=True)
+        self._add_logs()
         self.journal.end(MessageType.ERROR, payload)
         self._unwind()
 

@@ -6,8 +6,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from perdure.core.limits import STEP_LASTING_MS
-from perdure.proto.step_reports import FailedAttempts, StepFailure, StepProgress, StepReport
+from perdure.core.limits import RECORDED_ATTEMPTS_MAX, STEP_LASTING_MS
+from perdure.proto.step_reports import (
+    AttemptReport,
+    FailedAttempts,
+    StepFailure,
+    StepProgress,
+    StepReport,
+)
 from perdure.sdk.errors import Failure
 from perdure.sdk.runtime.slots import Limit
 
@@ -77,13 +83,23 @@ Registry = dict[bytes, "LiveSteps"]
 class LiveSteps:
     """The live steps of one invocation. It stays in its registry while anything may need them."""
 
-    __slots__ = ("_id", "_on_stopped", "_registry", "attempt", "steps", "stopping", "unattended")
+    __slots__ = (
+        "_id",
+        "_on_stopped",
+        "_registry",
+        "attempt",
+        "steps",
+        "stopping",
+        "unattended",
+        "unreported",
+    )
 
     def __init__(self, registry: Registry, id: bytes) -> None:
         self.steps: dict[int, LiveStep] = {}  # by completion id
         self.stopping: list[LiveStep] = []  # cancelled, but their functions haven't ended
         # These run on after the handler has ended. A kill can still overtake its result.
         self.unattended: dict[LiveStep, None] = {}
+        self.unreported: dict[int, list[AttemptReport]] = {}  # by completion id
         self.attempt: Attempt | None = None
         self._on_stopped: list[Callable[[], None]] = []
         self._registry, self._id = registry, id
@@ -94,6 +110,12 @@ class LiveSteps:
         if self.stopping or self.unattended:
             return True
         return any(step.is_running for step in self.steps.values())
+
+    def add_attempt(self, report: AttemptReport) -> None:
+        """Queues an attempt for the server, without those that it would drop from its history."""
+        reports = self.unreported.setdefault(report.completion, [])
+        reports.append(report)
+        del reports[1 : 1 - RECORDED_ATTEMPTS_MAX]
 
     def remove(self, step: LiveStep) -> None:
         if self.steps.get(step.completion) is step:

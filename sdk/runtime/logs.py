@@ -2,13 +2,21 @@
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextvars import ContextVar
+from functools import cache, wraps
 
 from perdure.sdk.runtime.labels import current_labels
 from perdure.sdk.runtime.loop import DurableLoop
 
 invocation_id: ContextVar[str] = ContextVar("invocation_id", default="")
 """The ID of the invocation whose handler or step is running."""
+
+FAILURE_LINES_VARIABLE = "PERDURE_FAILURE_LOG_LINES"
+"""Sets how many of its attempt's last log lines a failure carries."""
+
+observer: Callable[[logging.LogRecord], None] | None = None
+"""Receives every record after its log handlers have."""
 
 
 class ReplayFilter(logging.Filter):
@@ -42,6 +50,31 @@ def logger(name: str) -> logging.Logger:
     found = logging.getLogger(name)
     found.addFilter(_FILTER)
     return found
+
+
+def observe_records(new_observer: Callable[[logging.LogRecord], None] | None) -> None:
+    """Sets or removes the ``observer``.
+
+    This wraps ``Logger.callHandlers``. A log handler would miss loggers that don't propagate, and
+    make ``logging.basicConfig`` a no-op. A record factory would bypass filters that redact.
+    """
+    global observer
+    observer = new_observer
+    if observer is not None:
+        _wrap_call_handlers()
+
+
+@cache
+def _wrap_call_handlers() -> None:
+    call_handlers = logging.Logger.callHandlers
+
+    @wraps(call_handlers)
+    def call_and_observe(self: logging.Logger, record: logging.LogRecord) -> None:
+        call_handlers(self, record)
+        if observer is not None:
+            observer(record)
+
+    setattr(logging.Logger, "callHandlers", call_and_observe)  # noqa: B010
 
 
 def filter_all_handlers() -> None:

@@ -33,9 +33,9 @@ def encode_step_error(error: TerminalError, payloads: Payloads) -> Failure:
     bases = (kind for kind in type(exception).__mro__ if issubclass(kind, BaseException))
     details = {
         CLASSES: " ".join(map(identify_class, bases)),
-        LOCATION: _shorten(find_raising_line(exception)),
-        MESSAGE: payloads.encode_text(_shorten(text_of(exception)), "message", None),
-        TRACEBACK: payloads.encode_text(_shorten(trace), "stack trace", None),
+        LOCATION: shorten(find_raising_line(exception)),
+        MESSAGE: payloads.encode_text(shorten(text_of(exception)), "message", None),
+        TRACEBACK: payloads.encode_text(shorten(trace), "stack trace", None),
     }
     return failure._replace(metadata=failure.metadata | details)
 
@@ -53,7 +53,7 @@ def restore_step_error(error: TerminalError, payloads: Payloads) -> TerminalErro
     return failed
 
 
-def _shorten(text: str) -> str:
+def shorten(text: str) -> str:
     """Cuts out the middle of a long text, and escapes what isn't valid Unicode."""
     if len(text) > STEP_ERROR_CHARACTERS_MAX:
         half = STEP_ERROR_CHARACTERS_MAX // 2

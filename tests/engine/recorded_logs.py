@@ -16,6 +16,7 @@ import msgspec
 import pytest
 from hypothesis import is_hypothesis_test
 from tests.engine import (
+    test_attempt_history,
     test_cancellation,
     test_chunked_state,
     test_coalescing,
@@ -52,6 +53,7 @@ _STEPS = 120
 _SEEDS = 3
 """So many histories are recorded of each test that plays random ones."""
 _MODULES = (
+    test_attempt_history,
     test_cancellation,
     test_code_moves,
     test_chunked_state,

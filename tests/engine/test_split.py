@@ -34,7 +34,14 @@ from perdure.engine.commands.commands import (
     StartRuns,
     decode_command,
 )
-from perdure.engine.commands.effects import AttemptFailed, BindHost, Effect, End, Suspend
+from perdure.engine.commands.effects import (
+    AttemptFailed,
+    BindHost,
+    Effect,
+    End,
+    RecordAttempt,
+    Suspend,
+)
 from perdure.engine.commands.erasure_commands import ScheduleScrub
 from perdure.engine.commands.stream_commands import CreateStream, DeleteStream
 from perdure.engine.data_loss_recovery import partitions_to_query
@@ -43,6 +50,7 @@ from perdure.engine.pools import ticket_renewal
 from perdure.engine.split_messages import deliver_messages
 from perdure.engine.split_rows import DIVISIONS, Split, divide_rows
 from perdure.engine.state_machine import Origin
+from perdure.engine.tables.attempt_history import EndedAttempt
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.futures import Combinator, Future
 from perdure.engine.tables.invocations import FlowControl, Invoked, Source, SourceKind, Target
@@ -158,7 +166,8 @@ class Program:
         holder = self.harness.invoke(e.exclusive(key), id=self._id(key))
         self.harness.invoke(e.exclusive(key), id=self._id(key))
         large = e.set_state(b"large", self._dice.randbytes(20_000))
-        self._effects(holder, large, AttemptFailed(AttemptFailure(500, "no")))
+        recorded = RecordAttempt(1, "step", EndedAttempt(1, 0, 1, 2))
+        self._effects(holder, large, recorded, AttemptFailed(AttemptFailure(500, "no")))
 
     def _workflow(self) -> None:
         key = self._name()

@@ -65,6 +65,7 @@ TABLES: dict[TableId, Treatment] = {
     ),
     TableId.NOTIFICATIONS: _WITH_INVOCATION,
     TableId.EVENTS: _WITH_INVOCATION,
+    TableId.ATTEMPT_HISTORIES: _WITH_INVOCATION,
     TableId.LOCKS: Erased("deleted with the last invocation of its object"),
     TableId.INBOX: Erased("emptied when the last invocation of its object is deleted"),
     TableId.STATE: _WITH_OBJECT,

@@ -10,6 +10,7 @@ from perdure.admin.api.http.payload_response import RANGE, payload_response
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, Response, json_response, parse_invocation
 from perdure.admin.api.invocations import invocation_json
+from perdure.admin.api.invocations.attempt_reading import count_attempts
 from perdure.admin.api.invocations.entry_json import EntryDetail, entry_detail, payload_of
 from perdure.admin.api.invocations.invocation_json import (
     InvocationDetail,
@@ -84,6 +85,8 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
         shows_progress=reader.shows_progress(row),
     )
     store = context.gateway.store(partition_key_of(target))
+    if attempt_count := count_attempts(store, target, row, reader.session(target, row)):
+        invocation.attempt_count = attempt_count
     events = EncodedRows(_EVENTS_COUNT)
     for _, event in reversed(store.events.scan(target)[-_EVENTS_COUNT:]):
         if not events.is_full:

@@ -1,11 +1,14 @@
 """/perdure/invocations/{id}/times: when an invocation worked, failed and waited."""
 
 import msgspec
+from msgspec import UNSET
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
-from perdure.admin.api.http.json_types import Count, Time, format_time
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.admin.api.invocations.attempt_json import RecordedAttempts, history_json
+from perdure.admin.api.invocations.attempt_reading import find_failing, read_histories
 from perdure.core.errors import NotFound
 from perdure.core.ids import partition_key_of
 from perdure.core.limits import INSPECTION_PAGE_MAX
@@ -50,13 +53,19 @@ class TimePhase(msgspec.Struct):
 class InvocationTimes(TimeSpent, kw_only=True):
     """An invocation's phases so far, in chronological order.
 
-    Identical consecutive failures are recorded only once, so repeats appear as part of a `back_off`
-    phase unless they belong to the current session. `is_complete` is true if the whole journal was
-    read.
+    Failed attempts that are no longer recorded appear as part of a `back_off` phase. An
+    `interrupted` phase lasts from a crash until the next attempt. `is_complete` is true if the
+    whole journal was read.
+
+    `attempt_histories` lists the attempts of the handler and of the latest steps that have failed,
+    without stack traces and log lines. `failing_completion_id` identifies the history whose last
+    failure explains the invocation's current state.
     """
 
     phases: list[TimePhase]
     is_complete: bool
+    attempt_histories: Given[list[RecordedAttempts]] = UNSET
+    failing_completion_id: Given[Count] = UNSET
 
 
 @ROUTES.add(
@@ -79,11 +88,13 @@ async def get_times(context: Context, request: Request) -> InvocationTimes:
         course = msgspec.structs.replace(
             course,
             failed_attempts=tuple(session.failed_attempts),
-            attempt_began_at_ms=0 if session.is_backing_off else session.last_start_at_ms,
+            attempt_began_at_ms=session.last_start_at_ms if session.attempt is not None else 0,
         )
     attempts = phases_of(course)
     until_ms = row.completed_at_ms if isinstance(row, Completed) else course.now_ms
     steps = steps_of(course.entries, until_ms)
+    histories = read_histories(store, id, course)
+    failing = find_failing(store, id, course, histories) if histories else None
     return InvocationTimes(
         **time_spent(with_waits(attempts, steps))._asdict(),
         phases=[
@@ -91,4 +102,6 @@ async def get_times(context: Context, request: Request) -> InvocationTimes:
             for phase in with_waits(attempts, steps, _WAITS_MAX)
         ],
         is_complete=course.first == 0,
+        attempt_histories=[history_json(*each) for each in sorted(histories.items())] or UNSET,
+        failing_completion_id=UNSET if failing is None else failing,
     )

@@ -1,0 +1,87 @@
+"""The recorded attempts of steps and handlers, as the admin API returns them. Pure."""
+
+from typing import Literal
+
+import msgspec
+from msgspec import UNSET
+
+from perdure.admin.api.http.json_types import Count, Given, Time, format_time
+from perdure.engine.tables.attempt_history import AttemptHistory, AttemptOutcome, EndedAttempt
+
+_Outcome = Literal["failed", "succeeded", "interrupted"]
+_OUTCOMES: dict[int, _Outcome] = {
+    AttemptOutcome.FAILED: "failed",
+    AttemptOutcome.SUCCEEDED: "succeeded",
+    AttemptOutcome.DISCONNECTED: "interrupted",
+    AttemptOutcome.LEADER_LOST: "interrupted",
+}
+
+
+class RecordedAttempt(msgspec.Struct, kw_only=True):
+    """An attempt that has ended. The times of a step's attempts use the worker's clock.
+
+    `host` and `pid` identify the process that ran it. If `is_end_estimated`, the server was
+    interrupted, and `ended_at` is the last time at which the attempt is known to have been running.
+    `are_logs_hidden` is true if the attempt has log lines, but the caller may not read them.
+    """
+
+    number: Count
+    outcome: _Outcome
+    started_at: Time
+    ended_at: Time
+    is_end_estimated: Given[bool] = UNSET
+    host: Given[str] = UNSET
+    pid: Given[Count] = UNSET
+    message: Given[str] = UNSET
+    stacktrace: Given[str] = UNSET
+    logs: Given[str] = UNSET
+    are_logs_hidden: Given[bool] = UNSET
+
+
+class RecordedAttempts(msgspec.Struct, kw_only=True):
+    """The first and the latest attempts of a step or, if `completion_id` is 0, of the handler.
+
+    `omitted` counts the attempts that aren't listed. A step has a history once it has failed. The
+    handler's history lists only the attempts that failed or were interrupted.
+    """
+
+    completion_id: Count
+    step: Given[str] = UNSET
+    attempts: list[RecordedAttempt]
+    omitted: Count
+
+
+def history_json(
+    completion: int, history: AttemptHistory, *, has_details: bool = False, shows_logs: bool = False
+) -> RecordedAttempts:
+    """Returns a history. ``has_details``: with stack traces and log lines."""
+    attempts = [_attempt_json(attempt) for attempt in history.attempts]
+    for document, attempt in zip(attempts, history.attempts, strict=True):
+        if has_details:
+            document.stacktrace = attempt.stacktrace or UNSET
+            document.logs = (shows_logs and attempt.logs) or UNSET
+            document.are_logs_hidden = bool(attempt.logs and not shows_logs) or UNSET
+    return RecordedAttempts(
+        completion_id=completion,
+        step=history.step if completion else UNSET,
+        attempts=attempts,
+        omitted=history.latest.number - len(attempts),
+    )
+
+
+def _attempt_json(attempt: EndedAttempt) -> RecordedAttempt:
+    message = attempt.message
+    if attempt.outcome == AttemptOutcome.DISCONNECTED:
+        message = f"the worker stopped or lost its connection ({message})"
+    elif attempt.outcome == AttemptOutcome.LEADER_LOST:
+        message = "the server stopped, or another node took over"
+    return RecordedAttempt(
+        number=attempt.number,
+        outcome=_OUTCOMES[attempt.outcome],
+        started_at=format_time(attempt.started_at_ms),
+        ended_at=format_time(attempt.ended_at_ms),
+        is_end_estimated=attempt.outcome == AttemptOutcome.LEADER_LOST or UNSET,
+        host=attempt.host or UNSET,
+        pid=attempt.pid or UNSET,
+        message=message or UNSET,
+    )

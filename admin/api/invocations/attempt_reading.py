@@ -1,0 +1,124 @@
+"""Reads an invocation's attempt histories, and finds the one that explains its state."""
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+from perdure.admin.api.invocations.running_steps import report_of
+from perdure.core.ids import InvocationId
+from perdure.core.limits import MIB
+from perdure.engine.outcomes import outcome_of
+from perdure.engine.tables.attempt_history import AttemptHistory, AttemptOutcome
+from perdure.engine.tables.invocations import (
+    Completed,
+    Failure,
+    Inboxed,
+    Invocation,
+    InvocationOutcome,
+    Scheduled,
+)
+from perdure.engine.tables.journal import completion_suffix
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.node.invoker.session_statistics import SessionStatistics
+from perdure.node.partition.invocation_phases import InvocationTimeline
+from perdure.proto.frames import MessageType
+from perdure.proto.journal_commands import decode_entry
+from perdure.proto.step_reports import HANDLER
+
+# One response reads at most this many histories, and stops early if their texts are this large.
+_HISTORIES_MAX = 300
+_HISTORY_BYTES_MAX = 4 * MIB
+_CIPHERTEXT = re.compile(r": [A-Za-z0-9+/=]*\]")
+
+
+def count_attempts(
+    store: PartitionStore, id: InvocationId, row: Invocation, session: SessionStatistics | None
+) -> int:
+    """Returns how many attempts an invocation has had, even in earlier sessions. 0 if unknown."""
+    known = session.attempts if session is not None else 0
+    if isinstance(row, Scheduled | Inboxed) or not row.progress.has_attempt_history:
+        return known
+    if (history := store.attempt_histories.get(id, index_suffix(HANDLER))) is None:
+        return known
+    has_another = (
+        history.latest.retried_at_ms > 0
+        or row.progress.command_count > history.command_count
+        or (session is not None and session.is_running)
+    )
+    return max(known, history.latest.number + has_another)
+
+
+def read_histories(
+    store: PartitionStore, id: InvocationId, course: InvocationTimeline
+) -> dict[int, AttemptHistory]:
+    """Returns the histories of the handler and the failing and latest steps, by completion id."""
+    histories: dict[int, AttemptHistory] = {}
+    if isinstance(course.row, Scheduled | Inboxed) or not course.row.progress.has_attempt_history:
+        return histories
+    failing = [each.completion for each in report_of(course.row.progress.steps).failed_attempts]
+    size = 0
+    for completion in dict.fromkeys([HANDLER, *failing, *_latest_steps(course)]):
+        if history := store.attempt_histories.get(id, index_suffix(completion)):
+            histories[completion] = history
+            size += sum(attempt.text_size for attempt in history.attempts)
+            if len(histories) == _HISTORIES_MAX or size > _HISTORY_BYTES_MAX:
+                break
+    return histories
+
+
+def find_failing(
+    store: PartitionStore,
+    id: InvocationId,
+    course: InvocationTimeline,
+    histories: dict[int, AttemptHistory],
+) -> int | None:
+    """Returns the completion id of the step, or ``HANDLER``, whose failure explains the state."""
+    row = course.row
+    if isinstance(row, Scheduled | Inboxed):
+        return None
+    failed = {
+        completion: history
+        for completion, history in histories.items()
+        if history.latest.outcome == AttemptOutcome.FAILED
+    }
+    handler = failed.pop(HANDLER, None)
+    if isinstance(row, Completed):
+        result = store.results.get(id)
+        if not isinstance(result, Failure) or outcome_of(row, result) != InvocationOutcome.FAILED:
+            return None
+        steps = [each for each in _steps_failed_with(course, result) if each in failed]
+    else:
+        retried = {each.completion for each in report_of(row.progress.steps).failed_attempts}
+        steps = [
+            completion
+            for completion, history in failed.items()
+            if store.notifications.get(id, completion_suffix(completion)) is None
+            and (completion in retried or (handler is not None and handler.step == history.step))
+        ]
+    if steps:
+        return max(steps, key=lambda completion: failed[completion].recorded_at_ms)
+    is_current = handler is not None and handler.command_count >= row.progress.command_count
+    return HANDLER if is_current else None
+
+
+def _steps_failed_with(course: InvocationTimeline, result: Failure) -> Iterator[int]:
+    """Yields the steps whose failure the handler has passed on as its result."""
+    for entry in course.entries:
+        is_result = entry.type == MessageType.RUN_COMPLETION
+        message: Any = decode_entry(entry.type, entry.payload) if is_result else None
+        if message is not None and message.HasField("failure"):
+            # Two encryptions of a message differ, except for their readable labels.
+            texts = (_CIPHERTEXT.sub("", each.message) for each in (message.failure, result))
+            if len(set(texts)) == 1:
+                yield message.completion_id
+
+
+def _latest_steps(course: InvocationTimeline) -> Iterator[int]:
+    """Yields the completion ids of the steps at the end of the journal, newest first."""
+    for entry in reversed(course.entries):
+        if entry.type in (MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION):
+            message: Any = decode_entry(entry.type, entry.payload)
+            if message is not None:
+                is_command = entry.type == MessageType.RUN_COMMAND
+                yield message.result_completion_id if is_command else message.completion_id

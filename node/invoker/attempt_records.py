@@ -1,0 +1,121 @@
+"""Describes failed and interrupted attempts for an invocation's attempt history."""
+
+import os
+import socket
+from collections.abc import Iterator, Sequence
+
+from msgspec.structs import replace
+
+from perdure.core.ids import InvocationId
+from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
+from perdure.engine.commands.effects import Effect, RecordAttempt
+from perdure.engine.tables.attempt_history import AttemptOutcome, EndedAttempt
+from perdure.engine.tables.invocations import Invoked, Worker
+from perdure.engine.tables.journal import AttemptFailure
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+from perdure.proto.frames import MessageType, is_command
+from perdure.proto.step_reports import HANDLER, AttemptReport, decode_report
+
+# The SDK sends less. This leaves room for a codec's overhead, as truncated ciphertext is useless.
+_TEXT_CHARACTERS_MAX = 2 * EVENT_TEXT_CHARACTERS_MAX
+_NAME_CHARACTERS_MAX = 256
+_REPORTS_PER_RECORD = 16
+# The search for an attempt's last entry gives up after this many results of calls and signals.
+_ENTRIES_SEARCHED_MAX = 1_000
+
+
+def record_of_report(report: AttemptReport, worker: Worker | None) -> RecordAttempt:
+    """Returns the effect for an attempt that the SDK has reported."""
+    host, pid = report.host[:_NAME_CHARACTERS_MAX], report.pid
+    if worker is not None:  # without an id, it is this process
+        host, pid = (
+            (worker.machine, worker.pid) if worker.id else (socket.gethostname(), os.getpid())
+        )
+    attempt = EndedAttempt(
+        report.number,
+        AttemptOutcome.SUCCEEDED if report.is_success else AttemptOutcome.FAILED,
+        report.started_at_ms,
+        report.ended_at_ms,
+        host,
+        pid,
+        report.message[:_TEXT_CHARACTERS_MAX],
+        report.stacktrace[:_TEXT_CHARACTERS_MAX],
+        report.logs[:_TEXT_CHARACTERS_MAX],
+    )
+    return RecordAttempt(report.completion, report.name[:_NAME_CHARACTERS_MAX], attempt)
+
+
+def records_of_reports(
+    reports: Sequence[AttemptReport], worker: Worker | None
+) -> Iterator[list[Effect]]:
+    """Yields the effects for reported attempts, in batches that fit one record each."""
+    for first in range(0, len(reports), _REPORTS_PER_RECORD):
+        batch = reports[first : first + _REPORTS_PER_RECORD]
+        yield [record_of_report(report, worker) for report in batch]
+
+
+def record_of_handler(
+    started_at_ms: int,
+    worker: Worker | None,
+    report: AttemptReport | None,
+    failure: AttemptFailure | None = None,
+    *,
+    is_disconnected: bool = False,
+) -> RecordAttempt:
+    """Returns the effect for an attempt of the handler, with the SDK's report if there is one."""
+    effect = record_of_report(report or AttemptReport(HANDLER), worker)
+    attempt = replace(effect.attempt, started_at_ms=started_at_ms)
+    if failure is None:
+        return replace(effect, attempt=attempt)
+    attempt = replace(
+        attempt,
+        outcome=AttemptOutcome.DISCONNECTED if is_disconnected else AttemptOutcome.FAILED,
+        message=failure.message[:_TEXT_CHARACTERS_MAX],
+        stacktrace=attempt.stacktrace or failure.stacktrace,
+    )
+    return RecordAttempt(HANDLER, (failure.command_name or "")[:_NAME_CHARACTERS_MAX], attempt)
+
+
+def find_interruption(
+    store: PartitionStore, id: InvocationId, row: Invoked, leader_seen_at_ms: int
+) -> RecordAttempt | None:
+    """Returns the effect for the attempt that an earlier leader was running, if there was one.
+
+    The start of an attempt isn't logged, and most invoked invocations may only have been queued or
+    backing off. An attempt was running if it left a trace after the last one had ended.
+    """
+    progress, idle_at_ms = row.progress, 0
+    if event := store.events.get(id, index_suffix(max(progress.event_count - 1, 0))):
+        idle_at_ms = event.appended_at_ms
+    traces = [_find_last_entry_time(store, id, row)]
+    if history := store.attempt_histories.get(id, index_suffix(HANDLER)):
+        idle_at_ms = max(idle_at_ms, history.recorded_at_ms)
+        if history.latest.retried_at_ms and idle_at_ms == history.recorded_at_ms:
+            # A retry may start before the record of the previous attempt is applied.
+            traces.append(max(history.latest.retried_at_ms, idle_at_ms + 1))
+    worker = progress.steps.worker if progress.steps is not None else None
+    if worker is not None and progress.steps is not None and progress.steps.report:
+        traces.append(decode_report(progress.steps.report).since_ms)
+    if not (traces := [at_ms for at_ms in traces if at_ms > idle_at_ms]):
+        return None
+    attempt = EndedAttempt(
+        0,
+        AttemptOutcome.LEADER_LOST,
+        min(traces) if idle_at_ms else progress.started_at_ms,
+        max(*traces, leader_seen_at_ms),
+        worker.machine if worker is not None else "",
+        worker.pid if worker is not None else 0,
+    )
+    return RecordAttempt(HANDLER, "", attempt)
+
+
+def _find_last_entry_time(store: PartitionStore, id: InvocationId, row: Invoked) -> int:
+    """Returns when an attempt of this run last added to the journal, or 0."""
+    length, prefix = row.progress.journal_length, row.spec.prefix
+    first = max(prefix.journal_length if prefix is not None else 1, length - _ENTRIES_SEARCHED_MAX)
+    for index in reversed(range(first, length)):
+        entry = store.journal.get(id, index_suffix(index))
+        if entry and (is_command(entry.type) or entry.type == MessageType.RUN_COMPLETION):
+            return entry.appended_at_ms
+    return 0

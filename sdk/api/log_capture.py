@@ -1,0 +1,68 @@
+"""Collects the log records of handlers and steps, so that a failure can carry its last lines."""
+
+import asyncio
+import logging
+
+from perdure.core.limits import FAILURE_LOG_LINES_MAX
+from perdure.core.timestamps import format_time
+from perdure.sdk.api.current_step import find_starter, running_step
+from perdure.sdk.api.step_attempt import StepAttempt
+from perdure.sdk.own_log import log as own_log
+from perdure.sdk.runtime import logs
+from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.log_tail import LogLine, LogTail
+from perdure.sdk.runtime.loop import DurableLoop
+
+_LINE_BYTES_MAX = 2_000  # so that one record can't displace all others
+_FORMATTER = logging.Formatter()
+_lines_max = 0
+
+
+def configure(setting: str) -> None:
+    """Applies the value of ``PERDURE_FAILURE_LOG_LINES`` to this process.
+
+    Raises:
+        ValueError: It isn't a number within the limit.
+    """
+    global _lines_max
+    if not setting.isdecimal() or int(setting) > FAILURE_LOG_LINES_MAX:
+        raise ValueError(
+            f"{logs.FAILURE_LINES_VARIABLE} must be a number from 0 to {FAILURE_LOG_LINES_MAX}, "
+            f"not {setting!r}"
+        )
+    _lines_max = int(setting)
+    logs.observe_records(_capture if _lines_max else None)
+
+
+def _capture(record: logging.LogRecord) -> None:
+    if record.name == own_log.name:
+        return  # it describes the failure itself
+    loop = asyncio._get_running_loop()
+    if isinstance(loop, DurableLoop):
+        invocation = loop.invocation
+        if invocation is not None and invocation.runs_steps and not invocation.journal.is_replaying:
+            with loop.hidden():  # formatting a traceback reads files
+                _add(record, invocation, None)
+    elif isinstance(attempt := running_step.get() or find_starter(), StepAttempt):
+        _add(record, attempt.invocation, attempt)
+
+
+def _add(record: logging.LogRecord, invocation: Invocation, attempt: StepAttempt | None) -> None:
+    line = LogLine(_format(record), attempt is None, invocation.journal.last_completion)
+    for owner in (invocation, attempt):
+        if owner is not None:
+            # This is atomic, so the first lines of two threads end up in the same tail.
+            (owner.logs or vars(owner).setdefault("logs", LogTail(_lines_max))).add(line)
+
+
+def _format(record: logging.LogRecord) -> bytes:
+    try:
+        message = _FORMATTER.format(record)
+    except Exception:  # bulkhead: as in any log handler, a bad record doesn't fail its caller
+        message = "(this record can't be formatted)"
+    text = f"{format_time(int(record.created * 1000))} {record.levelname} {record.name}: {message}"
+    content = text.encode(errors="backslashreplace")
+    if len(content) <= _LINE_BYTES_MAX:
+        return content
+    half = _LINE_BYTES_MAX // 2
+    return content[:half] + " … ".encode() + content[-half:]

@@ -1,0 +1,55 @@
+"""Describes attempts of steps and handlers for the server's attempt history."""
+
+import os
+import socket
+import traceback
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from perdure.proto.step_reports import ATTEMPT, HANDLER, AttemptReport, encode_report
+from perdure.sdk.runtime.failures import encode_description
+from perdure.sdk.runtime.step_errors import shorten
+from perdure.sdk.source_location import skip_to_users
+
+if TYPE_CHECKING:
+    from perdure.sdk.runtime.invocation import Invocation
+
+_MESSAGE_CHARACTERS_MAX = 1_000
+_STACKTRACE_BYTES_MAX = 10_000  # so that the server needn't truncate it, even if it is encrypted
+
+
+def send_handler_report(invocation: "Invocation", error: BaseException | None = None) -> None:
+    """Sends the attempt's log lines ahead of its failure. ``error``: if that failure is terminal.
+
+    They aren't part of the failure itself, which the server passes on to callers and hooks.
+    """
+    if invocation.logs is not None and invocation.has_attempt_history:
+        with invocation.loop.hidden():
+            logs = invocation.logs.text()
+            report = complete_report(AttemptReport(HANDLER), invocation, error, logs)
+        invocation.journal.send(ATTEMPT, encode_report(report))
+
+
+def complete_report(
+    report: AttemptReport, invocation: "Invocation", error: BaseException | None, logs: str
+) -> AttemptReport:
+    """Adds the process, the error and the log lines to a report. The codec encodes the texts."""
+    if invocation.start.step_report is None:  # the server only knows the processes of workers
+        host = os.environ.get("PERDURE_HOSTNAME") or socket.gethostname()
+        report = replace(report, host=host, pid=os.getpid())
+    payloads = invocation.payloads
+    try:
+        report = replace(report, logs=logs and payloads.encode_text(logs, "log lines", None))
+        if error is None:
+            return report
+        frames = skip_to_users(error.__traceback__)
+        trace = shorten("".join(traceback.format_exception(type(error), error, frames)))
+        message = encode_description(error, payloads, _MESSAGE_CHARACTERS_MAX)
+        return replace(
+            report,
+            message=shorten(message),
+            stacktrace=payloads.encode_text(trace, "stack trace", _STACKTRACE_BYTES_MAX),
+        )
+    except Exception as problem:  # bulkhead: a failing codec mustn't prevent the retry
+        return replace(report, message=f"the error can't be encoded: {type(problem).__name__}")

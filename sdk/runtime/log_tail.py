@@ -1,0 +1,55 @@
+"""The last log lines of an attempt, which its failure carries to the server."""
+
+import threading
+from collections import deque
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from perdure.core.limits import FAILURE_LOG_BYTES_MAX
+
+
+class LogLine(NamedTuple):
+    """A formatted record. ``last_completion``: the journal's latest id when it was logged."""
+
+    content: bytes
+    is_from_handler: bool
+    last_completion: int
+
+
+class LogTail:
+    """Holds up to ``lines_max`` lines and ``FAILURE_LOG_BYTES_MAX`` bytes. It is thread-safe."""
+
+    __slots__ = ("_lines", "_lines_max", "_lock", "_size")
+
+    def __init__(self, lines_max: int) -> None:
+        self._lines_max = lines_max
+        self._lines = deque[LogLine]()
+        self._size = 0
+        self._lock = threading.RLock()  # a signal handler or a finalizer may log, too
+
+    def add(self, line: LogLine) -> None:
+        with self._lock:
+            self._lines.append(line)
+            self._size += len(line.content) + 1
+            while len(self._lines) > self._lines_max or self._size > FAILURE_LOG_BYTES_MAX:
+                self._size -= len(self._lines.popleft().content) + 1
+
+    def text(self) -> str:
+        return b"\n".join(line.content for line in self._copy()).decode(errors="ignore")
+
+    def for_step(self, completion: int, own: "LogTail | None") -> "LogTail":
+        """Returns what led up to a step, followed by the lines of its attempt.
+
+        This leaves out its earlier attempts, and steps that ran concurrently.
+        """
+        tail = LogTail(self._lines_max)
+        for line in self._copy():
+            if line.is_from_handler or line.last_completion < completion:
+                tail.add(line)
+        for line in own._copy() if own is not None else ():
+            tail.add(line)
+        return tail
+
+    def _copy(self) -> Iterable[LogLine]:
+        with self._lock:
+            return [*self._lines]

@@ -1,0 +1,39 @@
+"""The histories of attempts are bounded, and are deleted with their journal."""
+
+from tests.engine import entries as e
+from tests.engine.test_running_steps import harness_at
+
+from perdure.core.limits import RECORDED_ATTEMPTS_MAX
+from perdure.engine.commands.apply_version import ATTEMPT_HISTORIES
+from perdure.engine.commands.commands import Purge, PurgeJournal
+from perdure.engine.commands.effects import RecordAttempt
+from perdure.engine.tables.attempt_history import AttemptOutcome, EndedAttempt
+
+
+def failed(number: int) -> RecordAttempt:
+    return RecordAttempt(1, "charge", EndedAttempt(number, AttemptOutcome.FAILED, 1, 2))
+
+
+def test_history_keeps_the_first_and_the_latest_attempts() -> None:
+    harness = harness_at(ATTEMPT_HISTORIES)
+    id, table = harness.invoke(), harness.partitions[0].store.attempt_histories
+    harness.effects(id, *map(failed, [*range(1, 30), 1_000]))
+    harness.effects(id, failed(1))  # a resume has reset the worker's count
+    ((_, history),) = table.scan(id)
+    numbers = [attempt.number for attempt in history.attempts]
+    assert len(numbers) == RECORDED_ATTEMPTS_MAX
+    assert numbers[:1] + numbers[-3:] == [1, 29, 1_000, 1_001]
+
+
+def test_history_is_deleted_with_the_journal() -> None:
+    harness = harness_at(ATTEMPT_HISTORIES)
+    table = harness.partitions[0].store.attempt_histories
+    for removal in (Purge, PurgeJournal):
+        id = harness.invoke()
+        harness.end(id, failed(1), e.output())
+        assert table.scan(id)
+        harness.operate(removal, id)
+        assert not table.scan(id)
+    id = harness.invoke(retention=(e.DAY_MS, 0))
+    harness.end(id, failed(1), e.output())
+    assert not table.scan(id)
