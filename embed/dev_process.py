@@ -38,6 +38,7 @@ _NEEDED = (
     "perdure.sdk.serving.sample_call",
     "perdure.server.administration",
 )
+_FAILURE_LOG_LINES = "50"
 _COMPARE_S = 5.0
 # The engine's messages refer to settings. Suggest these shorter flags instead.
 _OPTIONS: dict[type[PerdureError], str] = {
@@ -162,10 +163,11 @@ async def _find_differences(app: "App", admin_url: str) -> tuple[str, ...]:
 
 
 def _load(program: str) -> "App | Failed":
-    from perdure.sdk.runtime import guard
+    from perdure.sdk.runtime import guard, logs
     from perdure.sdk.serving.program import UnusableProgram, describe_failure, load_app
 
     guard.install()
+    os.environ.setdefault(logs.FAILURE_LINES_VARIABLE, _FAILURE_LOG_LINES)
     try:
         return load_app(program)
     except UnusableProgram as error:

@@ -13,6 +13,7 @@ from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol.output import Output
 from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.runtime.live_steps import Registry
+from perdure.sdk.runtime.logs import FAILURE_LINES_VARIABLE
 from perdure.sdk.runtime.payloads import payloads_for
 from perdure.sdk.runtime.slots import Slots
 from perdure.sdk.serialization.payloads import PayloadCodec
@@ -88,6 +89,10 @@ class App:
         self.verifier = RequestVerifier(identity_keys) if identity_keys else None
         self._asgi: AsgiAdapter | None = None
         self.context = copy_context()  # so that handlers don't inherit their callers' context
+        if log_lines := os.environ.get(FAILURE_LINES_VARIABLE):
+            from perdure.sdk.api import log_capture  # rarely needed
+
+            log_capture.configure(log_lines)
 
     @property
     def encodes_payloads(self) -> bool:
