@@ -20,6 +20,7 @@ _STATE_FIELDS = (
     "cancel_reason",
     "deployment",
     "attempt_count",
+    "step_attempts",
     "retry_count",
     "last_failure",
     "next_retry_at",
@@ -79,6 +80,8 @@ class Timeline(msgspec.Struct):
         changed = {
             name: document.get(name) for name in _STATE_FIELDS if _differs(name, before, document)
         }
+        if "attempt_count" in changed and "step_attempts" in document:
+            changed["step_attempts"] = document["step_attempts"]
         # The end is reported only after the last journal entry.
         if changed and "next_from" not in document:
             changes.append({"change": "state", "status": document.get("status"), **changed})

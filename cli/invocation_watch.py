@@ -9,6 +9,7 @@ import click
 
 from perdure.cli.admin_client import Document, path_to
 from perdure.cli.errors import AdminApiError
+from perdure.cli.invocation_attempts import describe_step_attempts
 from perdure.cli.invocation_text import (
     awaited_text,
     event_word,
@@ -219,7 +220,9 @@ def _facts(state: Document, timeline: Timeline) -> list[str]:
         facts.append("pausing")
     if state.get("is_cancelling"):
         facts.append(f"cancelling{_cancel_reason(state)}")
-    if state.get("attempt_count"):
+    if step_attempts := describe_step_attempts(state):
+        facts += step_attempts
+    elif state.get("attempt_count"):
         facts.append(f"attempt {state['attempt_count']}")
     if state.get("deployment"):
         facts.append(f"on {state['deployment']}")

@@ -7,6 +7,7 @@ import click
 
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.errors import AdminApiError
+from perdure.cli.invocation_attempts import ATTEMPT_FIELDS, fetch_attempts, show_attempts
 from perdure.cli.invocation_inspect import inspect
 from perdure.cli.invocation_retry import retry
 from perdure.cli.invocation_selection import (
@@ -195,6 +196,7 @@ def describe(context: CliContext, invocation_id: str, journal_limit: int) -> Non
         page = context.client.get(path, {"from": str(page["next_from"]), "limit": str(limit)})
         journal += rows_of(page, "journal")
     document = {**document, "journal": journal, **_why(context, path)}
+    document |= fetch_attempts(context, path)
     document.pop("next_from", None)
     if "next_from" in page:
         document["next_from"] = page["next_from"]
@@ -225,7 +227,7 @@ def _why(context: CliContext, path: str) -> Document:
 def _show(document: Document) -> None:
     why = document.get("why")
     sentence = cast(Document, why).get("sentence") if isinstance(why, dict) else None
-    hidden = ("journal", "events", "next_from", "reason", "why")
+    hidden = ("journal", "events", "next_from", "reason", "why", *ATTEMPT_FIELDS)
     journal = rows_of(document, "journal")
     completions = name_completions(journal)
     fields = {**document, "status": status_word(document)}
@@ -251,6 +253,7 @@ def _show(document: Document) -> None:
                 "WHY": lambda event: _event_cause(event, completions),
             },
         )
+    show_attempts(document)
 
 
 def _event_cause(event: Document, completions: dict[int, str]) -> object:
