@@ -7,6 +7,7 @@ import { capital, withoutIds } from "../lib/sentences.js";
 import { duration } from "../lib/times.js";
 import { Actions } from "../parts/actions.js";
 import { path, useData } from "../parts/api.js";
+import { CurrentFailure } from "../parts/attempts.js";
 import { Ago, At, Heading, Id, Missing, Status } from "../parts/basics.js";
 import { Callers } from "../parts/callers.js";
 import { Chain } from "../parts/chain.js";
@@ -51,6 +52,7 @@ export default function Invocation({ parts }) {
     </header>
     <${Awaited} why=${why.value} invocation=${found} onDone=${reload} />
     <${Chain} why=${why.value} id=${id} onDone=${reload} />
+    <${CurrentFailure} invocation=${found} times=${times} />
     <${Facts} of=${found} times=${times} />
     <${Streams} id=${id} isOver=${isOver} />
     <${Steps} key=${runKey(found)} invocation=${found} times=${times} canRestart=${isUnderway || why.value?.actions.includes("purge-journal")} />

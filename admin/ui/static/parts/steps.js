@@ -2,6 +2,7 @@
 // and a call shows the steps of the called invocation.
 
 import { computed, useEffect, useMemo, useState } from "../vendor/libraries.js";
+import { failureOf, historiesOf, interruptionsOf } from "../lib/failures.js";
 import { argumentText, takesArguments } from "../lib/inspection.js";
 import { visible } from "../lib/json-text.js";
 import { durationOf, folded, phasesOf, stepsOf } from "../lib/steps.js";
@@ -9,11 +10,10 @@ import { grouped } from "../lib/sizes.js";
 import { placeOf, seen, stretches } from "../lib/timeline.js";
 import { Actions } from "./actions.js";
 import { ApiError, path, useData } from "./api.js";
-import { Attempts } from "./attempts.js";
+import { Attempts, StepAttempts, StepCounts, StepMarks } from "./attempts.js";
 import { At, Id, Missing, Status, Target, Took } from "./basics.js";
 import { ChildRows, ChildState, Children, childOf } from "./children.js";
 import { Chunk } from "./chunk.js";
-import { Failure } from "./failure.js";
 import { html } from "./html.js";
 import { Icon } from "./icons.js";
 import { CallRow, Inspection, StepCode, UnrecordedRows, useInspector } from "./inspector.js";
@@ -36,7 +36,8 @@ const TIMES_MS = 10_000;
 /** @typedef {import("../lib/steps.js").Step} Step
  * @typedef {import("../lib/steps.js").Phase} Phase
  * @typedef {{ invocation: any, end: number, scale: import("../lib/timeline.js").Stretch[], view: import("../lib/timeline.js").View,
- *   phases: Phase[], within: string, open: string, canRestart: boolean, inspector: import("./inspector.js").Inspector }} Timeline
+ *   phases: Phase[], histories: import("../lib/failures.js").Histories, within: string,
+ *   open: string, canRestart: boolean, inspector: import("./inspector.js").Inspector }} Timeline
  *   `within`: the open steps of callers, as the address has them, such as "4.". `open`: the open row. */
 
 /** The key for `Steps`. A new run replaces the journal under the same id, so loaded entries must be dropped.
@@ -79,9 +80,11 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     () => phasesOf(times, invocation.events, all, invocation.status === "completed" ? null : end),
     [times, invocation, all, end],
   );
+  const histories = useMemo(() => historiesOf(times, journal), [times, journal]);
   const failedSteps = useMemo(() => new Set([
+    ...all.filter((step) => histories.steps.has(step.index) || interruptionsOf(step, histories).length).map(({ index }) => index),
     ...all.filter(({ failure }) => failure).map(({ index }) => index), ...phases.flatMap(({ step }) => step ?? []),
-  ]), [all, phases]);
+  ]), [all, phases, histories]);
   const wanted = text.trim().toLowerCase();
   // Chunks begin at fixed places of the journal, so they stay the same when older steps arrive.
   const [count, chunks] = useMemo(() => {
@@ -90,7 +93,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
       ({ kind, index, note, name, ordinal }) => (showsState || kind !== "state" || index === chosen) &&
         (!isOnlyFailed || failedSteps.has(index) || index === chosen) && (!wanted || `${note} ${name} ${ordinal ?? ""} ${argumentsOf(index)}`.toLowerCase().includes(wanted)),
     );
-    const steps = wanted || isOnlyFailed ? matching : folded(matching, chosen, (index) => Boolean(findings?.commands.get(index)?.has_changed));
+    const steps = wanted || isOnlyFailed ? matching : folded(matching, chosen, (index) => failedSteps.has(index) || Boolean(findings?.commands.get(index)?.has_changed));
     return [steps.length, Object.entries(Object.groupBy(steps, ({ index }) => Math.floor(index / CHUNK)))];
   }, [all, showsState, isOnlyFailed, failedSteps, wanted, chosen, findings]);
   const scale = useMemo(() => {
@@ -98,8 +101,8 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     return stretches([Date.parse(invocation.created_at), ...moments.filter((at) => at <= end), end], isToScale);
   }, [all, phases, end, isToScale]);
   const timeline = useMemo(
-    () => ({ invocation, end, scale, view, phases, within, open, canRestart, inspector }),
-    [invocation, end, scale, view, phases, within, open, canRestart, inspector],
+    () => ({ invocation, end, scale, view, phases, histories, within, open, canRestart, inspector }),
+    [invocation, end, scale, view, phases, histories, within, open, canRestart, inspector],
   );
   const first = journal[0]?.index ?? 0;
   useEffect(() => {
@@ -144,10 +147,10 @@ const toggle = ({ within, open }, row) => change({ step: open === row ? within.s
 
 /** @param {{ step: Step, timeline: Timeline }} props */
 function Row({ step, timeline }) {
-  const { invocation, scale, end, view, phases } = timeline;
+  const { invocation, scale, end, view, histories } = timeline;
   const isOpen = timeline.open === String(step.index);
   const isOver = invocation.status === "completed" || step.ended !== null;
-  const failing = !isOver && step.kind === "step" && invocation.last_failure;
+  const failing = !isOver && failureOf(step, histories, invocation);
   const bar = seen(view, placeOf(scale, step.began), placeOf(scale, step.ended ?? end));
   const tone = step.failure ? "bad" : failing ? "retry" : step.isWait || !isOver ? "wait" : "work";
   const began = new Date(step.began).toISOString();
@@ -157,22 +160,19 @@ function Row({ step, timeline }) {
       <td class="step-name">
         <button type="button" class="row-button" aria-expanded=${isOpen} onClick=${() => toggle(timeline, String(step.index))}>
           <${Icon} name=${step.failure || failing ? "failing" : step.icon} class=${step.failure || failing ? "bad" : ""} />
-          <span class="step-text">${step.note && html`<span class="muted">${step.note} </span>`}${step.name}<${Qualifiers} step=${step} /></span>
+          <span class="step-text">${step.note && html`<span class="muted">${step.note} </span>`}${step.name}<${Qualifiers} step=${step} /><${StepCounts} step=${step} timeline=${timeline} /></span>
         </button>
         <${ChildState} invocation=${invocation} step=${step} />
       </td>
       <td class="bars" aria-hidden="true">
         <span class="track">${bar && html`<span class=${`bar-${tone}${isOver ? "" : " growing"}`} style=${bar}></span>`}
-          ${phases.filter((each) => each.step === step.index).map(({ ended: at }) => {
-            const tick = seen(view, placeOf(scale, at), placeOf(scale, at));
-            return tick && html`<span class="tick" style=${tick}></span>`;
-          })}</span>
+          <${StepMarks} step=${step} timeline=${timeline} /></span>
       </td>
       <td class="end number"><${At} at=${began} /></td>
       <td class="end number">${hasDuration && (step.ended === null ? html`<${Took} from=${began} />` : durationOf(step))}</td>
     </tr>
     ${command && !isOpen && html`<${CallRow} command=${command} isFolded=${Boolean(step.count)} />`}
-    ${isOpen && html`<tr class="detail"><td colspan="4"><${Detail} step=${step} timeline=${timeline} failing=${failing} /></td></tr>`}`;
+    ${isOpen && html`<tr class="detail"><td colspan="4"><${Detail} step=${step} timeline=${timeline} /></td></tr>`}`;
 }
 
 /** What follows a step's name, to distinguish it from others. @param {{ step: Step }} props */
@@ -181,12 +181,11 @@ function Qualifiers({ step: { count, ordinal, isOnce } }) {
   return html`${text && html` <span class="muted ordinal">${text}</span>`}${isOnce && html` <span class="tag" title="Commits exactly once">once</span>`}`;
 }
 
-/** @param {{ step: Step, timeline: Timeline, failing: any }} props */
-function Detail({ step, timeline, failing }) {
+/** @param {{ step: Step, timeline: Timeline }} props */
+function Detail({ step, timeline }) {
   const { invocation, within } = timeline;
-  const failure = step.failure ?? failing;
   return html`<div class="step-detail">
-    ${failure && html`<${Failure} of=${failure} />`}
+    <${StepAttempts} step=${step} timeline=${timeline} />
     ${invocation.saved_at ? html`<${SavedValues} step=${step} journal=${invocation.journal} />` : html`
       ${takesArguments(step) && html`<${StepCode} index=${step.index} inspector=${timeline.inspector} />`}
       <${Entry} id=${invocation.id} index=${step.index} title=${inputOf(step)} />

@@ -12,7 +12,7 @@ import { now, zone } from "./settings.js";
 
 export const PHASES = new Map([
   ["turn", "queued"], ["work", "worked"], ["failed", "failed"],
-  ["waiting", "waited"], ["back_off", "backing off"], ["paused", "paused"],
+  ["waiting", "waited"], ["back_off", "backing off"], ["paused", "paused"], ["interrupted", "interrupted"],
 ]);
 const STEP = 1.5;
 const WHEEL = 0.002;
