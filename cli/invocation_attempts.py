@@ -44,7 +44,7 @@ def show_attempts(document: Document) -> None:
     if not (failure := cast(Document | None, document.get("current_failure"))):
         return
     attempt = rows_of(failure, "attempts")[-1]
-    subject = f"step {plain(failure['step'])}" if "step" in failure else "the handler"
+    subject = f"step {plain(failure['step'])}" if "step" in failure else "the invocation"
     click.echo(f"\nAttempt {attempt['number']} of {subject} failed:")
     _show_text(attempt.get("stacktrace") or attempt.get("message"))
     if "logs" in attempt:
@@ -63,7 +63,7 @@ def describe_step_attempts(state: Document) -> list[str]:
 
 
 def _rows(history: Document) -> list[list[object]]:
-    name, previous = history.get("step", "(handler)"), 0
+    name, previous = history.get("step", "(invocation)"), 0
     rows: list[list[object]] = []
     for attempt in rows_of(history, "attempts"):
         number = cast(int, attempt["number"])

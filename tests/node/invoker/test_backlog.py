@@ -83,8 +83,8 @@ def test_new_leader_fills_its_slots_over_several_iterations_of_the_loop(
     monkeypatch.setattr("perdure.node.invoker.invoker.SESSIONS_PER_ITERATION_MAX", 1)
     take_over, sessions_at_once = Invoker.take_over, []
 
-    def counting_take_over(invoker):
-        resumed = take_over(invoker)
+    def counting_take_over(invoker, *args):
+        resumed = take_over(invoker, *args)
         sessions_at_once.append(len(invoker.sessions()))
         return resumed
 
