@@ -117,10 +117,7 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
             case ReportSteps():
                 journal.steps = effect.steps
             case BindHost():
-                journal.host = journal.host or effect.host
-                update_queue(
-                    context, command.id, Invoked(row.spec, journal.progress(), row.session)
-                )
+                _bind_host(context, command.id, row, journal, effect.host)
             case SetLabels():
                 labels = merge_labels(row.spec.labels, effect.changes)
                 spec = relabel(context.store, command.id, row.spec, labels)
@@ -141,6 +138,13 @@ def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale |
     running = Invoked(row.spec, journal.progress(), row.session, row.is_pausing)
     context.store.invocations.put(command.id, running)
     return Recorded(tuple(indices), tuple(completions), journal.length, True)
+
+
+def _bind_host(
+    context: ApplyContext, target: InvocationId, row: Invoked, journal: JournalWriter, host: str
+) -> None:
+    journal.host = journal.host or host
+    update_queue(context, target, Invoked(row.spec, journal.progress(), row.session))
 
 
 def _may_pin(context: ApplyContext, journal: JournalWriter, pin: Pin) -> bool:

@@ -365,7 +365,8 @@ class Invocation:
         is_open = not self.is_over or steps.are_stopping
         if start is None or not is_open or not self.runs_steps:
             return
-        self._add_attempts()
+        if steps.live is not None and steps.live.unreported:
+            self._add_attempts()
         now_ms, counts = self.clock.now_ms(), tuple(steps.failed_attempts.values())
         if start.step_report is not None:
             report = make_report(steps.live, steps.progress, counts, now_ms, is_failing)
@@ -859,7 +860,8 @@ class Invocation:
     def _suspend(self) -> None:
         condition = self._find_condition()
         payload = encode_suspension(condition, self.journal.version)
-        self._add_attempts()
+        if self.steps.live is not None and self.steps.live.unreported:
+            self._add_attempts()
         self.journal.end(MessageType.SUSPENSION, payload)
         self._unwind()
 

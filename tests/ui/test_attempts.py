@@ -8,6 +8,7 @@ import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
+from datetime import datetime
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
@@ -144,14 +145,13 @@ def test_crashes_break_the_bar_and_count_as_attempts(
     def wait_for_step(is_expected: Callable[[int], bool]) -> int:
         """Waits until a worker has run the step for so long that the log shows it."""
 
-        def find_pid(invocation: Any) -> int:
-            return invocation.get("running_step", {}).get("worker", {}).get("pid", 0)
+        def is_logged(invocation: Any) -> bool:
+            step = invocation.get("running_step", {})
+            if "worker" not in step or not is_expected(step["worker"].get("pid")):
+                return False
+            return time.time() - datetime.fromisoformat(step["started_at"]).timestamp() > 1.5
 
-        pid = find_pid(
-            invoices.wait_until(id, lambda it: (pid := find_pid(it)) and is_expected(pid))
-        )
-        time.sleep(1.2)
-        return pid
+        return int(invoices.wait_until(id, is_logged)["running_step"]["worker"]["pid"])
 
     first = wait_for_step(bool)
     os.kill(first, signal.SIGKILL)  # its supervisor replaces it

@@ -1,0 +1,12 @@
+"""The attempts of steps on the command line."""
+
+from perdure.cli.invocation_timeline import Timeline
+from perdure.cli.invocation_watch import describe
+
+
+def test_watch_shows_the_attempt_of_the_step_rather_than_the_invocation() -> None:
+    timeline = Timeline()
+    state = {"status": "running", "step_attempts": [{"step": "charge", "failed": 6}]}
+    for count in (1, 2):
+        (change,) = timeline.update({**state, "attempt_count": count})
+        assert describe(change) == "is running attempt 7 of charge"
