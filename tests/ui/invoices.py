@@ -20,7 +20,7 @@ class Reversing:
         return content[::-1]
 
     def decode(self, content: bytes) -> bytes:
-        return content[::-1] if content.startswith(b"}") else content
+        return content if content.startswith(b'"') else content[::-1]  # inputs are plain JSON
 
 
 def read_total(invoice: dict[str, str]) -> str:
