@@ -6,6 +6,7 @@ from typing import cast
 from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.output import plain
 from perdure.core.durations import format_duration
+from perdure.core.limits import RUN_HOLD_MS
 from perdure.core.status_words import STATUS_WORDS
 
 # A gather may wait for thousands of results.
@@ -33,8 +34,10 @@ def event_word(event: Document) -> str:
     return _EVENT_WORDS.get(kind, kind.replace("_", " "))
 
 
-def step_duration(milliseconds: int) -> str:
-    """Formats how long a step took. Journals record whole milliseconds."""
+def entry_duration(entry: Document, milliseconds: int) -> str:
+    """Formats the time since a journal entry. For a short step, only an upper bound is known."""
+    if entry["type"] == "Run" and milliseconds < RUN_HOLD_MS:
+        return f"≤{format_duration(milliseconds + RUN_HOLD_MS)}"
     return format_duration(milliseconds) if milliseconds > 0 else "<1ms"
 
 

@@ -12,11 +12,11 @@ from perdure.cli.errors import AdminApiError
 from perdure.cli.invocation_attempts import describe_step_attempts
 from perdure.cli.invocation_text import (
     awaited_text,
+    entry_duration,
     event_word,
     field_text,
     name_completions,
     status_word,
-    step_duration,
 )
 from perdure.cli.invocation_timeline import Step, Timeline, time_ms
 from perdure.cli.options import CliContext, admin_options, identifier
@@ -181,9 +181,9 @@ def _steps(steps: list[Step], now_ms: int) -> "Table":
         else:
             mark, style = _MARKS[step.is_waiting], "yellow" if step.is_waiting else "green"
         if step.is_waiting:
-            took = step_duration(_since(str(entry["appended_at"]), now_ms))
+            took = entry_duration(entry, _since(str(entry["appended_at"]), now_ms))
         else:
-            took = step_duration(step.took_ms) if step.took_ms is not None else ""
+            took = entry_duration(entry, step.took_ms) if step.took_ms is not None else ""
         what = " ".join(text for text in (_details(entry), _failure(step.failure)) if text)
         table.add_row(
             Text(mark, style=style),

@@ -521,6 +521,9 @@ STEP_GRACE_MS = 30_000
 # would unblock it. Steps can set their own `stop_grace`, up to the maximum.
 STOP_GRACE_MS = 30_000
 STOP_GRACE_MS_MAX = 600_000
+# A command that starts a step waits this long for the next command, to share its log record. The
+# journal can therefore understate a step's duration by this much.
+RUN_HOLD_MS = 50
 # A step's owner is written to the log once the step has run this long, so short steps cost nothing.
 STEP_LASTING_MS = 1_000
 # After this many failures, hooks and metrics report an invocation. Most errors clear up sooner.

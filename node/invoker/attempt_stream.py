@@ -23,6 +23,7 @@ from perdure.core.limits import (
     EFFECTS_PER_RECORD_MAX,
     KIB,
     POOL_HOLD_MS_MAX,
+    RUN_HOLD_MS,
 )
 from perdure.engine.commands.actions import Outcome, Recorded, Stale
 from perdure.engine.commands.apply_version import (
@@ -58,8 +59,6 @@ if TYPE_CHECKING:  # most nodes trace nothing
 
 # After the last frame of an attempt, further output of the service is discarded for this long.
 DRAIN_MS = 5_000
-# A command that starts a step waits this long for the next command, to share its log record.
-RUN_HOLD_MS = 50
 # Journal entries are sent in chunks of about this size, one HTTP/2 frame.
 ENTRY_CHUNK_BYTES = 16 * KIB
 # An object key is also sent in a header, for proxies that route by it. Longer ones are only in the

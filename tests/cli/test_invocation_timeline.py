@@ -139,11 +139,11 @@ def test_long_failure_leaves_room_for_steps() -> None:
     assert len(text.splitlines()) <= 10
 
 
-def test_short_step_takes_less_than_a_millisecond() -> None:
+def test_step_that_is_recorded_with_its_result_shows_an_upper_bound() -> None:
     timeline = Timeline()
     done = entry(1, "RunCompletion", completion_ids=[1], appended_at=AT.format(0))
     timeline.update(look("running", entry(0, "Run", completion_ids=[1]), done))
-    assert "<1ms" in screen(timeline)
+    assert "≤50ms" in screen(timeline)
 
 
 def test_screen_shows_latest_steps() -> None:

@@ -11,10 +11,10 @@ from tests.engine.engine_harness import FIRST_MS
 from tests.golden import frame_text
 from tests.golden.playbook import Playbook
 
-from perdure.core.limits import EFFECTS_PER_RECORD_MAX, STEPS_END_MS
+from perdure.core.limits import EFFECTS_PER_RECORD_MAX, RUN_HOLD_MS, STEPS_END_MS
 from perdure.engine.commands.commands import Kill
 from perdure.engine.tables.futures import Combinator, Future
-from perdure.node.invoker.attempt_stream import ENTRY_CHUNK_BYTES, KEY_HEADER_BYTES_MAX, RUN_HOLD_MS
+from perdure.node.invoker.attempt_stream import ENTRY_CHUNK_BYTES, KEY_HEADER_BYTES_MAX
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.invoker.effect_batches import HELD_EFFECTS_MAX
 from perdure.node.registry.catalogue import Defaults

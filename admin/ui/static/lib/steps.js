@@ -28,7 +28,7 @@ const WAITS = new Set(["sleep", "call", "promise"]);
 // Shorter runs of equal steps are easier to read row by row.
 const FOLDED_MIN = 11;
 // A node delays the entry that starts a step by up to this long, to record it together with the result.
-const RUN_HOLD_MS = 50; // as in node/invoker/attempt_stream.py
+const RUN_HOLD_MS = 50; // as in core/limits.py
 
 /** @param {any} entry */
 function describe(entry) {
