@@ -1,5 +1,6 @@
 // Sentences of the server, with times in the chosen zone and links instead of ids.
 
+import { TOKEN } from "../lib/failures.js";
 import { pieces } from "../lib/sentences.js";
 import { At } from "./basics.js";
 import { html } from "./html.js";
@@ -16,7 +17,7 @@ export function Headline({ text, names }) {
 /** @param {{ text: string, names?: Record<string, string>, isShort?: boolean }} props
  * `names`: texts to show for ids. `isShort`: without links. */
 export function Sentence({ text, names = {}, isShort = false }) {
-  return pieces(text).map((piece) => {
+  return pieces(text.replace(TOKEN, "[encrypted $1]")).map((piece) => {
     if (piece.kind === "time") return html`<${At} at=${piece.text} />`;
     if (piece.kind === "text") return piece.text;
     const name = names[piece.text] ?? `${piece.text.slice(0, 10)}…`;
