@@ -122,7 +122,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         return (
             (self.statuses is None or invocation.status in self.statuses)
             and (self.outcomes is None or outcome_shown(invocation) in self.outcomes)
-            and (self.deployment is None or invocation.deployment == self.deployment)
+            and (self.deployment is None or self.deployment == _deployment_of(invocation))
             and (self.error is None or _contains(_error_text(invocation), self.error))
             and (
                 self.caller is None or invocation.invoked_by_id == format_invocation_id(self.caller)
@@ -197,6 +197,11 @@ def _contains(message: str, needle: str) -> bool:
     if needle in message.lower():
         return True
     return "#" in needle and needle in mask_numbers(" ".join(message.split())).lower()
+
+
+def _deployment_of(invocation: Invocation) -> str | None:
+    """Returns the pinned deployment, or else that of the last attempt, as the totals count it."""
+    return invocation.deployment or invocation.last_attempt_deployment or None
 
 
 def _completed_at_ms(invocation: Invocation) -> int | None:
@@ -302,7 +307,10 @@ HANDLER = parameters.text("handler", "The handler name.")
 KEY = parameters.text("key", "The object or workflow key.")
 NOT_SERVICE = _names("not_service", "Services to exclude, separated by commas.")
 NOT_HANDLER = _names("not_handler", "Handlers to exclude, separated by commas.")
-DEPLOYMENT = parameters.text("deployment", "The deployment that an invocation is pinned to.")
+DEPLOYMENT = parameters.text(
+    "deployment",
+    "The deployment that an invocation is pinned to, or else that its last attempt ran on.",
+)
 ERROR = parameters.text("error", "Text to find in the last failure's message, ignoring case.")
 CREATED_AFTER = parameters.time("created_after", "Created at this time or later.")
 CREATED_BEFORE = parameters.time("created_before", "Created before this time.")

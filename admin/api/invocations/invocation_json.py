@@ -120,6 +120,7 @@ class Invocation(msgspec.Struct, kw_only=True):
     journal_length: Given[Count] = UNSET
     command_count: Given[Count] = UNSET
     deployment: Given[str] = UNSET
+    last_attempt_deployment: Given[str] = UNSET
     protocol_version: Given[Count] = UNSET
     retry_count: Given[Count] = UNSET
     failures_in_a_row: Given[Count] = UNSET
@@ -199,7 +200,6 @@ class InvocationDetail(Invocation, kw_only=True):
     attempt_count: Given[Count] = UNSET
     failures_since_last_command: Given[Count] = UNSET
     last_attempt_at: Given[Time] = UNSET
-    last_attempt_deployment: Given[str] = UNSET
     last_attempt_server: Given[str] = UNSET
     running_step: Given[RunningStep] = UNSET
     step_progress: Given[list[ReportedProgress]] = UNSET
@@ -354,6 +354,8 @@ def _add_progress(invocation: Invocation, progress: invocations.Progress) -> Non
 def _add_session(invocation: Invocation, session: SessionStatistics) -> None:
     invocation.retry_count = session.retries
     invocation.failures_in_a_row = session.failures_since_command
+    if invocation.deployment is UNSET:  # not pinned yet, but the deployment filter must find it
+        invocation.last_attempt_deployment = given(session.deployment_id)
     if session.failure is not None:
         invocation.last_failure = failure_json(session.failure)
     if session.is_backing_off:

@@ -191,6 +191,15 @@ def test_journal_pages(
     assert found == whole
 
 
+def test_deployment_filter_finds_a_failure_before_the_first_step(server: RunningNode) -> None:
+    target = server.send("/Probe/trip/send")
+    shown = server.wait_status(target, "backing-off")
+    assert "deployment" not in shown
+    query = f"status=backing-off&deployment={shown['last_attempt_deployment']}"
+    assert target in server.admin("GET", f"/perdure/invocations?{query}").body.decode()
+    assert server.admin("PATCH", f"/invocations/{target}/kill").status == 200
+
+
 def test_failing_invocation_shows_error_and_next_retry(server: RunningNode) -> None:
     target = server.send("/Probe/trip/send")
     shown = server.wait_status(target, "backing-off")
