@@ -127,6 +127,8 @@ def test_failed_step_shows_its_line_attempts_worker_and_logs(
     page.get_by_role("button", name="14 failed attempts").click()
     attempts = page.get_by_role("list", name="Attempts")
     attempts.get_by_text("4 more attempts aren't shown").wait_for()
+    assert page.locator(".trace-culprit").count() == 1  # only at the top of the page
+    attempts.get_by_role("button", name="Attempt 1 failed").click()
     attempts.locator(".trace-culprit").wait_for()
     look(page, "failed-step")
 

@@ -31,6 +31,10 @@ def test_rows_show_their_children_without_being_expanded(
     requests = [url for url in page.evaluate("asked") if "/children?" in url]
     assert requests[-1].count(",") == states.count() - 1 == 6
     page.screenshot(path=PICTURES / "children-rows.png")
+    page.get_by_label("Failures only").check()
+    page.get_by_role("button", name="Rows/index").wait_for(state="detached")
+    assert states.count() == 4 and states.filter(has_text="KeyError").count() == 1
+    page.get_by_label("Failures only").uncheck()
     page.get_by_role("button", name="Rows/index").click()
     page.get_by_role("region", name="Steps of Rows/index").wait_for()
 
@@ -40,11 +44,13 @@ def test_fan_out_is_counted_with_failures_first(visitor: Visitor, running: Runni
     for width, theme in ((1280, "dark"), (390, "light")):
         page = visitor.open(path, width, theme)
         children = page.get_by_role("region", name="Children")
-        for text in ("Show 6 more", "KeyError", "[encoded TerminalError"):
+        for text in ("Show 6 more", "KeyError", "[encrypted TerminalError]"):
             children.get_by_text(text).wait_for()
         assert children.locator(".counts li").first.inner_text().split() == ["failed", "11"]
         assert page.evaluate("document.documentElement.scrollWidth") <= width
         page.screenshot(path=PICTURES / f"children-{theme}.png")
+    children.get_by_role("button", name="entry").first.click()
+    page.get_by_role("region", name="Steps of Rows/row").wait_for()
     children.get_by_role("button", name="Show 6 more").click()
     children.get_by_role("listitem").filter(has_text="row 72").get_by_role("link").click()
     page.get_by_role("heading", level=1).filter(has_text="row 72 has no price").wait_for()

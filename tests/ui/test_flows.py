@@ -23,7 +23,7 @@ def test_stranger_finds_why_an_order_is_stuck_and_resumes_it(
     page.get_by_role("combobox", name="Search").fill(str(order))
     page.get_by_role("option", name=f"Checkout/{order}/run").click()
     chain = page.get_by_role("region", name="Waiting for", exact=True)
-    chain.get_by_text("connection refused").first.wait_for()
+    page.get_by_role("heading", level=1).filter(has_text="connection refused").wait_for()
 
     def repair_first(route):
         # Any earlier, a scheduled retry could complete the payment before the click.

@@ -2,6 +2,7 @@
 
 import { useState } from "../vendor/libraries.js";
 import { actionsFor, canInterrupt } from "../lib/actions.js";
+import { visible } from "../lib/json-text.js";
 import { statusOf } from "../lib/statuses.js";
 import { capital, withoutIds } from "../lib/sentences.js";
 import { duration } from "../lib/times.js";
@@ -95,6 +96,11 @@ export function Verdict({ of, why }) {
     return html`<${Headline} text=${`${capital(statusOf(of))} after ${took}${failure}`} />`;
   }
   const names = Object.fromEntries((why?.chain ?? []).map((/** @type {any} */ link) => [link.id, link.target]));
+  if (of.reason.code === "code_changed" && of.status === "backing-off" && of.last_failure?.message) {
+    // The server's sentence flattens the message, which compares the two calls on separate lines.
+    const message = of.last_failure.message.split("\n").map(visible).join("\n");
+    return html`<span class="mismatch"><${Headline} text=${`The code is incompatible with the journal: ${message}`} names=${names} /></span>`;
+  }
   const sentence = capital((why ?? of.reason).sentence);
   return html`<${Headline} text=${withoutIds(sentence)} names=${names} />`;
 }
@@ -146,7 +152,7 @@ function Facts({ of, times }) {
     ["Deployment", of.deployment && html`<${Deployment} id=${of.deployment} />`],
     ["Moved to new code", of.moved && html`<${Move} of=${of.moved} />`],
     ["Idempotency key", of.idempotency_key && html`<code>${of.idempotency_key}</code>`],
-    ["Server", of.last_attempt_server],
+    ["SDK", of.last_attempt_server],
     ["Retained until", of.expires_at && html`<${At} at=${of.expires_at} />`],
   ];
   return html`<aside class="facts across" aria-label="Details">

@@ -64,7 +64,7 @@ export function Attempts({ timeline, toggle }) {
       <td class="end number"></td>
     </tr>
     ${isOpen && html`<tr class="detail"><td colspan="4"><div class="step-detail">
-      ${history && html`<${AttemptList} attempts=${history.attempts} />`}
+      ${history && html`<${AttemptList} attempts=${history.attempts} isCollapsed=${timeline.explained === 0} />`}
       <ol class="phases">${phases.map(({ kind, began, ended, failure }, index) => html`<li>
         <${At} at=${new Date(began).toISOString()} /><span class=${`phase-mark phase-${kind}`}></span>
         <span>${PHASES.get(kind)}${ended > began && html` <span class="muted">${duration(ended - began)}</span>`}${failure && (phases.findLast((each, place) => place < index && each.failure)?.failure === failure
@@ -101,7 +101,7 @@ export function StepMarks({ step, timeline: { histories, phases, scale, view } }
 }
 
 /** A step's attempts, or just its failure if they weren't recorded. @param {{ step: Step, timeline: Timeline }} props */
-export function StepAttempts({ step, timeline: { invocation, histories } }) {
+export function StepAttempts({ step, timeline: { invocation, histories, explained } }) {
   const listed = histories.steps.get(step.index);
   const history = useHistory(invocation, listed?.completion_id) ?? listed;
   const isUnfinished = step.ended === null && invocation.status !== "completed";
@@ -110,14 +110,14 @@ export function StepAttempts({ step, timeline: { invocation, histories } }) {
     .sort((a, b) => Date.parse(a.ended_at) - Date.parse(b.ended_at));
   const hasTrace = history?.attempts.at(-1).stacktrace;
   return html`${failure && html`<${Failure} of=${hasTrace ? { ...failure, stacktrace: "" } : failure} />`}
-    ${attempts.length > 0 && html`<${AttemptList} attempts=${attempts} />`}`;
+    ${attempts.length > 0 && html`<${AttemptList} attempts=${attempts} isCollapsed=${Boolean(listed) && listed.completion_id === explained} />`}`;
 }
 
 /** Shows attempts newest first, with the latest failure open. An interruption within a step has no number.
- * @param {{ attempts: any[] }} props */
-function AttemptList({ attempts }) {
+ * @param {{ attempts: any[], isCollapsed: boolean }} props  `isCollapsed`: the page already shows that failure. */
+function AttemptList({ attempts, isCollapsed }) {
   const [chosen, choose] = useState(/** @type {number | null} */ (null));
-  const open = chosen ?? attempts.findLast(({ outcome }) => outcome === "failed")?.number;
+  const open = chosen ?? (isCollapsed ? 0 : attempts.findLast(({ outcome }) => outcome === "failed")?.number);
   const { texts: messages } = useTexts(attempts.map(({ message }) => message ?? ""));
   return html`<ol class="attempts" aria-label="Attempts">${attempts.map((attempt, index) => {
     const { number, outcome, started_at: started, ended_at: ended } = attempt;

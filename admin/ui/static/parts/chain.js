@@ -33,6 +33,8 @@ export function Chain({ why, id, onDone }) {
   if (links.length < 2) return searching;
   const circle = new Set(why.circle ?? []);
   const names = Object.fromEntries(links.map((/** @type {any} */ link) => [link.id, link.target ?? link.id]));
+  // The page's heading already quotes the error at the end of the chain.
+  const isQuoted = (/** @type {any} */ { status, reason }) => status !== "completed" && reason.error && why.sentence.endsWith(reason.sentence);
   return html`<section class=${circle.size ? "chain deadlock" : "chain"} aria-labelledby="chain-title">
     <h2 id="chain-title">${
       circle.size ? `Deadlock: ${(why.objects ?? []).join(", ")}` : links[0].status === "completed" ? "Caused by" : "Waiting for"
@@ -44,7 +46,7 @@ export function Chain({ why, id, onDone }) {
           ${link.status ? html`<${Status} of=${withOutcome(link)} />` : html`<${Icon} name="ready" />`}
           ${link.id === id ? html`<strong>${link.target}</strong>` : html`<a href=${`invocations/${link.id}`}>${link.target ?? link.id}</a>`}
         </span>
-        <span class="why">${link.reason ? html`<${Sentence} text=${withoutIds(link.reason.sentence)} names=${names} />` : link.unknown}</span>
+        <span class="why">${link.reason ? !isQuoted(link) && html`<${Sentence} text=${withoutIds(link.reason.sentence)} names=${names} />` : link.unknown}</span>
         ${link.id !== id && html`<${Actions} id=${link.id} names=${remedies(link, circle, links)} onDone=${onDone} isSmall=${true} />`}
       </li>`)}
     </ol>

@@ -1,13 +1,14 @@
 // The children of an invocation: their counts by status, and the state of each call in its row.
 
-import { signal, useEffect, useState } from "../vendor/libraries.js";
+import { computed, signal, useEffect, useMemo, useState } from "../vendor/libraries.js";
+import { TOKEN } from "../lib/failures.js";
 import { visible } from "../lib/json-text.js";
 import { withoutIds } from "../lib/sentences.js";
 import { grouped } from "../lib/sizes.js";
 import { path, useData } from "./api.js";
 import { Ago, Status, Trouble } from "./basics.js";
 import { html } from "./html.js";
-import { address } from "./place.js";
+import { address, change } from "./place.js";
 import { Sentence } from "./sentence.js";
 
 const POLL_MS = 2000;
@@ -18,20 +19,25 @@ const ENTRIES_MAX = 200; // as in admin/api/invocations/children.py
 const COUNTED_MIN = 10;
 const EXAMPLES = 3;
 const QUIET_REASONS = ["succeeded", "cancelled", "killed", "working"];
+const TROUBLED = ["backing-off", "paused", "failed"];
 
 /** The call rows of one invocation that are near the screen, and what is known about them.
  * @typedef {{ shown: Set<number>, timer: number, entries: import("../vendor/libraries.js").Signal<string>,
- *   children: import("../vendor/libraries.js").Signal<Map<number, any>> }} Rows */
+ *   children: import("../vendor/libraries.js").Signal<Map<number, any>>,
+ *   problems: import("../vendor/libraries.js").Signal<any[]> }} Rows  `problems`: as the counts report them. */
 
 /** @type {Map<string, Rows>} */
 const rowsByRun = new Map();
+
+/** An error for display, with only the label of an encrypted one. @param {string} error */
+const errorText = (error) => visible(error.replace(TOKEN, "[encrypted $1]"));
 
 /** @param {any} invocation */
 const keyOf = ({ id, run_number: run }) => `${id} ${run ?? 1}`;
 
 /** @param {any} invocation @returns {Rows} */
 function rowsOf(invocation) {
-  const rows = rowsByRun.get(keyOf(invocation)) ?? { shown: new Set(), timer: 0, entries: signal(""), children: signal(new Map()) };
+  const rows = rowsByRun.get(keyOf(invocation)) ?? { shown: new Set(), timer: 0, entries: signal(""), children: signal(new Map()), problems: signal([]) };
   rowsByRun.set(keyOf(invocation), rows);
   return rows;
 }
@@ -49,6 +55,18 @@ export const withOutcome = ({ status = "unknown", reason }) => ({ status: status
 /** The id of the invocation that a step has started or joined, if it is known.
  * @param {any} invocation @param {import("../lib/steps.js").Step} step @returns {string | undefined} */
 export const childOf = (invocation, step) => step.child ?? rowsOf(invocation).children.value.get(step.index)?.id;
+
+/** The journal indexes of the calls whose children are known to be failing, paused or failed.
+ * @param {any} invocation @returns {number[]} */
+export function useTroubledCalls(invocation) {
+  const { children, problems } = rowsOf(invocation);
+  // As a string, so that a poll without news doesn't redraw the table.
+  const indexes = useMemo(() => computed(() => JSON.stringify([
+    ...[...children.value].filter(([, child]) => TROUBLED.includes(withOutcome(child).status)).map(([index]) => index),
+    ...problems.value.flatMap(({ examples }) => examples.map((/** @type {any} */ { index }) => index)),
+  ])), [children]).value;
+  return useMemo(() => JSON.parse(indexes), [indexes]);
+}
 
 /** Loads the children of all rows that `ChildState` shows, with one request. @param {{ invocation: any }} props */
 export function ChildRows({ invocation }) {
@@ -70,7 +88,7 @@ export function ChildRows({ invocation }) {
   return null;
 }
 
-/** The status and error of the invocation that a step calls. @param {{ invocation: any, step: import("../lib/steps.js").Step }} props */
+/** A row with the status and error of the invocation that a step calls. @param {{ invocation: any, step: import("../lib/steps.js").Step }} props */
 export function ChildState({ invocation, step }) {
   const isCall = step.kind === "call" || step.kind === "send";
   return isCall && html`<${CallState} rows=${rowsOf(invocation)} step=${step} />`;
@@ -92,11 +110,11 @@ function CallState({ rows, step }) {
   const { reason, unknown } = child;
   const status = html`<${Status} of=${withOutcome(child)} />`;
   const text = unknown ?? (QUIET_REASONS.includes(reason?.code) ? "" : reason?.short ?? "");
-  const error = reason?.error && visible(reason.error);
-  return html`<div class="child-state" title=${error || text}>
+  const error = reason?.error && errorText(reason.error);
+  return html`<tr class="call-row"><td colspan="4"><div class="child-state" title=${error || text}>
     ${child.id && child.is_retained !== false ? html`<a href=${address(["invocations", child.id])}>${status}</a>` : status}
     ${(error || text) && html`<span class="muted"> · </span>`}${error || html`<span class="muted"><${Sentence} text=${visible(withoutIds(text))} isShort=${true} /></span>`}
-  </div>`;
+  </div></td></tr>`;
 }
 
 /** What the caller's own journal says about a call that has returned. @param {import("../lib/steps.js").Step} step */
@@ -106,8 +124,9 @@ function resultOf({ note, completion, failure }) {
 }
 
 /** The counts of a fan-out, and the children that need attention.
- * @param {{ invocation: any, isCut: boolean }} props  `isCut`: the page lacks some of the journal. */
-export function Children({ invocation, isCut }) {
+ * @param {{ invocation: any, isCut: boolean, within: string }} props
+ *   `isCut`: the page lacks some of the journal. `within`: as in a timeline. */
+export function Children({ invocation, isCut, within }) {
   const [every, setEvery] = useState(COUNTING_POLL_MS);
   const mayHaveMany = !invocation.saved_at && invocation.command_count > COUNTED_MIN;
   const { value, error } = useData(mayHaveMany ? path`perdure/invocations/${invocation.id}/children/counts` : null, { every });
@@ -116,6 +135,7 @@ export function Children({ invocation, isCut }) {
     const isSettled = isOver && value?.counts.every((/** @type {any} */ each) => [...QUIET_REASONS, "failed"].includes(each.status));
     if (value || error) setEvery(value?.is_partial ? COUNTING_POLL_MS : isSettled ? 0 : POLL_MS);
   }, [value, error, isOver]);
+  useEffect(() => void (rowsOf(invocation).problems.value = value?.problems ?? []), [value]);
   if (!value || value.total < (isCut ? 1 : COUNTED_MIN)) return null;
   const isStale = Date.now() - Date.parse(value.counted_at) > STALE_MS;
   return html`<section class="children" aria-label="Children">
@@ -125,25 +145,25 @@ export function Children({ invocation, isCut }) {
     </header>
     ${error && html`<${Trouble} error=${error} />`}
     <ul class="counts">${value.counts.map((/** @type {any} */ each) => html`<li><${Status} of=${each} /> <span class="number">${grouped(each.count)}</span></li>`)}</ul>
-    ${value.problems.map((/** @type {any} */ each) => html`<${Problem} key=${each.examples[0].index} of=${each} />`)}
+    ${value.problems.map((/** @type {any} */ each) => html`<${Problem} key=${each.examples[0].index} of=${each} within=${within} />`)}
   </section>`;
 }
 
-/** Children with the same error. @param {{ of: any }} props */
-function Problem({ of }) {
+/** Children with the same error. @param {{ of: any, within: string }} props */
+function Problem({ of, within }) {
   const [showsAll, setShowsAll] = useState(false);
   const examples = showsAll ? of.examples : of.examples.slice(0, EXAMPLES);
   const { error } = examples[0];
   const differ = of.is_mixed || of.examples.some((/** @type {any} */ each) => each.error !== error);
   const rest = of.count - examples.length;
   return html`<div class="child-problem">
-    <p><${Status} of=${of} /><span class="number">× ${grouped(of.count)}</span><strong>${of.is_mixed ? "Other errors" : visible(error)}</strong>${differ && !of.is_mixed && html`<span class="muted">and similar</span>`}</p>
+    <p><${Status} of=${of} /><span class="number">× ${grouped(of.count)}</span><strong>${of.is_mixed ? "Other errors" : errorText(error)}</strong>${differ && !of.is_mixed && html`<span class="muted">and similar</span>`}</p>
     <ul>${examples.map((/** @type {any} */ each) => html`<li key=${each.index}>
       ${each.id && each.is_retained !== false
         ? html`<a href=${address(["invocations", each.id])}>${visible(each.target)}</a>`
         : html`<span>${visible(each.target)} <span class="muted">(no longer retained)</span></span>`}
-      <span class="muted">entry ${each.index}</span>
-      ${differ && html`<span>${visible(each.error)}</span>`}
+      <button type="button" class="link" title="Open this call in the timeline" onClick=${() => change({ step: within + each.index }, { replace: true })}>entry ${each.index}</button>
+      ${differ && html`<span>${errorText(each.error)}</span>`}
     </li>`)}</ul>
     ${rest > 0 && html`<p>${showsAll
       ? html`<span class="muted">and ${grouped(rest)} more</span>`

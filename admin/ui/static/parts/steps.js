@@ -12,7 +12,7 @@ import { Actions } from "./actions.js";
 import { ApiError, path, useData } from "./api.js";
 import { Attempts, StepAttempts, StepCounts, StepMarks } from "./attempts.js";
 import { At, Id, Missing, Status, Target, Took } from "./basics.js";
-import { ChildRows, ChildState, Children, childOf } from "./children.js";
+import { ChildRows, ChildState, Children, childOf, useTroubledCalls } from "./children.js";
 import { Chunk } from "./chunk.js";
 import { html } from "./html.js";
 import { Icon } from "./icons.js";
@@ -37,8 +37,9 @@ const TIMES_MS = 10_000;
  * @typedef {import("../lib/steps.js").Phase} Phase
  * @typedef {{ invocation: any, end: number, scale: import("../lib/timeline.js").Stretch[], view: import("../lib/timeline.js").View,
  *   phases: Phase[], histories: import("../lib/failures.js").Histories, within: string,
- *   open: string, canRestart: boolean, inspector: import("./inspector.js").Inspector }} Timeline
- *   `within`: the open steps of callers, as the address has them, such as "4.". `open`: the open row. */
+ *   troubled: number[], explained?: number, open: string, canRestart: boolean, inspector: import("./inspector.js").Inspector }} Timeline
+ *   `within`: the open steps of callers, as the address has them, such as "4.". `open`: the open row.
+ *   `troubled`: calls whose children are failing. `explained`: the completion id of the failure at the top of the page. */
 
 /** The key for `Steps`. A new run replaces the journal under the same id, so loaded entries must be dropped.
  * @param {any} invocation */
@@ -81,10 +82,13 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     [times, invocation, all, end],
   );
   const histories = useMemo(() => historiesOf(times, journal), [times, journal]);
+  const troubled = useTroubledCalls(invocation);
+  const explained = within ? undefined : times?.failing_completion_id;
   const failedSteps = useMemo(() => new Set([
+    ...troubled,
     ...all.filter((step) => histories.steps.has(step.index) || interruptionsOf(step, histories).length).map(({ index }) => index),
     ...all.filter(({ failure }) => failure).map(({ index }) => index), ...phases.flatMap(({ step }) => step ?? []),
-  ]), [all, phases, histories]);
+  ]), [all, phases, histories, troubled]);
   const wanted = text.trim().toLowerCase();
   // Chunks begin at fixed places of the journal, so they stay the same when older steps arrive.
   const [count, chunks] = useMemo(() => {
@@ -101,18 +105,19 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     return stretches([Date.parse(invocation.created_at), ...moments.filter((at) => at <= end), end], isToScale);
   }, [all, phases, end, isToScale]);
   const timeline = useMemo(
-    () => ({ invocation, end, scale, view, phases, histories, within, open, canRestart, inspector }),
-    [invocation, end, scale, view, phases, histories, within, open, canRestart, inspector],
+    () => ({ invocation, end, scale, view, phases, histories, troubled, explained, within, open, canRestart, inspector }),
+    [invocation, end, scale, view, phases, histories, troubled, explained, within, open, canRestart, inspector],
   );
   const first = journal[0]?.index ?? 0;
   useEffect(() => {
     if (chosen >= 0 && chosen < first && !invocation.saved_at) loadFrom(chosen);
-  }, []);
+  }, [chosen]);
+  useEffect(() => void (chosen >= first && area.current?.querySelector(".open")?.scrollIntoView({ block: "nearest" })), [chosen, chosen >= first]);
   const inspection = !invocation.saved_at && html`<${Inspection} id=${invocation.id} inspector=${inspector} />`;
   const isLong = all.length > 12;
   const until = invocation.completed_at ?? invocation.saved_at;
   return html`<section class="steps" aria-label=${within ? `Steps of ${invocation.target}` : "Steps"}>
-    <${Children} invocation=${invocation} isCut=${first > 0} /><${ChildRows} invocation=${invocation} />
+    <${Children} invocation=${invocation} isCut=${first > 0} within=${within} /><${ChildRows} invocation=${invocation} />
     ${!within && inspection}
     <header class="section-head">
       ${within ? html`<${Status} of=${invocation} /><${Target} of=${invocation} />` : html`<h2>Steps</h2>`}
@@ -126,7 +131,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     </header>
     ${within && inspection}
     ${first > 0 && !invocation.saved_at && html`<p class="older-steps">
-      <span class="muted" role="status">Showing the latest ${grouped(journal.length)} of ${grouped(first + journal.length)} entries${isLoading ? ", loading more" : ""}.</span>
+      <span class="muted" role="status">Showing the latest ${grouped(journal.length)} of ${grouped(first + journal.length)} entries${isLoading ? ", loading more" : all.length === 0 ? ", which are all results of older steps" : ""}.</span>
       <button type="button" class="link" disabled=${isLoading} onClick=${() => loadFrom(Math.max(first - OLDER, 0))}>Show older</button>
       ${first > OLDER && html`<button type="button" class="link" disabled=${isLoading} onClick=${() => loadFrom(0)}>Show all</button>`}
       ${error && html`<span class="bad" role="alert">${error}</span>`}
@@ -152,7 +157,7 @@ function Row({ step, timeline }) {
   const isOver = invocation.status === "completed" || step.ended !== null;
   const failing = !isOver && failureOf(step, histories, invocation);
   const bar = seen(view, placeOf(scale, step.began), placeOf(scale, step.ended ?? end));
-  const tone = step.failure ? "bad" : failing ? "retry" : step.isWait || !isOver ? "wait" : "work";
+  const tone = step.failure ? "bad" : failing || (!isOver && timeline.troubled.includes(step.index)) ? "retry" : step.isWait || !isOver ? "wait" : "work";
   const began = new Date(step.began).toISOString();
   const hasDuration = step.completion !== null || !isOver;
   const command = timeline.inspector.findings?.commands.get(step.index);
@@ -162,7 +167,6 @@ function Row({ step, timeline }) {
           <${Icon} name=${step.failure || failing ? "failing" : step.icon} class=${step.failure || failing ? "bad" : ""} />
           <span class="step-text">${step.note && html`<span class="muted">${step.note} </span>`}${step.name}<${Qualifiers} step=${step} /><${StepCounts} step=${step} timeline=${timeline} /></span>
         </button>
-        <${ChildState} invocation=${invocation} step=${step} />
       </td>
       <td class="bars" aria-hidden="true">
         <span class="track">${bar && html`<span class=${`bar-${tone}${isOver ? "" : " growing"}`} style=${bar}></span>`}
@@ -171,6 +175,7 @@ function Row({ step, timeline }) {
       <td class="end number"><${At} at=${began} /></td>
       <td class="end number">${hasDuration && (step.ended === null ? html`<${Took} from=${began} />` : durationOf(step))}</td>
     </tr>
+    <${ChildState} invocation=${invocation} step=${step} />
     ${command && !isOpen && html`<${CallRow} command=${command} isFolded=${Boolean(step.count)} />`}
     ${isOpen && html`<tr class="detail"><td colspan="4"><${Detail} step=${step} timeline=${timeline} /></td></tr>`}`;
 }
