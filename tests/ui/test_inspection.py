@@ -52,7 +52,7 @@ class RunningProgram(RunningShop):
         node = self._start(
             *("dev", str(program), "--json", "--no-reload", "--base-dir", str(folder / "data")),
             *("--ingress", "127.0.0.1:0", "--admin", "127.0.0.1:0"),
-            *("--set", f"ui.decoder-url={decoder_url}"),
+            *(("--set", f"ui.decoder-url={decoder_url}") if decoder_url else ()),
             environment={**os.environ, "BOOKINGS_FOLDER": str(folder)},
         )
         self.url = str(node["admin_url"]).rstrip("/")
@@ -109,7 +109,7 @@ def _change_session(page: "Page", running: RunningShop, **changes: Any) -> None:
 
 def test_timeline_is_wide_and_tells_steps_apart(visitor: Visitor, running: RunningShop) -> None:
     page = _open(visitor, running.shop.send("Trips/book/send", "ada"), "Failed after")
-    _step(page, "charge").wait_for()
+    _step(page, "charge, 1 failed attempt").wait_for()
     names = page.locator(".step-text").all_inner_texts()
     assert names[2:6] == ["quote #1", "quote #2", "reserve once", "note"]
     assert not re.search(r"\b0 ms", page.locator("main").inner_text())
@@ -120,7 +120,7 @@ def test_timeline_is_wide_and_tells_steps_apart(visitor: Visitor, running: Runni
 def test_click_shows_the_failed_line_and_arguments(visitor: Visitor, running: RunningShop) -> None:
     id = running.shop.send("Trips/book/send", "ada")
     page = _open(visitor, id, "Failed after")
-    _step(page, "charge").click()
+    _step(page, "charge, 1 failed attempt").click()
     page.get_by_role("button", name="Show arguments and source").wait_for()
     assert _inspections(page) == []
     page.get_by_role("button", name=INSPECT).click()
