@@ -757,7 +757,15 @@ def _hides_descendants(history: History, site: Site) -> bool:
         or history.requests(site, "rerun", "retry", "purge", "purge-journal")
         or history.setup.has_hook
         or (site.contains(s.Call) and _is_in_expired_chain(history, site))
+        or _is_called_only_by_client(history, site)
     )
+
+
+def _is_called_only_by_client(history: History, site: Site) -> bool:
+    """Returns whether a client has approved a child workflow that its parent never started."""
+    actions = site.story.actions
+    is_approved = any(isinstance(each, s.Approve) and each.call == site.token for each in actions)
+    return bool(site.parent and is_approved and not history.find(Kind.SENT, token=site.token))
 
 
 def _is_in_expired_chain(history: History, site: Site) -> bool:
