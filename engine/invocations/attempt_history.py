@@ -43,6 +43,9 @@ def _record_attempt(
         attempt = replace(attempt, ended_at_ms=context.now_ms)  # the same time as its event
     if attempts and advance == 1 and not attempts[-1].retried_at_ms:
         attempts[-1] = replace(attempts[-1], retried_at_ms=attempt.started_at_ms)
+    # An outage repeats one trace in every history. The first attempt outlives its successor.
+    if len(attempts) > 1 and attempt.stacktrace and attempts[-1].stacktrace == attempt.stacktrace:
+        attempts[-1] = replace(attempts[-1], stacktrace="", has_next_stacktrace=True)
     attempts.append(attempt)
     del attempts[1 : 1 - RECORDED_ATTEMPTS_MAX]
     journal.has_attempt_history = True

@@ -32,6 +32,7 @@ class EndedAttempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
         host: The host of the process with ``pid`` that ran it, if that is known.
         logs: Its last log lines. They are a payload, so reading them needs the ``read`` permission.
         retried_at_ms: When the next attempt started, or 0 if that is unknown.
+        has_next_stacktrace: ``stacktrace`` is omitted, because the next attempt has the same one.
     """
 
     number: int
@@ -44,6 +45,7 @@ class EndedAttempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
     stacktrace: str = ""
     logs: str = ""
     retried_at_ms: int = 0
+    has_next_stacktrace: bool = False
 
     @property
     def is_interrupted(self) -> bool:
@@ -72,3 +74,8 @@ class AttemptHistory(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def latest(self) -> EndedAttempt:
         return self.attempts[-1]
+
+    def stacktrace_at(self, position: int) -> str:
+        """Returns the stack trace of ``attempts[position]``."""
+        stored = (each for each in self.attempts[position:] if not each.has_next_stacktrace)
+        return next(stored).stacktrace

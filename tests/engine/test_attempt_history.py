@@ -10,8 +10,9 @@ from perdure.engine.commands.effects import RecordAttempt
 from perdure.engine.tables.attempt_history import AttemptOutcome, EndedAttempt
 
 
-def failed(number: int) -> RecordAttempt:
-    return RecordAttempt(1, "charge", EndedAttempt(number, AttemptOutcome.FAILED, 1, 2))
+def failed(number: int, stacktrace: str = "") -> RecordAttempt:
+    attempt = EndedAttempt(number, AttemptOutcome.FAILED, 1, 2, stacktrace=stacktrace)
+    return RecordAttempt(1, "charge", attempt)
 
 
 def test_history_keeps_the_first_and_the_latest_attempts() -> None:
@@ -23,6 +24,15 @@ def test_history_keeps_the_first_and_the_latest_attempts() -> None:
     numbers = [attempt.number for attempt in history.attempts]
     assert len(numbers) == RECORDED_ATTEMPTS_MAX
     assert numbers[:1] + numbers[-3:] == [1, 29, 1_000, 1_001]
+
+
+def test_repeated_stack_trace_is_stored_once() -> None:
+    harness = harness_at(ATTEMPT_HISTORIES)
+    id, table = harness.invoke(), harness.partitions[0].store.attempt_histories
+    harness.effects(id, *(failed(0, trace) for trace in "aaabbbbbbccc"))
+    ((_, history),) = table.scan(id)
+    assert "".join(attempt.stacktrace for attempt in history.attempts) == "abc"
+    assert "".join(map(history.stacktrace_at, range(RECORDED_ATTEMPTS_MAX))) == "abbbbbbccc"
 
 
 def test_history_is_deleted_with_the_journal() -> None:

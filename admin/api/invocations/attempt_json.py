@@ -56,9 +56,9 @@ def history_json(
 ) -> RecordedAttempts:
     """Returns a history. ``has_details``: with stack traces and log lines."""
     attempts = [_attempt_json(attempt) for attempt in history.attempts]
-    for document, attempt in zip(attempts, history.attempts, strict=True):
+    for position, (document, attempt) in enumerate(zip(attempts, history.attempts, strict=True)):
         if has_details:
-            document.stacktrace = attempt.stacktrace or UNSET
+            document.stacktrace = history.stacktrace_at(position) or UNSET
             document.logs = (shows_logs and attempt.logs) or UNSET
             document.are_logs_hidden = bool(attempt.logs and not shows_logs) or UNSET
     return RecordedAttempts(
