@@ -110,7 +110,9 @@ class AttemptReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """An attempt of a step that has failed, or that has succeeded after a failure.
 
     For the ``HANDLER``, it only adds details to the failure that ends the invocation's attempt.
-    ``host`` and ``pid`` are set only at an address. A codec encodes the last three fields.
+    ``host`` and ``pid`` are set only at an address. A codec encodes the three texts.
+    ``is_pending`` means that this is no attempt: the invocation's attempt is about to end only
+    because the step's retry isn't due yet.
     """
 
     completion: _Unsigned
@@ -124,6 +126,7 @@ class AttemptReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     message: str = ""
     stacktrace: str = ""
     logs: str = ""
+    is_pending: bool = False
 
 
 NO_STEPS = StepReport()

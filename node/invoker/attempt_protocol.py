@@ -155,6 +155,7 @@ class Attempt:
     report: StepReport | None = None  # the latest one, until it is taken
     step_attempts: tuple[AttemptReport, ...] = ()  # until they are taken
     handler_report: AttemptReport | None = None  # details of the failure that ends this attempt
+    pending_step = 0  # the completion id of the step whose retry delay ends this attempt
     labels: Labels | None = ()  # after the effects so far; None until all nodes are upgraded
     holds: tuple[Hold, ...] = ()  # until they are taken
     permit_requests: tuple[str, ...] = ()  # step names, until they are taken
@@ -461,6 +462,8 @@ class Attempt:
         if frame.type == ATTEMPT:
             if (attempt := decode_attempt(frame.payload)).completion == HANDLER:
                 self.handler_report = attempt
+            elif attempt.is_pending:
+                self.pending_step = attempt.completion
             else:
                 self.step_attempts += (attempt,)
             return

@@ -77,6 +77,19 @@ def record_of_handler(
     return RecordAttempt(HANDLER, (failure.command_name or "")[:_NAME_CHARACTERS_MAX], attempt)
 
 
+def restore_step_error(
+    store: PartitionStore, id: InvocationId, completion: int, failure: AttemptFailure
+) -> AttemptFailure:
+    """Replaces "waiting for its next attempt" with the error that the step last raised.
+
+    After a restart or failover, the worker no longer has that error.
+    """
+    history = store.attempt_histories.get(id, index_suffix(completion))
+    if history is None or history.step != failure.command_name or not history.latest.message:
+        return failure
+    return replace(failure, message=history.latest.message, stacktrace=history.latest.stacktrace)
+
+
 def find_interruption(
     store: PartitionStore, id: InvocationId, row: Invoked, leader_seen_at_ms: int
 ) -> RecordAttempt | None:

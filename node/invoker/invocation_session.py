@@ -13,6 +13,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
 from perdure.core.errors import (
     AbortTimeout,
     AttemptError,
@@ -59,6 +61,7 @@ from perdure.node.invoker.attempt_records import (
     find_interruption,
     record_of_handler,
     records_of_reports,
+    restore_step_error,
 )
 from perdure.node.invoker.attempt_stats import FAILURES, AttemptEnd
 from perdure.node.invoker.attempt_stream import AttemptStream
@@ -498,6 +501,12 @@ class InvocationSession:
             is_recorded = effect is not None and self.propose([effect], _ignore)
             self.is_retry_unrecorded = is_recorded or row.progress.has_attempt_history
 
+    def _with_step_error(self, failed: Failed) -> Failed:
+        if self._attempt is None or not (completion := self._attempt.protocol.pending_step):
+            return failed
+        failure = restore_step_error(self.ports.store, self.id, completion, failed.failure)
+        return replace(failed, failure=failure)
+
     def _with_history(self, effects: list[Effect], failed: Failed | None) -> list[Effect]:
         """Returns an attempt's last effects, and one that adds it to the handler's history."""
         attempt = self._attempt
@@ -747,8 +756,8 @@ class InvocationSession:
         if worker is not None and owners is not None:
             owners.on_timeout(self.id, worker)
 
-    def _on_failed(self, failed: Failed, effects: list[Effect]) -> None:
-        self.last_failure = failed
+    def _on_failed(self, reported: Failed, effects: list[Effect]) -> None:
+        failed = self.last_failure = self._with_step_error(reported)
         if failed.is_connection_loss and failed.is_reached:
             self._note_lost_attempt()
             self._note_possible_death()
@@ -771,7 +780,7 @@ class InvocationSession:
         )
         is_new = isinstance(decision, Retry) and bool(decision.effects)
         _log_failure(self.ports.store, self.id, failed, is_new=is_new)
-        last = self._with_history(effects, failed)
+        last = self._with_history(effects, reported)
         if self._is_pausing() and failed.behavior is not Behavior.FAIL:
             delay_ms = decision.delay_ms if isinstance(decision, Retry) else 0.0
             recorded = [*last, Yield(failed.failure)]

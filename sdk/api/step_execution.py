@@ -19,7 +19,7 @@ from perdure.core.limits import (
 )
 from perdure.core.supervisor_link import request_replacement
 from perdure.proto.frames import MessageType
-from perdure.proto.step_reports import AttemptReport, StepCrash, StepFailure
+from perdure.proto.step_reports import ATTEMPT, AttemptReport, StepCrash, StepFailure, encode_report
 from perdure.proto.supervision import RunningStep
 from perdure.sdk import strict_mode
 from perdure.sdk.api.current_step import executing, running_step
@@ -118,6 +118,7 @@ class StepExecution:
     failed_attempts = 0  # including those in other processes
     retry_at_ms = 0
     is_awaiting_retry = False
+    _not_due: BaseException | None = None  # stands for an error that only the server still has
     give_up_at_ms = 0  # if its retry has a total time
     awaited_limit: Limit | None = None
     progress: bytes | None = None
@@ -535,11 +536,12 @@ class StepExecution:
         invocation, steps = self._invocation, self._invocation.steps
         if invocation.is_over:
             return False
-        if error is None:
+        if (reason := error) is None:
             wait_s = (self.retry_at_ms - invocation.clock.now_ms()) / 1000
+            message = f"step {self.name} is waiting for its next attempt"
+            reason = self._not_due = RetryLater(0, message)
         else:
-            self._report_failure(error, self.failed_attempts)
-        reason = error or RetryLater(0, f"step {self.name} is waiting for its next attempt")
+            self._report_failure(reason, self.failed_attempts)
         steps.delays = steps.delays or RetryDelays(invocation, STEP_WAIT_MS)
         with steps.delays.waiting(self, reason):
             if error is not None or wait_s > 0:
@@ -743,6 +745,9 @@ class StepExecution:
         if self.progress is not None:
             self._invocation.on_progress(self, self.progress)
         self.forget()
+        if error is self._not_due and self._invocation.has_attempt_history:
+            report = AttemptReport(self.completion, is_pending=True)
+            self._invocation.send_frame(ATTEMPT, encode_report(report))
         command = CommandPlace(self._number, self.name, MessageType.RUN_COMMAND)
         self._invocation.fail_step(self.completion, error, delay_s, command)
 

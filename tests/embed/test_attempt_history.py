@@ -166,6 +166,22 @@ def test_failing_step_is_singled_out_while_it_waits_for_its_retry() -> None:
     run(check)
 
 
+def test_error_of_a_step_that_waits_for_its_retry_survives_a_restart(tmp_path: Path) -> None:
+    async def start(billing: Billing) -> str:
+        id = (await billing.engine.send(wait)).id
+        await billing.wait_for(id, "", "backing-off")
+        return id
+
+    async def check(billing: Billing) -> None:
+        await billing.wait_for(id, "/times", "is waiting for its next attempt")
+        invocation = await billing.get(id)
+        assert "bank is stuck" in invocation["reason"]["sentence"]
+        assert "raise ConnectionError" in invocation["last_failure"]["stacktrace"]
+
+    id = run(start, tmp_path)
+    run(check, tmp_path)
+
+
 @pytest.mark.usefixtures("with_logs")
 def test_attempt_carries_no_lines_of_other_attempts_steps_or_invocations() -> None:
     async def check(billing: Billing) -> None:
