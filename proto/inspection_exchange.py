@@ -4,6 +4,8 @@ from typing import Literal
 
 import msgspec
 
+from perdure.core.errors import HandlerFailed, JournalMismatch
+
 INSPECT_PATH = "/inspect"
 """Takes an ``InspectionRequest`` and returns a ``WorkerReply``, both as MessagePack."""
 MEDIA_TYPE = b"application/vnd.perdure.inspection+msgpack"
@@ -63,6 +65,11 @@ class WorkerReply(msgspec.Struct, frozen=True, kw_only=True):
     report: bytes = b""
     is_encoded: bool = False
     refusal: NoReport | None = None
+
+
+def can_recur(error_code: str) -> bool:
+    """Returns whether an attempt's failure came from the program, unlike a lost connection."""
+    return error_code in ("", HandlerFailed.code, JournalMismatch.code)
 
 
 def suggest_debugger(invocation: str) -> str:

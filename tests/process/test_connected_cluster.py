@@ -148,6 +148,23 @@ def test_process_that_reaches_one_node_serves_all_partitions(tmp_path: Path) -> 
     asyncio.run(scenario())
 
 
+async def check_inspection(cluster: ClusterServers) -> None:
+    """Inspects one invocation through every node, two of which have to forward the request."""
+    first, body = cluster.nodes[0], {"name": "oncall", "rights": ["inspect"]}
+    key = (await post_json(first.admin_port, "/perdure/keys", body)).json()["key"]
+    listing = await request(first.admin_port, "GET", "/perdure/invocations?limit=1")
+    path = f"/perdure/invocations/{listing.json()['invocations'][0]['id']}/inspect"
+    for node in cluster.nodes:
+        signed = partial(
+            request, node.admin_port, "POST", path, b"", {"authorization": f"Bearer {key}"}
+        )
+        # The key takes a moment to reach the other nodes, and the worker to reconnect to them.
+        response = await watch(signed, lambda got: "report" in got.json(), 30, repr)
+        assert len(response.json()["report"]["commands"]) == STEPS
+        anonymous = await request(node.admin_port, "POST", path)
+        assert anonymous.json()["unavailable"]["code"] == "needs-key"
+
+
 def test_websocket_connections_are_relayed_to_other_nodes(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with _cluster(tmp_path) as cluster:
@@ -164,6 +181,7 @@ def test_websocket_connections_are_relayed_to_other_nodes(tmp_path: Path) -> Non
                         await clients.progress()
                         proxy.disconnect()
                         await clients.progress()
+                    await check_inspection(cluster)
                 finally:
                     process.close()
             upgraded = b"".join(head for head in proxy.heads if b"websocket" in head)

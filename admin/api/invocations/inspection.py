@@ -42,6 +42,7 @@ from perdure.proto.inspection_exchange import (
     InspectionRequest,
     NoReport,
     WorkerReply,
+    can_recur,
     suggest_debugger,
 )
 from perdure.web.request_stream import StreamFailure
@@ -92,14 +93,29 @@ async def inspect_invocation(context: Context, request: Request) -> Inspection:
         return Inspection(unavailable=_NOT_STARTED)
     if not row.progress.journal_length:
         return Inspection(unavailable=_JOURNAL_GONE)
-    choice = choose_worker(context, text, row.spec.target, row.progress.pin)
-    if isinstance(choice, NoReport):
-        return Inspection(unavailable=choice)
+    # Only its response shows a worker's release, since both releases may serve one deployment.
+    outdated: dict[str, Inspection] = {}
+    while True:
+        choice = choose_worker(context, text, row.spec.target, row.progress.pin, outdated)
+        if isinstance(choice, NoReport):
+            return Inspection(unavailable=choice)
+        if choice.id in outdated:
+            return outdated[choice.id]
+        inspection = await _inspect_on(context, request, id, row, choice)
+        if inspection.unavailable is UNSET or inspection.unavailable.code != "unsupported":
+            return inspection
+        outdated[choice.id] = inspection
+
+
+async def _inspect_on(
+    context: Context, request: Request, id: InvocationId, row: Started | Completed, choice: Choice
+) -> Inspection:
     warnings = [*filter(None, [choice.warning]), *_describe_history(context, id, row)]
     body = await _make_body(context, request, id, row, choice)
     if isinstance(body, NoReport):
         return Inspection(unavailable=body)
-    reply, worker = await _send(context, choice, text, body), _describe_worker(choice)
+    reply = await _send(context, choice, format_invocation_id(id), body)
+    worker = _describe_worker(choice)
     if isinstance(reply, NoReport):
         return Inspection(unavailable=reply, worker=worker)
     inspection = Inspection(worker=worker, warnings=warnings)
@@ -147,7 +163,7 @@ async def _make_body(
         "is the most that a worker replays for inspection.",
         suggest_debugger(text),
     )
-    failure = InvocationReader(context).summary(id, row).last_failure
+    failure = _find_expected_failure(context, id, row)
     try:
         version, frames = await read_replay(store, context.registry.catalogue, id)
     except Unprocessable:
@@ -164,7 +180,7 @@ async def _make_body(
             handler=row.spec.target.handler,
             protocol_version=version,
             frames=frames,
-            failure="" if failure is UNSET else failure.message,
+            failure=failure,
             first=request.get(FROM),
             limit=request.get(LIMIT),
             is_authenticated=request.caller.name != ANONYMOUS.name,
@@ -172,6 +188,16 @@ async def _make_body(
         )
     )
     return body if len(body) <= limits.INSPECTED_JOURNAL_BYTES_MAX else too_large
+
+
+def _find_expected_failure(context: Context, id: InvocationId, row: Started | Completed) -> str:
+    """Returns the message of the last failed attempt, if a faithful replay should repeat it."""
+    summary = InvocationReader(context).summary(id, row)
+    failure = summary.last_failure
+    has_recovered = summary.status == "running" and not summary.failures_in_a_row
+    if failure is UNSET or has_recovered or not can_recur(failure.error_code or ""):
+        return ""
+    return failure.message
 
 
 async def _send(

@@ -1,5 +1,6 @@
 """Chooses the worker that replays a journal for inspection."""
 
+from collections.abc import Container
 from typing import NamedTuple
 
 from perdure.admin.api.http.context import Context
@@ -22,15 +23,25 @@ class Choice(NamedTuple):
     worker: WorkerInfo | None
     warning: str
 
+    @property
+    def id(self) -> str:
+        """Identifies the worker, or else the endpoint."""
+        return (self.worker.id if self.worker else "") or self.deployment.id
+
 
 def choose_worker(
-    context: Context, invocation: str, target: Target, pin: Pin | None
+    context: Context, invocation: str, target: Target, pin: Pin | None, outdated: Container[str]
 ) -> Choice | NoReport:
-    """Prefers the version that recorded the journal, and otherwise takes the newest one."""
+    """Prefers the version that recorded the journal, and otherwise takes the newest one.
+
+    ``outdated`` has the ids of earlier choices whose release can't inspect. One of them is chosen
+    again only if there is no alternative.
+    """
     catalogue = context.registry.catalogue
     deployments = catalogue.registry.deployments
     route = pin and catalogue.pinned(pin.deployment_id, target.service, target.handler)
-    route = route or catalogue.latest(target.service, target.handler)
+    if route is None or route.deployment_id in outdated:
+        route = catalogue.latest(target.service, target.handler) or route
     if route is None:
         message = f"No deployment serves {target.handler_name()}."
         return NoReport("no-worker", message, suggest_debugger(invocation))
@@ -44,7 +55,7 @@ def choose_worker(
         return NoReport("unsupported", message, suggest_debugger(invocation))
     deployment, worker = deployments[route.deployment_id], None
     if is_program(deployment):
-        connected = _choose_connected(context, invocation, target, deployment)
+        connected = _choose_connected(context, invocation, target, deployment, outdated)
         if isinstance(connected, NoReport):
             return connected
         deployment, worker = deployments[connected.deployment], connected
@@ -56,15 +67,19 @@ def choose_worker(
         if recorded is None or _code_of(recorded) != _code_of(deployment):
             name = _code_of(recorded) if recorded is not None else f"deployment {pin.deployment_id}"
             warning = (
-                f"This journal was recorded by {name}, which has no available worker. It was "
-                f"replayed by {_code_of(deployment)}, so the values and lines may differ from the "
-                "original ones."
+                f"This journal was recorded by {name}, which has no worker that can inspect it. "
+                f"It was replayed by {_code_of(deployment)}, so the values and lines may differ "
+                "from the original ones."
             )
     return Choice(deployment, worker, warning)
 
 
 def _choose_connected(
-    context: Context, invocation: str, target: Target, preferred: Deployment
+    context: Context,
+    invocation: str,
+    target: Target,
+    preferred: Deployment,
+    outdated: Container[str],
 ) -> WorkerInfo | NoReport:
     catalogue = context.registry.catalogue
     deployments, program = catalogue.registry.deployments, preferred.metadata[PROGRAM]
@@ -86,10 +101,11 @@ def _choose_connected(
         return NoReport("no-worker", message, next_step)
     frozen = {worker.id for worker in context.unresponsive_processes()}
 
-    def rank(worker: WorkerInfo) -> tuple[bool, bool, bool, int, int]:
+    def rank(worker: WorkerInfo) -> tuple[bool, bool, bool, bool, int, int]:
         deployment = deployments[worker.deployment]
         return (
             worker.id in frozen,
+            worker.id in outdated,
             _code_of(deployment) != _code_of(preferred),
             worker.is_draining,
             -deployment.created_at_ms,

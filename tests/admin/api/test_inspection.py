@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -65,6 +66,28 @@ def test_permission_versions_and_command(tmp_path: Path, capsys, monkeypatch) ->
         )
         audit = "".join(file.read_text() for file in tmp_path.glob("data/*/audit/*.jsonl"))
         assert '"who":"key/oncall"' in audit and '"did":"inspect_invocation"' in audit
+
+
+def test_worker_that_cant_inspect_is_passed_over(tmp_path: Path) -> None:
+    program = write_program(tmp_path)
+    # Like a worker of release 0.6.0, this version has no such route.
+    source = program.read_text()
+    lacks_route = "from perdure.sdk.serving import endpoint\nendpoint._INSPECT = '/none'\n"
+    program.write_text(source + lacks_route)
+    with server(tmp_path / "data") as node, connected(program, node.ingress_url):
+        key, id = make_key(node, "oncall", rights=["inspect"]), start_waiting(node, tmp_path)
+        assert inspect(node, id, key).json()["unavailable"]["code"] == "unsupported"
+        program.write_text(source)
+        with connected(program, node.ingress_url):
+            result = inspect(node, id, key).json()
+            assert "report" in result and "recorded by" in result["warnings"][0]
+
+            node.admin("PATCH", f"invocations/{id}/pause")
+            describe = partial(node.admin, "GET", f"perdure/invocations/{id}")
+            wait_for(describe, lambda invocation: invocation["status"] == "paused")
+            node.admin("PATCH", f"invocations/{id}/resume?deployment=latest")
+            result = inspect(node, id, key).json()
+            assert "has moved to new code" in result["warnings"][0]
 
 
 @pytest.mark.parametrize("is_signed", [True, False])
