@@ -40,9 +40,14 @@ class Session:
     def __init__(self, subject: Subject, app: App, program: str, mismatch_note: str) -> None:
         description = subject.description
         failing = {each.command_index or each.step for each in description.step_attempts}
-        if description.failure.command_index:
-            failing.add(description.failure.command_index)
-        self.replay = Replay(app, subject.recording, failing)
+        failure = description.failure
+        if failure.command_index:
+            failing.add(failure.command_index)
+
+        def is_latest(step: ReplayedCommand) -> bool:
+            return step.number == failure.command_index or step.completion == failure.completion_id
+
+        self.replay = Replay(app, subject.recording, failing, is_latest)
         self._subject = subject
         self._app = app
         self._program = program

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from perdure.embed.check.reproduction import Replay
 from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.serving.inspection.frames import Frames
+from perdure.sdk.serving.inspection.recorder import ReplayedCommand
 from perdure.sdk.source_location import is_users
 
 _TITLE_CHARACTERS_MAX = 300  # a title has to fit in a list
@@ -44,7 +45,7 @@ def find_replay_stacks(replay: Replay) -> list[Stack]:
     """Returns where a replay has failed, followed by where its tasks are waiting."""
     stacks, step = [], replay.failing_step
     if step is not None and step.status == "unfinished":
-        stacks.append(Stack(f"Step {step.name} (#{step.number}) is failing", step.frames))
+        stacks.append(Stack(_describe_failing(step), step.frames))
     # A group only says that something inside it has failed.
     for stack in sorted(
         replay.halted.stacks,
@@ -52,8 +53,15 @@ def find_replay_stacks(replay: Replay) -> list[Stack]:
     ):
         if step is None or stack.command is not step:
             count = f" ({stack.task_count} tasks)" if stack.task_count > 1 else ""
-            stacks.append(Stack(stack.title + count, stack.frames))
+            title = stack.title
+            if stack.kind == "failed" and stack.error is None and stack.command is not None:
+                title = _describe_failing(stack.command)
+            stacks.append(Stack(title + count, stack.frames))
     return [stack for stack in stacks if stack.frames]
+
+
+def _describe_failing(step: ReplayedCommand) -> str:
+    return f"Step {step.name} (#{step.number}) is failing"  # `runstep` takes that number
 
 
 def find_step_stacks(name: str, error: BaseException) -> Iterator[Stack]:

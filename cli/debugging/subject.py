@@ -18,6 +18,7 @@ from perdure.cli.output import plain, print_error
 from perdure.core.text_files import explain_unreadable, to_utf8
 from perdure.embed.check import journals
 from perdure.embed.check.fetching import fetch_frames, to_recording, trim_journal
+from perdure.proto.inspection_exchange import can_recur
 from perdure.sdk.errors import TerminalError
 from perdure.sdk.serving.replay import Recording
 
@@ -44,7 +45,9 @@ class Failure(msgspec.Struct, frozen=True):
 
     message: str = ""
     stacktrace: str = ""
+    error_code: str = ""
     command_index: int | None = None
+    completion_id: int | None = None
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -219,12 +222,13 @@ def _add_step_failure(admin: JournalClient, path: str, row: dict[str, Any]) -> N
     completion = admin.get(f"{path}/times").get("failing_completion_id")
     history: Any = admin.get(f"{path}/attempts/{completion}") if completion else {}
     if failures := [each for each in history.get("attempts", ()) if "stacktrace" in each]:
-        row["last_failure"] = failures[-1]
+        row["last_failure"] = failures[-1] | {"completion_id": completion}
 
 
 def _make_subject(description: Description, row: dict[str, Any], frames: bytes) -> Subject:
-    recording = to_recording(row, frames)
-    return Subject(description, recording._replace(failure=description.failure.message))
+    failure = description.failure
+    expected = failure.message if can_recur(failure.error_code) else ""
+    return Subject(description, to_recording(row, frames)._replace(failure=expected))
 
 
 def _trim(file: Path, frames: bytes) -> bytes:

@@ -36,12 +36,22 @@ class Replay:
     halted: Halted
     _invocation: Invocation
 
-    def __init__(self, app: App, recording: Recording, failing: Collection[int | str] = ()) -> None:
-        """``failing`` has the numbers or names of the steps that the server reports as failing."""
+    def __init__(
+        self,
+        app: App,
+        recording: Recording,
+        failing: Collection[int | str] = (),
+        is_latest: Callable[[ReplayedCommand], bool] = lambda _: False,
+    ) -> None:
+        """``failing`` has the numbers or names of the steps that the server reports as failing.
+
+        ``is_latest`` recognizes the one whose error it reports.
+        """
         self.nondeterminism: dict[str, None] = {}
         self._app = app
         self._recording = recording
         self._failing = failing
+        self._is_latest = is_latest
         self._contexts: dict[int, Context] = {}  # of the steps that haven't succeeded, by number
         self._handling: dict[int, BaseException | None] = {}  # None: a saga is compensating
 
@@ -82,8 +92,9 @@ class Replay:
                 if stack.kind == "failed" and stack.command is not None
             }
             known = numbers or self._failing
-            unfinished = (step for step in steps if step.status == "unfinished")
-            return next((s for s in unfinished if s.number in known or s.name in known), None)
+            unfinished = [step for step in steps if step.status == "unfinished"]
+            failing = (step for step in unfinished if step.number in known or step.name in known)
+            return next(filter(self._is_latest, unfinished), None) or next(failing, None)
         if not self._recording.has_failed:
             return None
         messages = {each.message for each in _walk(error) if isinstance(each, TerminalError)}

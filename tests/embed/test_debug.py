@@ -68,6 +68,19 @@ async def buggy() -> int:
 async def failing() -> int:
     return await charge(await load(2))
 
+@step(retry=Retry(first=60))
+async def restock() -> int:
+    raise ValueError("no shelf")
+
+@step(retry=Retry(first=60))
+async def refund() -> int:
+    await asyncio.sleep(0.05)
+    raise ValueError("no refund")
+
+@shop.handler
+async def both() -> int:
+    return sum(await asyncio.gather(restock(), refund()))
+
 @shop.handler
 async def booking() -> int:
     return await book(await load(3))
@@ -108,6 +121,7 @@ app = App(shop)
 _READY = {
     "buggy": "KeyError",
     "failing": "KeyError",
+    "both": "no refund",
     "booking": "failed with",
     "compensating": "failed with",
     "blocking": "sleeping",
@@ -185,6 +199,22 @@ def test_stops_at_the_failure_and_rejects_steps_and_calls(shop: Shop) -> None:
     assert output.count("steps don't run") == 2 and "calls and sends don't work" in output
     assert "the replay has ended here" in output and "(Pdb) 42" in output
     assert "RUNS" not in output and "warning" not in output and "/perdure/sdk/" not in output
+
+
+def test_of_two_failing_steps_the_one_with_the_recorded_traceback_comes_first(shop: Shop) -> None:
+    output = shop.debug("both")
+    assert 'raise ValueError("no refund")' in output and "to run refund()" in output
+    assert output.index("Step refund (#2) is failing") < output.index(
+        "Step restock (#1) is failing"
+    )
+
+
+def test_lost_connection_isnt_expected_to_recur(shop: Shop, tmp_path: Path) -> None:
+    failure = {"message": "the peer closed the connection", "error_code": "RT0010"}
+    export = shop.export("diverging") | {"last_failure": failure, "failures_in_a_row": 1}
+    (tmp_path / "export.json").write_text(json.dumps(export))
+    subject = read_subject(tmp_path / "export.json")
+    assert subject.description.failure.message and not subject.recording.failure
 
 
 def test_breakpoint_steps_over_a_recorded_step(shop: Shop) -> None:
