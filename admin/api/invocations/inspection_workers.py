@@ -39,7 +39,7 @@ def choose_worker(
     """
     catalogue = context.registry.catalogue
     deployments = catalogue.registry.deployments
-    route = pin and catalogue.pinned(pin.deployment_id, target.service, target.handler)
+    route = catalogue.pinned(pin.deployment_id, target.service, target.handler) if pin else None
     if route is None or route.deployment_id in outdated:
         route = catalogue.latest(target.service, target.handler) or route
     if route is None:
