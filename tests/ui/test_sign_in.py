@@ -1,5 +1,10 @@
-"""Signing in to the web UI of a closed admin port."""
+"""Signing in to the web UI of a closed or open admin port."""
 
+import json
+import os
+import subprocess
+import sys
+import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -7,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from tests.node.access.oidc_issuer import AUDIENCE, SigningKey, issuer_in_thread
+from tests.ui.orders import Shop
 from tests.ui.running_shop import RunningShop
 
 from perdure.cli.private_authority import issue, make_authority
@@ -22,6 +28,82 @@ def node(chromium: str, tmp_path: Path) -> Iterator[RunningShop]:
     node = RunningShop(tmp_path)
     yield node
     node.stop()
+
+
+class OpenNode(RunningShop):
+    """``perdure up`` with a program, and an open admin port."""
+
+    def __init__(self, folder: Path) -> None:
+        self._processes = []
+        node = self._start(
+            *("up", str(Path(__file__).with_name("bookings.py")), "--json"),
+            *("--base-dir", str(folder / "data")),
+            *(f"--{name}-address=127.0.0.1:0" for name in ("ingress", "admin", "bind")),
+            environment={**os.environ, "BOOKINGS_FOLDER": str(folder)},
+        )
+        self.url = str(node["admin_url"]).rstrip("/")
+        self.shop = Shop(str(node["ingress_url"]))
+
+    def login(self) -> dict[str, str]:
+        command = ["-m", "perdure", "auth", "login", "--json", "--admin-url", self.url]
+        link: dict[str, str] = json.loads(subprocess.check_output([sys.executable, *command]))
+        return link
+
+
+@pytest.fixture
+def open_node(chromium: str, tmp_path: Path) -> Iterator[OpenNode]:
+    node = OpenNode(tmp_path)
+    yield node
+    node.stop()
+
+
+def test_signing_in_at_an_open_port_allows_inspection(
+    browser: "Browser", open_node: OpenNode
+) -> None:
+    home = f"{open_node.url}/ui/"
+    deadline = time.monotonic() + 60
+    while not any(
+        each["name"] == "Trips" for each in open_node.admin("GET", "services")["services"]
+    ):
+        assert time.monotonic() < deadline, "the program's worker didn't connect"
+        time.sleep(0.1)
+    invocation = f"{home}invocations/{open_node.shop.send('Trips/book/send', 'ada')}"
+    context = browser.new_context()
+    page = context.new_page()
+    inspect = page.get_by_role("button", name="Inspect code and arguments")
+    leave = page.get_by_role("button", name="Sign out")
+    page.goto(invocation)
+    page.get_by_role("heading", level=1).filter(has_text="Failed after").wait_for()
+    inspect.click()
+    page.get_by_text("perdure auth login").wait_for()
+
+    link = open_node.login()
+    page.goto(link["url"])
+    page.get_by_text(f"Signed in as key/{link['name']}").wait_for()
+    assert page.url == home
+    page.goto(invocation)
+    inspect.click()
+    page.locator(".stack.failed", has_text="await charge(prices[0])").wait_for()
+
+    page.goto(home)
+    with page.expect_event("load"):
+        leave.click()
+    assert context.cookies() == []
+    page.get_by_role("heading", level=1).wait_for()
+    page.goto(link["url"])  # only the fragment changes, so the page isn't loaded again
+    leave.wait_for()
+
+    open_node.admin("DELETE", f"perdure/keys/{link['name']}")  # ends the session
+    page.goto(invocation)
+    inspect.click()
+    page.get_by_text("perdure auth login").wait_for()
+    assert leave.count() == 0
+    page.goto(link["url"])
+    page.get_by_role("alert").filter(has_text="not recognized").wait_for()
+    assert page.url == home
+    page.get_by_role("link", name="Continue without signing in").click()
+    page.get_by_label("API key").wait_for(state="detached")
+    context.close()
 
 
 def test_a_link_signs_in_and_leaves_no_key_in_the_address(
@@ -57,7 +139,7 @@ def test_a_key_opens_the_pages_that_its_rights_allow(browser: "Browser", node: R
     page.get_by_role("button", name="Sign in").click()
     leave = page.get_by_role("button", name="Sign out")
     leave.wait_for()
-    assert leave.get_attribute("title") == "Signed in as key/ada"
+    assert page.get_by_text("Signed in as key/ada").is_visible()
     (cookie,) = context.cookies()
     assert (cookie["httpOnly"], cookie["sameSite"], cookie["path"]) == (True, "Strict", "/")
     assert page.evaluate("document.cookie") == ""
@@ -100,7 +182,7 @@ def test_users_sign_in_at_their_issuer_over_tls(
             page.get_by_role("button", name="Sign in with corp").click()
             leave = page.get_by_role("button", name="Sign out")
             leave.wait_for()
-            assert leave.get_attribute("title") == "Signed in as oidc/corp/ada"
+            assert page.get_by_text("Signed in as oidc/corp/ada").is_visible()
             assert page.url == f"{node.url}/ui/deployments"
             (cookie,) = context.cookies(node.url)
             assert cookie["secure"] and cookie["name"].startswith("__Host-perdure-")

@@ -3,9 +3,11 @@
 import { PAGES } from "../lib/pages.js";
 import { useData } from "../parts/api.js";
 import { Heading } from "../parts/basics.js";
+import { Account } from "../parts/frame.js";
 import { html } from "../parts/html.js";
 import { Icon } from "../parts/icons.js";
 import { KeyList } from "../parts/key-list.js";
+import { session } from "../parts/session.js";
 import { choose, forgetAll, settings } from "../parts/settings.js";
 
 const THEMES = [["", "System"], ["light", "Light"], ["dark", "Dark"]];
@@ -33,6 +35,7 @@ export default function Settings() {
       </label>
       <label class="check"><input type="checkbox" checked=${chosen.keys} onChange=${(/** @type {any} */ event) => choose({ keys: event.target.checked })} />Keyboard shortcuts</label>
       <${KeyList} />
+      ${session.value?.has_cookie && html`<p><${Account} /></p>`}
       <p><button type="button" onClick=${forgetAll}>Clear local data</button></p>
       <p class="muted">perdure ${version.value?.server_version ?? ""}</p>
     </div>

@@ -1,10 +1,10 @@
 // What surrounds every page: navigation, search, the state of the connection.
 
-import { useEffect } from "../vendor/libraries.js";
+import { useEffect, useMemo } from "../vendor/libraries.js";
 import { silentSince, useData } from "./api.js";
 import { html, lazy } from "./html.js";
 import { Icon } from "./icons.js";
-import { address, place } from "./place.js";
+import { address, place, visits } from "./place.js";
 import { Search } from "./search.js";
 import { session } from "./session.js";
 import { choose, isHelpOpen, now, settings, zone } from "./settings.js";
@@ -34,8 +34,15 @@ function Where() {
     ${found.label && html`<span class=${`tag ${found.colour}`}>${found.label}</span>`}
     <span class="where-name">${found.cluster_name}</span>
     <span class="muted">${found.node_name}${!found.rights.includes("invocations") && ", read-only"}</span>
-    ${found.has_cookie && html`<button type="button" class="link" title=${`Signed in as ${found.user}`} onClick=${async () => (await import("./sign-in.js")).signOut()}>Sign out</button>`}
+    <${Account} />
   </p>`;
+}
+
+/** Who is signed in, if anyone. */
+export function Account() {
+  const { has_cookie: isSignedIn, user } = session.value ?? {};
+  return isSignedIn && html`<span class="muted">Signed in as ${user} </span>
+    <button type="button" class="link" onClick=${async () => (await import("./sign-in.js")).signOut()}>Sign out</button>`;
 }
 
 function Warning() {
@@ -82,6 +89,9 @@ export function Frame({ children }) {
   useEffect(() => {
     if (data.value) session.value = data.value;
   }, [data.value]);
+  const isRequired = /** @type {any} */ (data.error)?.status === 401;
+  // A link also signs in at an open port. `SignIn` removes its key from the URL, so this holds until the next navigation.
+  const hasLink = useMemo(() => /^#(sign-in|refused)=./.test(location.hash), [place.value]);
   return html`
     <a class="skip" href="#main">Skip to content</a>
     <header class="side">
@@ -92,7 +102,7 @@ export function Frame({ children }) {
     <div class="top" role="search"><${Search} /><${Live} /><${Help} /></div>
     <main id="main" tabindex="-1" class=${silentSince.value === null ? "" : "stale"}>
       <${Silence} /><${Warning} /><${Problem} />
-      ${/** @type {any} */ (data.error)?.status === 401 ? html`<${SignIn} />` : children}
+      ${isRequired || hasLink ? html`<${SignIn} key=${visits.value} isRequired=${isRequired} />` : children}
     </main>
     <${Keys} />
   `;

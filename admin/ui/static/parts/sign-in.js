@@ -14,7 +14,8 @@ function takeBrought() {
   return { key, refusal };
 }
 
-export function SignIn() {
+/** @param {{ isRequired: boolean }} props  False if the port is open, or the browser already has a session. */
+export function SignIn({ isRequired }) {
   const [key, setKey] = useState("");
   const [error, setError] = useState("");
   const { issuers = [] } = useData("perdure/sign-in", { every: 0 }).value ?? {};
@@ -60,6 +61,7 @@ export function SignIn() {
       ${error && html`<p class="message bad" role="alert">${error}</p>`}
       <button type="submit" class="main">Sign in</button>
       ${issuers.map((/** @type {string} */ issuer) => html`<button type="button" onClick=${() => leave(issuer)}>Sign in with ${issuer}</button>`)}
+      ${!isRequired && html`<a href=${location.pathname + location.search}>Continue without signing in</a>`}
       <p class="muted">To create a key, run <code>perdure auth create NAME --role operator</code> on the node's machine.</p>
     </form>`;
 }
