@@ -232,6 +232,25 @@ def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
     return steps
 
 
+def idle_waits(course: InvocationTimeline, is_waiting: bool) -> list[Step]:
+    """Returns the waits that end in a suspension, and the current one if ``is_waiting``.
+
+    The entries don't show these if a signal is awaited, or a call that precedes them.
+    """
+    ends = [
+        (event.after_index - course.first, event.appended_at_ms)
+        for event in course.events
+        if event.kind == EventKind.SUSPENDED
+    ]
+    if is_waiting:
+        ends.append((len(course.entries) - 1, course.now_ms))
+    return [
+        Step("wait", course.entries[index].appended_at_ms, ended_at_ms, True)
+        for index, ended_at_ms in ends
+        if 0 <= index < len(course.entries)
+    ]
+
+
 def _name_of(message: Any) -> str:
     """Returns the name of a step, which equal steps of other invocations share."""
     match message:

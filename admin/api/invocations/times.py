@@ -17,6 +17,7 @@ from perdure.node.access.permissions import Permission
 from perdure.node.partition.activity import read_course
 from perdure.node.partition.invocation_phases import (
     PhaseKind,
+    idle_waits,
     phases_of,
     steps_of,
     time_spent,
@@ -84,7 +85,10 @@ async def get_times(context: Context, request: Request) -> InvocationTimes:
         raise NotFound(f"there is no invocation {request.parameters['id']}")
     course = read_course(store, id, row, context.clock.now_ms(), INSPECTION_PAGE_MAX)
     session = context.gateway.session_of(id) if isinstance(row, Invoked) else None
+    is_waiting = False
     if session is not None:
+        statistics = session.statistics()
+        is_waiting = statistics.is_running and statistics.awaiting_on is not None
         course = msgspec.structs.replace(
             course,
             failed_attempts=tuple(session.failed_attempts),
@@ -92,7 +96,7 @@ async def get_times(context: Context, request: Request) -> InvocationTimes:
         )
     attempts = phases_of(course)
     until_ms = row.completed_at_ms if isinstance(row, Completed) else course.now_ms
-    steps = steps_of(course.entries, until_ms)
+    steps = steps_of(course.entries, until_ms) + idle_waits(course, is_waiting)
     histories = read_histories(store, id, course)
     failing = find_failing(store, id, course, histories) if histories else None
     return InvocationTimes(

@@ -25,6 +25,7 @@ from perdure.node.partition.invocation_phases import (
     Phase,
     Step,
     TimeBreakdown,
+    idle_waits,
     phases_of,
     steps_of,
     time_spent,
@@ -94,6 +95,18 @@ def test_suspended_invocation_resumes_with_what_it_awaits() -> None:
     assert divided == [("turn", 0, 10), ("work", 10, 20), ("waiting", 20, 80), ("work", 80, 95)]
     assert time_spent(divided) == TimeBreakdown(10, 25, 60, 0)
     assert with_waits(phases, steps_of(course.entries, 95), 0) == expected
+
+
+def test_waiting_for_a_signal_is_not_work() -> None:
+    entries = [INPUT, run(1, 10), completion(1, 16, MessageType.RUN_COMPLETION)]
+    row = Completed(spec(), progress(0, 1), 100, True)
+    running = InvocationTimeline(row=row, now_ms=100, entries=entries)
+    assert idle_waits(running, is_waiting=False) == []
+    suspension = Event(EventKind.SUSPENDED, 2, 76, None, Future(Combinator.ALL_COMPLETED, (2,)))
+    suspended = InvocationTimeline(row=row, now_ms=100, entries=entries, events=[suspension])
+    for course, is_waiting in ((running, True), (suspended, False)):
+        phases = with_waits(phases_of(course), idle_waits(course, is_waiting))
+        assert phases == [("work", 0, 16), ("waiting", 16, 100)]
 
 
 def test_equal_failures_belong_to_the_back_off() -> None:

@@ -156,6 +156,7 @@ export default function Invocations() {
     change({ [name]: excluding(query.get(name), part.textContent ?? "") });
   }
 
+  const deadlocks = useData(view.name === "attention" ? "perdure/overview" : null, { topics: "overview" }).value?.deadlocks ?? [];
   const count = `${rows.length}${cursor ? "+" : ""}`;
   const isFiltered = PARAMETERS.some((name) => query.has(name));
   const { columns } = settings.value;
@@ -194,7 +195,9 @@ export default function Invocations() {
     ${(data.error || error) && html`<${Trouble} error=${data.error || error} />`}
     ${!data.value && !data.error && html`<${Missing} data=${data} what="invocations" />`}
     <${NotShown} of=${data.value?.missing} what="invocations" />
-    ${data.value && rows.length === 0 && !cursor && html`<${Nothing} view=${view} isFiltered=${isFiltered} />`}
+    ${deadlocks.map((/** @type {any} */ { objects, example }) => html`<p key=${example} class="message">
+      Deadlock: <a href=${address(["invocations", example])}>${objects.join(", ") || example}</a></p>`)}
+    ${data.value && rows.length === 0 && !cursor && deadlocks.length === 0 && html`<${Nothing} view=${view} isFiltered=${isFiltered} />`}
     ${newCount > 0 && html`<p class="new-rows"><button type="button" id="new-rows" onClick=${() => setBounds({ list, newest: "" })}>
       ${newCount}${newCount === PAGE ? "+" : ""} new</button></p>`}
     ${rows.length > 0 && html`<div class=${columns.length || Object.keys(settings.value.widths).length ? "scroll" : ""} onClick=${exclude}>

@@ -53,10 +53,12 @@ export function Attempts({ timeline, toggle }) {
   const history = useHistory(invocation, isOpen ? histories.handler?.completion_id : undefined) ?? histories.handler;
   const counts = countsOf(histories.handler);
   const failed = Math.max(counts.failed, phases.filter(({ kind }) => kind === "failed").length);
+  // A worker retries a step within one attempt of the handler, so a second count of the same failures would differ.
+  const isCountedBySteps = histories.steps.size > 0 && phases.every(({ kind, failure }) => kind !== "failed" || failure?.command_name);
   return html`<tr class=${isOpen ? "open" : ""}>
       <td class="step-name">
         <button type="button" class="row-button" aria-expanded=${isOpen} onClick=${() => toggle(ATTEMPTS)}>
-          <${Icon} name=${failed ? "failing" : "running"} class=${failed ? "bad" : ""} /><span class="step-text">Attempts<${Counts} failed=${failed} interrupted=${counts.interrupted} /></span>
+          <${Icon} name=${failed ? "failing" : "running"} class=${failed ? "bad" : ""} /><span class="step-text">Handler attempts<${Counts} failed=${isCountedBySteps ? 0 : failed} interrupted=${counts.interrupted} /></span>
         </button>
       </td>
       <td class="bars" aria-hidden="true"><span class="track"><${Phases} phases=${phases} scale=${scale} view=${view} /></span></td>
@@ -71,6 +73,7 @@ export function Attempts({ timeline, toggle }) {
             ? html`<span class="muted">, all with the same error</span>`
             : !history?.attempts.some((/** @type {any} */ each) => each.message === failure.message) && html`<${Failure} of=${failure} />`)}</span>
       </li>`)}</ol>
+      ${histories.steps.size > 0 && html`<p class="muted">Steps count their own attempts, because a worker can retry a step without restarting the handler.</p>`}
     </div></td></tr>`}`;
 }
 

@@ -39,7 +39,6 @@ export function Chain({ why, id, onDone }) {
     <h2 id="chain-title">${
       circle.size ? `Deadlock: ${(why.objects ?? []).join(", ")}` : links[0].status === "completed" ? "Caused by" : "Waiting for"
     }</h2>${searching}
-    ${circle.size > 0 && html`<p>These invocations are blocking each other. Cancel one to let the others continue.</p>`}
     <ol>
       ${links.map((/** @type {any} */ link) => html`<li key=${link.id} class=${circle.has(link.id) ? "in-circle" : ""}>
         <span class="link-head">

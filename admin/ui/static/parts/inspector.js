@@ -76,7 +76,7 @@ export function Inspection({ id, inspector }) {
   const { results, findings, isBusy, obstacle, error, unavailable } = inspector;
   const hasReport = results.length > 0;
   const file = handlerFile(findings);
-  const command = `perdure debug ${id} ${file ?? "app.py"}`;
+  const command = `perdure debug ${id} ${file ?? "YOUR_PROGRAM.py"}`;
   return html`<section class="inspection" aria-label="Inspection">
     <header>
       <button type="button" class=${hasReport || obstacle ? "" : "main"} disabled=${isBusy || Boolean(obstacle)} onClick=${() => inspector.inspect()}>

@@ -11,6 +11,7 @@ import { placeOf, seen, stretches } from "../lib/timeline.js";
 import { Actions } from "./actions.js";
 import { ApiError, path, useData } from "./api.js";
 import { Attempts, StepAttempts, StepCounts, StepMarks } from "./attempts.js";
+import { AwaitedSignals, useOlderAwaited } from "./awaited.js";
 import { At, Id, Missing, Status, Target, Took } from "./basics.js";
 import { ChildRows, ChildState, Children, childOf, useTroubledCalls } from "./children.js";
 import { Chunk } from "./chunk.js";
@@ -76,7 +77,8 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   const open = opened.startsWith(within) ? opened.slice(within.length).split(".")[0] : "";
   const chosen = /^\d+$/.test(open) ? Number(open) : -1;
   const end = useEnd(invocation);
-  const all = useMemo(() => stepsOf(journal), [journal]);
+  const awaited = useOlderAwaited(invocation, journal);
+  const all = useMemo(() => stepsOf([...awaited.commands, ...journal]), [awaited, journal]);
   const phases = useMemo(
     () => phasesOf(times, invocation.events, all, invocation.status === "completed" ? null : end),
     [times, invocation, all, end],
@@ -114,6 +116,11 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
   }, [chosen]);
   useEffect(() => void (chosen >= first && area.current?.querySelector(".open")?.scrollIntoView({ block: "nearest" })), [chosen, chosen >= first]);
   const inspection = !invocation.saved_at && html`<${Inspection} id=${invocation.id} inspector=${inspector} />`;
+  // After a fan-out, the latest entries can all be results, which have no rows.
+  const lacksSteps = all.length === 0 && first > 0 && !awaited.isPending && !invocation.saved_at;
+  useEffect(() => {
+    if (lacksSteps && !(chosen >= 0 && chosen < first)) loadFrom(Math.max(first - OLDER, 0));
+  }, [lacksSteps, first]);
   const isLong = all.length > 12;
   const until = invocation.completed_at ?? invocation.saved_at;
   return html`<section class="steps" aria-label=${within ? `Steps of ${invocation.target}` : "Steps"}>
@@ -134,6 +141,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
       <span class="muted" role="status">Showing the latest ${grouped(journal.length)} of ${grouped(first + journal.length)} entries${isLoading ? ", loading more" : all.length === 0 ? ", which are all results of older steps" : ""}.</span>
       <button type="button" class="link" disabled=${isLoading} onClick=${() => loadFrom(Math.max(first - OLDER, 0))}>Show older</button>
       ${first > OLDER && html`<button type="button" class="link" disabled=${isLoading} onClick=${() => loadFrom(0)}>Show all</button>`}
+      ${awaited.commands.length > 0 && html`<span class="muted">Older steps that the handler is waiting for come first.</span>`}
       ${error && html`<span class="bad" role="alert">${error}</span>`}
     </p>`}
     <table class="rows timeline" ref=${area}>
@@ -142,6 +150,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
       ${chunks.map(([number, rows]) => html`<${Chunk} key=${number} rows=${rows} columns=${4} isShort=${count < SHORT} isPinned=${Number(number) === Math.floor(chosen / CHUNK)} input=${timeline}>
         ${(/** @type {Step} */ step) => html`<${Row} key=${step.index} step=${step} timeline=${timeline} />`}
       <//>`)}
+      ${!wanted && !isOnlyFailed && html`<${AwaitedSignals} timeline=${timeline} />`}
       ${findings && findings.unrecorded.length > 0 && html`<${UnrecordedRows} commands=${findings.unrecorded} open=${open} onToggle=${(/** @type {string} */ row) => toggle(timeline, row)} />`}
     </table>
   </section>`;
