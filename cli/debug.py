@@ -11,8 +11,9 @@ import msgspec
 
 from perdure.cli.check import without_traces
 from perdure.cli.completion import complete_file
+from perdure.cli.exit_codes import FAILED
 from perdure.cli.options import client_options, identifier, open_client_of
-from perdure.cli.output import emit_json, plain, print_message, print_warning
+from perdure.cli.output import emit_json, plain, print_error, print_message, print_warning
 from perdure.core import hash_seed
 
 if TYPE_CHECKING:  # loaded when it runs: other commands start sooner without it
@@ -107,7 +108,11 @@ def debug(
             session = Session(subject, load_for_command(program), program, mismatch_note)
         except UnusableProgram as error:
             check_sdk(subject)
-            raise click.ClickException(str(error)) from None
+            summary, *details = str(error).split("\n")
+            print_error(summary)
+            for line in details:
+                print_message(plain(line))
+            raise click.exceptions.Exit(FAILED) from None
         if is_interactive:
             session.debug(breakpoints, run_step)
             return

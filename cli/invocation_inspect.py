@@ -1,18 +1,28 @@
 """``perdure invocations inspect``: shows the arguments and stacks that a replay recovers."""
 
 import json
+from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from perdure.cli.admin_client import path_to
 from perdure.cli.errors import AdminApiError
 from perdure.cli.exit_codes import FAILED
+from perdure.cli.invocation_cause import describe_cause, fetch_why
 from perdure.cli.options import CliContext, admin_options, identifier
-from perdure.cli.output import plain, print_error, print_message
+from perdure.cli.output import emit_facts, plain, print_error, print_message
 from perdure.core.limits import INSPECTION_PAGE_MAX
 
+if TYPE_CHECKING:
+    from perdure.proto.inspection import InspectedCommand
+    from perdure.sdk.client.inspection import Inspection
+
 _LIMIT = 100
+_SCREEN_COMMANDS = 5  # about as many as fit on a screen with a stack
+_EXTRA_REPLAYS_MAX = 3
 
 
 @click.command()
@@ -43,21 +53,20 @@ def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> 
     """
     from perdure.sdk.client.inspection import NEEDS_UPGRADE, NO_ROUTE, InspectionResponse
 
-    path = f"{path_to('/perdure/invocations', invocation_id)}/inspect"
+    path = path_to("/perdure/invocations", invocation_id)
     query = {"from": str(first), "limit": str(limit)}
     try:
-        document = context.client.request("POST", path, query=query).document
+        document = context.client.request("POST", f"{path}/inspect", query=query).document
     except AdminApiError as error:
         if NO_ROUTE in str(error):
-            raise click.ClickException(NEEDS_UPGRADE) from error
+            print_error(NEEDS_UPGRADE)
+            raise click.exceptions.Exit(FAILED) from error
         raise
     response = msgspec.convert(document, InspectionResponse)
     if context.as_json:
         click.echo(json.dumps(document, indent=2))  # in ASCII, which escapes all control characters
     elif response.report is not None:
-        click.echo(str(response.with_report(response.report)))
-        if (next_from := response.report.next_from) is not None:
-            print_message(f"To see more steps and calls, add --from {next_from}.")
+        _show(context, path, response.with_report(response.report))
     elif response.encoded_report is not None:
         print_error(
             "the report is encrypted with the program's codec, which this command doesn't have",
@@ -68,3 +77,52 @@ def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> 
     if response.unavailable is not None:
         print_error(response.unavailable.message, advice=plain(response.unavailable.next_step))
         raise click.exceptions.Exit(FAILED)
+
+
+def _show(context: CliContext, path: str, inspection: "Inspection") -> None:
+    """Prints a report, which ends with the stacks, what they refer to, and the root cause."""
+    from perdure.sdk.client.inspection import format_command
+
+    commands, subjects = inspection.commands, []
+    if _is_default("first"):
+        subjects = _fetch_subjects(context, path, inspection)
+    if subjects and inspection.next_from is not None and _is_default("limit"):
+        # The first page of a long journal rarely has to do with the problem.
+        shown, hidden = commands[:_SCREEN_COMMANDS], commands[_SCREEN_COMMANDS:]
+        if hidden and (index := hidden[0].index) is not None:
+            inspection = msgspec.structs.replace(inspection, commands=shown, next_from=index)
+    click.echo(str(inspection))
+    if subjects:
+        click.echo("\nThe stacks refer to:")
+        click.echo("\n".join(plain(line) for each in subjects for line in format_command(each)))
+    if inspection.next_from is not None:
+        print_message(f"To see more steps and calls, add --from {inspection.next_from}.")
+    with suppress(AdminApiError):  # the key may lack the `look` permission
+        if cause := describe_cause(fetch_why(context.client, path)):
+            click.echo()
+            emit_facts(cause)
+
+
+def _is_default(parameter: str) -> bool:
+    return click.get_current_context().get_parameter_source(parameter) is ParameterSource.DEFAULT
+
+
+def _fetch_subjects(
+    context: CliContext, path: str, inspection: "Inspection"
+) -> "list[InspectedCommand]":
+    """Returns the steps and calls that the stacks refer to, unless they are on screen anyway."""
+    from perdure.sdk.client.inspection import InspectionResponse
+
+    if inspection.next_from is None and len(inspection.commands) <= _SCREEN_COMMANDS:
+        return []
+    known = {command.index: command for command in inspection.commands}
+    indexes = dict.fromkeys(each.index for each in inspection.stacks if each.index is not None)
+    for index in [index for index in indexes if index not in known][:_EXTRA_REPLAYS_MAX]:
+        query = {"from": str(index), "limit": "1"}
+        document = context.client.request("POST", f"{path}/inspect", query=query).document
+        if (report := msgspec.convert(document, InspectionResponse).report) is not None:
+            known |= {command.index: command for command in report.commands}
+    for index in indexes:
+        if index not in known:
+            print_message(f"A stack refers to #{index}. To see its arguments, add --from {index}.")
+    return [known[index] for index in indexes if index in known]

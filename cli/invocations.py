@@ -8,6 +8,7 @@ import click
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.errors import AdminApiError
 from perdure.cli.invocation_attempts import ATTEMPT_FIELDS, fetch_attempts, show_attempts
+from perdure.cli.invocation_cause import describe_cause, fetch_why
 from perdure.cli.invocation_inspect import inspect
 from perdure.cli.invocation_retry import retry
 from perdure.cli.invocation_selection import (
@@ -54,9 +55,9 @@ _UNCONFIRMED = ("pause",)
 _STARTED = ("invoked", "suspended", "paused", "inboxed")
 _LIMIT = 50
 _LIMIT_MAX = 100_000
-_WHY_REQUESTS_MAX = 100
 _PAGE = 500
 _JOURNAL_LIMIT = 200
+_SCREEN_LINES = 20
 # A failure may be a whole HTML page, and a key many thousand characters.
 _CELL_WIDTH_MAX = 120
 # Reasons that say no more than the status.
@@ -200,7 +201,7 @@ def describe(context: CliContext, invocation_id: str, journal_limit: int) -> Non
     document.pop("next_from", None)
     if "next_from" in page:
         document["next_from"] = page["next_from"]
-    context.emit(document, lambda: _show(document))
+    context.emit(document, lambda: _show(document, _fetch_awaited(context, path, document)))
     if "next_from" in document:
         print_message(
             f"Showing the first {len(journal)} journal entries. Raise --journal to see more."
@@ -210,31 +211,32 @@ def describe(context: CliContext, invocation_id: str, journal_limit: int) -> Non
 def _why(context: CliContext, path: str) -> Document:
     """Returns why the invocation is in its state. Nodes of an older release can't say."""
     try:
-        why = context.client.get(f"{path}/why")
-        for _ in range(_WHY_REQUESTS_MAX):
-            if not why.get("is_partial"):
-                break
-            why = context.client.get(f"{path}/why")  # the node waits a moment for its search
-        if why.get("is_partial"):
-            print_message("Its calls are still being searched. Repeat the command for the cause.")
-        return {"why": why}
+        return {"why": fetch_why(context.client, path)}
     except AdminApiError as error:
         if error.code not in (NotFound.code, NotImplementedHere.code):
             raise
         return {}
 
 
-def _show(document: Document) -> None:
-    why = document.get("why")
-    sentence = cast(Document, why).get("sentence") if isinstance(why, dict) else None
+def _fetch_awaited(context: CliContext, path: str, document: Document) -> list[Document]:
+    """Returns the awaited journal entries that lie beyond the ones that are shown."""
+    reason, shown = cast(Document, document.get("reason", {})), len(rows_of(document, "journal"))
+    indexes = (cast(int, each.get("index", -1)) for each in rows_of(reason, "waits_for"))
+    queries = ({"from": str(index), "limit": "1"} for index in indexes if index >= shown)
+    pages = (context.client.get(path, query) for query in queries)
+    return [entry for page in pages for entry in rows_of(page, "journal")]
+
+
+def _show(document: Document, awaited: list[Document]) -> None:
+    why = cast(Document, document.get("why", {}))
     hidden = ("journal", "events", "next_from", "reason", "why", *ATTEMPT_FIELDS)
     journal = rows_of(document, "journal")
-    completions = name_completions(journal)
+    completions = name_completions(journal + awaited)
     fields = {**document, "status": status_word(document)}
     if "awaiting" in fields:
         fields["awaiting"] = awaited_text(cast(Document, fields["awaiting"]), completions)
     facts = [_fact(name, value) for name, value in fields.items() if name not in hidden]
-    emit_facts([("why", sentence), *facts])
+    emit_facts([("why", why.get("sentence")), *describe_cause(why), *facts])
     if journal:
         click.echo()
         emit_table(
@@ -254,6 +256,9 @@ def _show(document: Document) -> None:
             },
         )
     show_attempts(document)
+    if len(journal) > _SCREEN_LINES and (cause := describe_cause(why)):
+        click.echo()
+        emit_facts(cause)  # again, because the top has scrolled away
 
 
 def _event_cause(event: Document, completions: dict[int, str]) -> object:
@@ -317,7 +322,7 @@ def _note(row: Document) -> str:
     if isinstance(reason, dict):
         found = cast(Document, reason)
         is_obvious = found["code"] in _OBVIOUS and "cancel_reason" not in row
-        return "" if is_obvious else str(found["short"])
+        return "" if is_obvious else str(found["short"]).removeprefix("failed: ")
     return _note_without_reason(row)
 
 
@@ -326,7 +331,7 @@ def _note_without_reason(row: Document) -> str:
     result, failure = row.get("result"), row.get("last_failure")
     if isinstance(result, dict):
         outcome = cast(Document, result)
-        return "" if outcome.get("kind") == "success" else f"failed: {_text(outcome)}"
+        return "" if outcome.get("kind") == "success" else str(_text(outcome))
     if row.get("status") == "scheduled":
         return f"at {row.get('scheduled_at')}"
     if failure is not None:

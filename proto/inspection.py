@@ -33,14 +33,14 @@ class InspectedArgument(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class InspectedCommand(msgspec.Struct, frozen=True, kw_only=True):
-    """A step or call, with the arguments that the replay has recomputed.
+    """A step, call, signal or completed promise or awakeable, with its recomputed arguments.
 
     `index` is its journal entry, or null if the handler makes a call that isn't in the journal.
     `has_changed` is true if the arguments differ from the recorded fingerprint.
     """
 
     index: int | None
-    kind: Literal["step", "call", "send"]
+    kind: Literal["step", "call", "send", "signal", "resolve", "reject"]
     name: str
     arguments: tuple[InspectedArgument, ...]
     location: CodeLocation | None = None

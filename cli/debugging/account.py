@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import msgspec
 
 from perdure.cli.debugging.stacks import Stack
-from perdure.cli.debugging.subject import FAILING, Description, Subject
+from perdure.cli.debugging.subject import Subject
 from perdure.cli.output import plain, print_message, print_warning, style
 from perdure.embed.check.reproduction import Replay
 from perdure.sdk.errors import JournalMismatch
@@ -58,7 +58,7 @@ def make_account(subject: Subject, replay: Replay, stacks: list[Stack], note: st
         stacks=[stack.summary for stack in stacks],
         failing_step=None if step is None else step.name,
         warnings=warnings,
-        debug_next=_find_culprit(description),
+        debug_next=description.why.find_next(),
     )
 
 
@@ -111,11 +111,3 @@ def _find_warnings(subject: Subject, replay: Replay) -> Iterator[str]:
         )
     if description.run_number > 1:
         yield f"This is run {description.run_number}. The journals of earlier runs aren't retained."
-
-
-def _find_culprit(description: Description) -> str | None:
-    """Returns the failing invocation that this one waits for, or else the end of the chain."""
-    awaited = description.why.chain[1:]
-    failing = (link for link in reversed(awaited) if link.reason.code in FAILING)
-    culprit = next(failing, awaited[-1] if awaited else None)
-    return culprit.id if culprit is not None else None

@@ -139,10 +139,10 @@ class ReplayDebugger(pdb.Pdb):
             self.print_stack_entry(self.stack[self.curindex])
 
     def do_runstep(self, argument: str) -> bool:
-        """runstep [number]
+        """runstep [index]
 
         Run the failing step once on this machine, with its real side effects, and stop where it
-        raises. Pass a number to choose another unfinished step. Nothing is recorded.
+        raises. Pass a journal index to choose another unfinished step. Nothing is recorded.
         """
         if not self._stacks:
             self.error("the replay is still running: use `continue` to reach its end")

@@ -60,7 +60,7 @@ def save_test(file: Path, subject: Subject, program: str, replay: Replay, may_ru
             raise CannotDebug(f"{path} already exists", "remove it, or pass --save-test FILE")
     step, options = replay.failing_step, ""
     if step is not None:
-        options = f", run_step={step.number}"
+        options = f", run_step={replay.index_of(step)}"
     elif replay.first_cleanup is not None:
         options = f", failed_at={replay.first_cleanup}"
     try:

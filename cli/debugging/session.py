@@ -3,6 +3,7 @@
 import asyncio
 import re
 import reprlib
+import shlex
 from bdb import BdbQuit
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
@@ -118,7 +119,7 @@ class Session:
             raised = self._run_step(choice, debugger)
 
     def _run_step(self, choice: str, debugger: ReplayDebugger | None) -> list[Stack]:
-        """Runs the failing step or the one with this number, and returns where it raises."""
+        """Runs the failing step or the one with this index, and returns where it raises."""
         if (step := self._choose_step(choice)) is None:
             return []
         print_message(plain(f"Running {_format_call(step)} on this machine. Nothing is recorded."))
@@ -136,7 +137,7 @@ class Session:
         return []
 
     def _choose_step(self, choice: str) -> ReplayedCommand | None:
-        steps = {str(step.number): step for step in self.replay.runnable_steps}
+        steps = {str(self.replay.index_of(step)): step for step in self.replay.runnable_steps}
         if choice.lstrip("#") in steps:
             return steps[choice.lstrip("#")]
         if not choice and self.replay.failing_step is not None:
@@ -145,12 +146,12 @@ class Session:
         if not choice and len(unfinished) == 1 and unfinished[0].index is not None:
             return unfinished[0]
         problem = f"There is no such step: {choice}." if choice else "No step is failing."
-        others = [f"`runstep {number}` for {step.name}" for number, step in steps.items()]
+        others = [f"`runstep {index}` for {step.name}" for index, step in steps.items()]
         print_message(plain(f"{problem} Use {', '.join(others[:10])}." if others else problem))
         return None
 
     def _check_replayable(self) -> None:
-        description, recording = self._subject
+        recording = self._subject.recording
         target = f"{recording.service}/{recording.handler}"
         if self._app.find(recording.service, recording.handler) is None:
             check_sdk(self._subject)
@@ -165,11 +166,20 @@ class Session:
             message = f"the journal is encoded, but {self._program} has no payload codec"
             raise CannotDebug(message, _CODEC_ADVICE)
         if not recording.has_begun:
-            raise CannotDebug(
-                f"{description.id} hasn't started, so there is nothing to replay: "
-                f"{description.why.sentence or description.reason.sentence}",
-                f"wait until it starts, or see `perdure invocations describe {description.id}`",
-            )
+            raise self._explain_unstarted()
+
+    def _explain_unstarted(self) -> CannotDebug:
+        description = self._subject.description
+        why, reason = description.why, description.reason.sentence
+        advice = f"wait until it starts, or see `perdure invocations describe {description.id}`"
+        if (holder := why.find_next()) is not None:
+            command = shlex.join(["perdure", "debug", holder, self._program])
+            advice = f"debug the invocation that holds it up: `{command}`"
+        return CannotDebug(
+            f"{description.id} hasn't started, so there is nothing to replay: "
+            + (f"{reason}; {why.sentence}" if why.circle else why.sentence or reason),
+            advice,
+        )
 
     def _describe(self) -> Account:
         error = self.replay.halted.error

@@ -45,7 +45,7 @@ def find_replay_stacks(replay: Replay) -> list[Stack]:
     """Returns where a replay has failed, followed by where its tasks are waiting."""
     stacks, step = [], replay.failing_step
     if step is not None and step.status == "unfinished":
-        stacks.append(Stack(_describe_failing(step), step.frames))
+        stacks.append(Stack(_describe_failing(replay, step), step.frames))
     # A group only says that something inside it has failed.
     for stack in sorted(
         replay.halted.stacks,
@@ -55,13 +55,13 @@ def find_replay_stacks(replay: Replay) -> list[Stack]:
             count = f" ({stack.task_count} tasks)" if stack.task_count > 1 else ""
             title = stack.title
             if stack.kind == "failed" and stack.error is None and stack.command is not None:
-                title = _describe_failing(stack.command)
+                title = _describe_failing(replay, stack.command)
             stacks.append(Stack(title + count, stack.frames))
     return [stack for stack in stacks if stack.frames]
 
 
-def _describe_failing(step: ReplayedCommand) -> str:
-    return f"Step {step.name} (#{step.number}) is failing"  # `runstep` takes that number
+def _describe_failing(replay: Replay, step: ReplayedCommand) -> str:
+    return f"Step {step.name} (#{replay.index_of(step)}) is failing"  # `runstep` takes that index
 
 
 def find_step_stacks(name: str, error: BaseException) -> Iterator[Stack]:

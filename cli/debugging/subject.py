@@ -13,6 +13,7 @@ import click
 import msgspec
 
 from perdure.cli.errors import AdminApiError
+from perdure.cli.invocation_cause import FAILING, fetch_why, find_replayable_cause
 from perdure.cli.journals import JournalClient, JournalSource
 from perdure.cli.output import plain, print_error
 from perdure.core.text_files import explain_unreadable, to_utf8
@@ -23,7 +24,6 @@ from perdure.sdk.errors import TerminalError
 from perdure.sdk.serving.replay import Recording
 
 _DENIED = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
-FAILING = ("failing", "code_changed", "gave_up", "crash_suspect")  # codes of reasons
 _EXPECTED_FILE = (
     "pass a file from Export on an invocation's page, or a journal from `perdure check --save`"
 )
@@ -82,6 +82,7 @@ class Link(msgspec.Struct, frozen=True):
 
     id: str
     target: str = ""
+    status: str = ""
     reason: Reason = Reason()
 
 
@@ -91,6 +92,11 @@ class Why(msgspec.Struct, frozen=True):
     sentence: str = ""
     chain: tuple[Link, ...] = ()
     circle: tuple[str, ...] = ()
+
+    def find_next(self) -> str | None:
+        """Returns the ID of the invocation to debug next, if any."""
+        cause = find_replayable_cause(msgspec.json.decode(msgspec.json.encode(self)))
+        return None if cause is None else str(cause["id"])
 
 
 class Description(msgspec.Struct, frozen=True):
@@ -154,7 +160,7 @@ def fetch_subject(admin: JournalClient, invocation: str) -> Subject:
     except AdminApiError as error:
         raise _explain_refusal(error.status, error.message, _advise_on_id(error)) from error
     with suppress(AdminApiError):
-        row["why"] = admin.get(f"{path}/why")
+        row["why"] = fetch_why(admin, path)
     if "deployment" in row:
         with suppress(AdminApiError):  # it may have been removed
             deployment = admin.get(f"/deployments/{quote(row['deployment'], safe='')}")

@@ -9,7 +9,9 @@ from functools import cached_property
 from types import TracebackType
 from typing import Any, TypeVar
 
+from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.embed.check.local_steps import run_locally
+from perdure.proto.frames import FrameReader, is_command
 from perdure.proto.step_errors import TRACEBACK
 from perdure.sdk.errors import JournalMismatch, TerminalError, UndecodablePayload
 from perdure.sdk.protocol import wire
@@ -105,12 +107,21 @@ class Replay:
 
     @property
     def first_cleanup(self) -> int | None:
-        """The number of the first step or call that the handler made because it had failed."""
+        """The index of the first step or call that the handler made because it had failed."""
         if self.halted.error is None or not self._recording.has_failed:
             return None
         causes = {id(each) for each in _walk(self.halted.error)}
         handled = self._handling.items()
-        return next((n for n, error in handled if error is None or id(error) in causes), None)
+        numbers = {number for number, error in handled if error is None or id(error) in causes}
+        cleanup = (each for each in self.halted.commands if each.number in numbers)
+        return next(map(self.index_of, cleanup), None)
+
+    def index_of(self, command: ReplayedCommand) -> int:
+        """Returns a command's journal index. Unrecorded ones are numbered from the end on."""
+        if command.index is not None:
+            return command.index
+        first = next(each for each in self.halted.commands if each.index is None)
+        return self._invocation.start.known_entries + command.number - first.number
 
     def read_traceback(self, step: ReplayedCommand) -> str:
         """Returns the traceback that the journal has for a failed step, if any."""
@@ -166,7 +177,11 @@ async def find_recurring_error(
     replay = Replay(app, recording)
     if run_step is not None:
         failed_at = run_step + 1
-    elif failed_at is None and recording.has_failed:
+    if failed_at is not None:
+        # A mismatch is reported with the number of its command, which doesn't count results.
+        entries = FrameReader(FRAME_BYTES_MAX).feed(recording.frames)[1:]
+        failed_at = sum(is_command(entry.type) for entry in entries[:failed_at])
+    elif recording.has_failed:
         journal = Journal(recording.version)
         journal.feed(recording.frames)
         failed_at = journal.commands_to_replay  # the last command is the result
@@ -202,10 +217,10 @@ def _is_failure(
     return True
 
 
-def _run_step(replay: Replay, number: int) -> BaseException | None:
-    step = next((each for each in replay.runnable_steps if each.number == number), None)
+def _run_step(replay: Replay, index: int) -> BaseException | None:
+    step = next((each for each in replay.runnable_steps if replay.index_of(each) == index), None)
     if step is None:
-        text = f"The replay doesn't reach a failed or unfinished step #{number}."
+        text = f"The replay doesn't reach a failed or unfinished step #{index}."
         return replay.halted.error or JournalMismatch(text)
     try:
         replay.run_step(step)

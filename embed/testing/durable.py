@@ -335,10 +335,10 @@ class Durable:
         Args:
             journal: A file written by ``perdure debug --save-test`` or ``perdure check --save``.
             program: The program with the handler: a file, a module or ``module:app``.
-            run_step: The number of a failing step in the journal. That step runs once, with the
+            run_step: The journal index of a failing step. That step runs once, with the
                 recomputed arguments and its real side effects. By default, no step runs.
-            failed_at: The number of the first command that was recorded because of the failure,
-                such as a compensation. The code may diverge from there on. Defaults to the
+            failed_at: The journal index of the first entry that was recorded because of the
+                failure, such as a compensation. The code may diverge from there on. Defaults to the
                 invocation's result, if that is a failure.
 
         Raises:

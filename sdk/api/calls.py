@@ -154,7 +154,7 @@ class Sent(Generic[R]):
             value: The value to deliver. Defaults to None.
         """
         content = self._invocation.payloads.encode(encode_untyped(value))
-        _record(self._invocation, commands.signal(await self.id(), name, content))
+        self._signal(await self.id(), name, content, {"value": value})
 
     async def reject_signal(self, name: str, error: str | TerminalError) -> None:
         """Sends an error in place of a signal, so that awaiting the signal raises it.
@@ -165,7 +165,13 @@ class Sent(Generic[R]):
         """
         failed = error if isinstance(error, TerminalError) else TerminalError(error)
         failure = self._invocation.payloads.encode_error(failed)
-        _record(self._invocation, commands.signal(await self.id(), name, failure))
+        self._signal(await self.id(), name, failure, {"error": error})
+
+    def _signal(self, target: str, name: str, result: Any, arguments: dict[str, Any]) -> None:
+        self._invocation.check_open()
+        if (observer := self._invocation.observer) is not None:
+            observer.on_message("signal", name, {"to": target, **arguments})
+        self._invocation.journal.add(commands.signal(target, name, result))
 
 
 def _record(invocation: Invocation, command: commands.Command) -> None:

@@ -116,6 +116,8 @@ def resolve(awakeable_id: str, value: Any = None) -> None:
     invocation = current()
     _check_id(awakeable_id)
     content = invocation.payloads.encode(encode_untyped(value))
+    if invocation.observer is not None:
+        invocation.observer.on_message("resolve", f"awakeable {awakeable_id}", {"value": value})
     invocation.journal.add(commands.complete_awakeable(awakeable_id, content))
 
 
@@ -133,6 +135,8 @@ def reject(awakeable_id: str, error: str | Exception) -> None:
     failed = error if isinstance(error, TerminalError) else TerminalError(str(error))
     invocation = current()
     failure = invocation.payloads.encode_error(failed)
+    if invocation.observer is not None:
+        invocation.observer.on_message("reject", f"awakeable {awakeable_id}", {"error": error})
     invocation.journal.add(commands.complete_awakeable(awakeable_id, failure))
 
 

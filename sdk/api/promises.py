@@ -70,6 +70,9 @@ class Promise(PendingResult, Generic[T]):
             content = self._codec.encode(value)
         except (TypeError, ValueError) as error:
             raise TypeError(f"invalid value for promise {self._name}: {error}") from error
+        if (observer := current().observer) is not None:
+            name = f"promise {self._name}"
+            observer.on_message("resolve", name, {"value": value}, self._codec.has_secret)
         return self._complete(current().payloads.encode(content))
 
     def reject(self, error: str | TerminalError) -> "DurableFuture[None]":
@@ -79,6 +82,8 @@ class Promise(PendingResult, Generic[T]):
             error: A ``TerminalError``, or the message for one.
         """
         failed = error if isinstance(error, TerminalError) else TerminalError(error)
+        if (observer := current().observer) is not None:
+            observer.on_message("reject", f"promise {self._name}", {"error": error})
         return self._complete(current().payloads.encode_error(failed))
 
     def _ask(self, make: Any, codec: Codec) -> "DurableFuture[Any]":

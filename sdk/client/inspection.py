@@ -134,7 +134,7 @@ def _format(inspection: Inspection) -> Iterator[str]:
     yield ""
     yield "Steps and calls:" if inspection.commands else "No steps or calls."
     for command in inspection.commands:
-        yield from _format_command(command)
+        yield from format_command(command)
     if inspection.next_from is not None:
         yield f"  More follow from #{inspection.next_from}."
     for stack in inspection.stacks:
@@ -147,7 +147,8 @@ def _format(inspection: Inspection) -> Iterator[str]:
                 yield f"  {marker} {line.number:>4}  {line.text.expandtabs(4)}".rstrip()
 
 
-def _format_command(command: InspectedCommand) -> Iterator[str]:
+def format_command(command: InspectedCommand) -> Iterator[str]:
+    """Yields the lines for a step or call. The caller has to escape them."""
     number = "(not in the journal)" if command.index is None else f"#{command.index}"
     note = "  [differs from the recorded arguments]" if command.has_changed else ""
     yield f"  {number} {command.kind} {command.name}{note}"

@@ -24,6 +24,19 @@ class Observer(Protocol):
         """Called just before a call or send is compared with the journal."""
         ...
 
+    def on_message(
+        self,
+        kind: Literal["signal", "resolve", "reject"],
+        name: str,
+        arguments: dict[str, Any],
+        has_secret: bool = False,
+    ) -> None:
+        """Called just before a signal, or the result of a promise or awakeable, is compared.
+
+        ``has_secret`` is true if the declared type of the value has a secret field.
+        """
+        ...
+
     def on_abort(self) -> None:
         """Called from the handler's code when the SDK fails the attempt without raising."""
         ...

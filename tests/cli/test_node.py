@@ -215,7 +215,7 @@ def test_list_and_describe_invocations(shop: Shop) -> None:
     rows = {row[0]: row[1:] for row in shop.type("invocations", "list").table}
     assert list(rows)[1:3] == [refused, done]  # newest first
     assert rows[done][:2] == ["Greeter/greet", "succeeded"]
-    assert rows[refused][-1] == "failed: [409] out of stock"
+    assert rows[refused][-1] == "[409] out of stock"
     narrow = shop.type("invocations", "list", "--handler", "refuse", "--json").json["invocations"]
     assert {row["handler"] for row in narrow} == {"refuse"}
     shown = shop.type("invocations", "describe", done)

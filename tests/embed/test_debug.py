@@ -235,6 +235,7 @@ def test_failing_step_runs_once_and_only_on_request(shop: Shop) -> None:
     output = shop.debug("failing", typed="p 'asking'\nrunstep\np order\n")
     before, after = output.split("'asking'")
     assert "Recorded traceback" in before and "RUNS" not in before
+    assert "Step charge (#3) is failing" in before  # its journal index
     assert after.count("CHARGE RUNS charge") == 1 and "LOAD RUNS" not in after
     assert f"shop.py({_line('in the step')})charge()" in after and "(Pdb) {'n': 2}" in after
 

@@ -1,7 +1,7 @@
 """Traces the completions and signals that an invocation awaits to their steps. Pure.
 
 A future names completions by number. The command that a number belongs to is usually among the last
-entries of the journal, so they are read from the end, and only so many.
+entries of the journal, so they are read from the end. The few that remain are found by bisection.
 """
 
 from collections.abc import Callable, Iterator
@@ -27,6 +27,8 @@ AWAITED_MAX = 16
 """The number of things that are named. A handler may await thousands."""
 
 _ALTERNATIVES_MAX = 2
+# A bisection typically reads this many entries, and gives up after the maximum.
+_PROBES, _PROBES_MAX = 16, 128
 _ALL = (Combinator.ALL_COMPLETED, Combinator.ALL_SUCCEEDED_OR_FIRST_FAILED)
 # Signals below this index are built in.
 _FIRST_AWAKEABLE = 17
@@ -93,9 +95,37 @@ class Journal(msgspec.Struct, frozen=True):
                 if message is not None:
                     yield index, entry, message
 
+    def find_command(self, completion: int) -> tuple[int, Entry, Any] | None:
+        """Finds the command of a completion by bisection, since ids grow with the journal index.
+
+        Some entries, such as the result of an earlier command, rule out neither side. The search
+        then keeps both, and takes turns between the first, the last and the longest span.
+        """
+        spans = [range(1, self.length)]
+        for probe in range(_PROBES_MAX):
+            if not (spans := [span for span in spans if span]):
+                break
+            at = (0, len(spans) - 1, spans.index(max(spans, key=len)))[probe % 3]
+            span = spans[at]
+            index = span[len(span) // 2]
+            if (entry := self.read(index)) is None:
+                break
+            message: Any = decode_entry(entry.type, entry.payload)
+            before = [*spans[:at], range(span.start, index)]
+            after = [range(index + 1, span.stop), *spans[at + 1 :]]
+            spans = before + after
+            if isinstance(message, pb.NotificationMessage):
+                if message.completion_id >= completion:
+                    spans = before
+            elif message is not None and (ids := _completions_of(entry, message) - {0}):
+                if completion in ids:
+                    return index, entry, message
+                spans = before if max(ids) > completion else after
+        return None
+
 
 def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
-    """Returns what a future stands for. Completions of older entries are counted, not named."""
+    """Returns what a future stands for. Older entries are only named if there are few of them."""
     awaited, count = _name_leaves(journal, future, entries_max)
     future = _unwrap(future)
     is_all = _is_all(future)
@@ -118,13 +148,21 @@ def _name_leaves(
     awaited += [AwaitedStep(kind="signal", name=name) for name in sorted(names)[:AWAITED_MAX]]
     count = len(completions) + len(signals) + len(names)
     for index, entry, message in journal.commands_back(entries_max) if completions else ():
-        ids = {getattr(message, name) for name in COMMANDS[entry.type].completion_fields}
+        ids = _completions_of(entry, message)
         if ids & completions:
             completions -= ids
             awaited.append(_begun_by(journal, index, entry, message))
             if not completions or len(awaited) >= AWAITED_MAX:
                 break
+    if len(completions) * _PROBES <= entries_max:
+        for completion in sorted(completions, reverse=True)[: max(AWAITED_MAX - len(awaited), 0)]:
+            if (command := journal.find_command(completion)) is not None:
+                awaited.append(_begun_by(journal, *command))
     return awaited[:AWAITED_MAX], count
+
+
+def _completions_of(entry: Entry, message: Any) -> set[int]:
+    return {getattr(message, name) for name in COMMANDS[entry.type].completion_fields}
 
 
 def has_output(journal: Journal, entries_max: int) -> bool:

@@ -11,6 +11,7 @@ from perdure.admin.api.http.forwarding import ForwardRequest, by_invocation
 from perdure.admin.api.http.json_types import Given
 from perdure.admin.api.http.permissions import limited_viewer
 from perdure.admin.api.http.requests import Request, parse_invocation
+from perdure.admin.api.invocations.other_signals import describe_other_signals
 from perdure.admin.api.invocations.reading import ENTRIES_SHOWN, InvocationReader, link_of
 from perdure.admin.api.invocations.redaction import visible_link
 from perdure.admin.api.invocations.root_cause import find_leads, trace_failure
@@ -80,12 +81,14 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     target = parse_invocation(request.parameters["id"])
     reader = InvocationReader(context, ENTRIES_SHOWN, caller=request.caller)
     await reader.query_pool(target)
-    row = context.gateway.store(partition_key_of(target)).invocations.get(target)
+    store = context.gateway.store(partition_key_of(target))
+    row = store.invocations.get(target)
     if row is None:
         raise NotFound(f"there is no invocation {request.parameters['id']}")
     summary = reader.summary(target, row)
     lacks_host = summary.reason is not msgspec.UNSET and summary.reason.code == "host_missing"
     start = link_of(summary)
+    remark = describe_other_signals(store, target, start.reason) if start.reason else ""
     actions = actions_on(row, reader.session(target, row), lacks_host)
     chain, is_partial = Chain([start], [], False), False
     if request.get(LINKS) > _ALONE:
@@ -97,7 +100,7 @@ async def explain_invocation(context: Context, request: Request) -> Why:
     objects = objects_of(each for each in chain.links if each.id in chain.circle)
     return Why(
         id=start.id,
-        sentence=describe(chain),
+        sentence=describe(chain) + (remark if len(chain.links) == 1 else ""),
         actions=actions,
         chain=chain.links,
         circle=chain.circle or msgspec.UNSET,

@@ -409,7 +409,7 @@ def _add_notification(document: JournalEntry, message: pb.NotificationMessage) -
 
 
 def _add_subject(document: JournalEntry, message: Any) -> None:
-    """Adds what a command is about: a handler, a time, a key or a failure."""
+    """Adds what a command is about: a recipient, a time, a key or a failure."""
     fields = message.DESCRIPTOR.fields_by_name
     if "service_name" in fields:
         key = f"/{message.key}" if message.key else ""
@@ -422,6 +422,9 @@ def _add_subject(document: JournalEntry, message: Any) -> None:
     elif isinstance(message, pb.SendSignalCommandMessage):
         document.signal_name = message.name or UNSET
         document.signal_index = message.idx or UNSET
+        document.target = message.target_invocation_id
+    elif isinstance(message, pb.CompleteAwakeableCommandMessage):
+        document.target = message.awakeable_id
     for name in ("failure", "completion_failure"):
         if name in fields and message.HasField(name):
             document.failure = _terminal_failure(getattr(message, name))

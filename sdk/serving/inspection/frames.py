@@ -33,7 +33,13 @@ class ProgramFrames:
         self._packages = _find_package_paths(handler_function)
 
     def of_running_task(self) -> Frames:
-        return self._select(_walk_stack(sys._getframe(1)))
+        """Returns the current stack, including a synchronous handler that is waiting for it."""
+        frames: list[tuple[FrameType, int]] = []
+        for frame, line in _walk_stack(sys._getframe(1)):
+            frames.append((frame, line))
+            if frame.f_code is _THREAD_OWNER:
+                frames += _find_thread_stacks().get(frame.f_locals["self"], ())
+        return self._select(frames)
 
     def of_error(self, error: BaseException) -> Frames:
         return self._select(walk_tb(error.__traceback__))
@@ -49,12 +55,7 @@ class ProgramFrames:
 
     @cached_property
     def _thread_stacks(self) -> dict[HandlerThread, list[tuple[FrameType, int]]]:
-        stacks = map(_walk_stack, sys._current_frames().values())
-        return {
-            stack[0][0].f_locals["self"]: stack
-            for stack in stacks
-            if stack[0][0].f_code is _THREAD_ENTRY
-        }
+        return _find_thread_stacks()
 
     def _select(self, frames: Iterable[tuple[FrameType, int]]) -> Frames:
         return tuple(
@@ -62,6 +63,15 @@ class ProgramFrames:
             for frame, line in frames
             if is_users(path := frame.f_code.co_filename) or path.startswith(self._packages)
         )
+
+
+def _find_thread_stacks() -> dict[HandlerThread, list[tuple[FrameType, int]]]:
+    stacks = map(_walk_stack, sys._current_frames().values())
+    return {
+        stack[0][0].f_locals["self"]: stack
+        for stack in stacks
+        if stack[0][0].f_code is _THREAD_ENTRY
+    }
 
 
 def walk_awaits(task: "asyncio.Task[Any]") -> Iterator[FrameType]:

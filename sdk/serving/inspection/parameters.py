@@ -16,6 +16,8 @@ from perdure.sdk.serving.inspection.values import HIDDEN
 
 def name_arguments(command: ReplayedCommand) -> dict[str, Any]:
     """Returns the arguments by name, including the values that a step's function carries."""
+    if command.target is None:
+        return command.kwargs
     if isinstance(command.target, Handler):
         return _name_call_arguments(command.target, command.args, command.kwargs)
     return _name_step_arguments(command.target, command.args, command.kwargs)

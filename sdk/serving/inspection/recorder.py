@@ -10,36 +10,43 @@ import msgspec
 
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.proto.frames import FrameReader, MessageType, is_command
-from perdure.sdk.api.calls import CallOptions
+from perdure.sdk.api.calls import CallOptions, Sent
+from perdure.sdk.api.context import reject, resolve
 from perdure.sdk.api.handlers import Handler
+from perdure.sdk.api.promises import Promise
 from perdure.sdk.api.steps import Step
 from perdure.sdk.errors import Failure, JournalMismatch
 from perdure.sdk.protocol import commands, wire
 from perdure.sdk.protocol.commands import Command
 from perdure.sdk.protocol.journal import Journal
 from perdure.sdk.serving.inspection.frames import Frames, ProgramFrames
+from perdure.sdk.serving.inspection.values import HIDDEN
 
-_COMMAND_CODE = (Step._record.__code__, CallOptions.__call__.__code__, CallOptions.send.__code__)
+_COMMAND_CODE = (
+    *(Step._record.__code__, CallOptions.__call__.__code__, CallOptions.send.__code__),
+    *(Sent._signal.__code__, Promise._complete.__code__, resolve.__code__, reject.__code__),
+)
+_NO_COMPLETION = -1
 
 
 class ReplayedCommand(msgspec.Struct):
-    """A step, call or send that the replay has made.
+    """A step, call, send or signal that the replay has made, or a result that it has delivered.
 
     ``args``, ``kwargs`` and ``frames`` may be empty if it has succeeded, so that a long replay
     doesn't retain every value.
 
     Attributes:
         name: The name of the step, or the target of the call, such as ``Stock/tea/reserve``.
-        target: The ``Step`` or ``Handler`` that was called.
+        target: The ``Step`` or ``Handler`` that was called, if any.
         number: Its number among the journal's commands, as in the message of a mismatch.
         index: Its journal entry, or None if it isn't in the journal.
-        status: What the journal has recorded. A send succeeds as soon as it is recorded.
+        status: What the journal has recorded. Only steps and calls can be recorded but unfinished.
         frames: The stack at the time of the call.
     """
 
-    kind: Literal["step", "call", "send"]
+    kind: Literal["step", "call", "send", "signal", "resolve", "reject"]
     name: str
-    target: Step[Any, Any] | Handler[..., Any]
+    target: Step[Any, Any] | Handler[..., Any] | None
     number: int
     completion: int
     args: tuple[Any, ...]
@@ -127,6 +134,18 @@ class Recorder:
         completion = self._journal.last_completion + (2 if kind == "call" else 1)
         self._add(ReplayedCommand(kind, name, handler, number, completion, args, kwargs))
 
+    def on_message(
+        self,
+        kind: Literal["signal", "resolve", "reject"],
+        name: str,
+        arguments: dict[str, Any],
+        has_secret: bool = False,
+    ) -> None:
+        if has_secret and isinstance(arguments["value"], dict):  # in place of the model
+            arguments = {"value": HIDDEN}
+        number = self._journal.last_command + 1
+        self._add(ReplayedCommand(kind, name, None, number, _NO_COMPLETION, (), arguments))
+
     def on_abort(self) -> None:
         self.abort_frames = self.program.of_running_task()
 
@@ -150,7 +169,7 @@ class Recorder:
             return  # after a mismatch, commands no longer line up with the journal
         if command.number < len(self._indexes):
             command.index = self._indexes[command.number]
-            if command.kind == "send":
+            if command.kind not in ("step", "call"):
                 command.status = "succeeded"
             elif (result := self._results.get(command.completion)) is not None:
                 command.status = "failed" if result == wire.FAILURE else "succeeded"

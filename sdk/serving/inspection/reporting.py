@@ -143,13 +143,13 @@ class _Reporter:
             journal.is_ended, loop.refusal = False, refusal
 
     def _convert_stack(self, stack: HaltedStack) -> InspectedStack:
-        frames = stack.frames[-STACK_FRAMES_MAX:]
+        frames, command = stack.frames[-STACK_FRAMES_MAX:], stack.command or stack.first_awaited
         return InspectedStack(
             kind=stack.kind,
             title=shorten(stack.title, _TEXT_CHARACTERS_MAX),
             frames=tuple(self._sources.locate(frame.f_code, line) for frame, line in frames),
             task_count=stack.task_count,
-            index=stack.command.index if stack.command is not None else None,
+            index=command.index if command is not None else None,
         )
 
     def _warn(self, halted: Halted) -> Iterator[str]:

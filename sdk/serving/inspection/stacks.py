@@ -22,6 +22,7 @@ class HaltedStack(msgspec.Struct, kw_only=True):
         frames: The program's frames and their lines, innermost last. It may have none.
         error: The exception, if the handler raised one here.
         command: The step or call that is awaited, failing or diverging here, if any.
+        first_awaited: The first of several steps and calls that are awaited here, if any.
         task_count: The number of tasks with this stack. The other attributes describe the first.
     """
 
@@ -30,6 +31,7 @@ class HaltedStack(msgspec.Struct, kw_only=True):
     frames: Frames
     error: BaseException | None = None
     command: ReplayedCommand | None = None
+    first_awaited: ReplayedCommand | None = None
     task_count: int = 1
 
 
@@ -131,6 +133,7 @@ def _find_waiting_stacks(
             frames = command.frames
         if frames or task is recorder.main:
             stack = HaltedStack(kind="waiting", title="", frames=frames, command=command)
+            stack.first_awaited = waits.find_first(task)
             groups.setdefault(_locate(frames), (stack, []))[1].append(waits.describe(task))
     for stack, descriptions in groups.values():
         stack.title, stack.task_count = f"Waiting for {summarize(descriptions)}", len(descriptions)

@@ -38,6 +38,16 @@ class Waits:
         """Returns the step or call that a task is awaiting directly."""
         return self._unfinished.get(getattr(_waiter_of(task), "completion", 0))
 
+    def find_first(self, task: "asyncio.Task[Any]") -> ReplayedCommand | None:
+        """Returns the first unfinished step or call of those that a task is awaiting together."""
+        futures = getattr(_waiter_of(task), "_children", ())  # of a `gather`
+        frames = [*walk_awaits(task)]
+        if frames and frames[-1].f_globals.get("__package__") == "asyncio":
+            futures = frames[-1].f_locals.get("fs", futures)  # of a `wait`
+        waiters = (_waiter_of(each) or each for each in futures)
+        commands = (self._unfinished.get(getattr(each, "completion", 0)) for each in waiters)
+        return min(filter(None, commands), key=lambda each: each.number, default=None)
+
     def describe(self, task: "asyncio.Task[Any]") -> str:
         """Returns a phrase to follow "Waiting for"."""
         waiter = _waiter_of(task)

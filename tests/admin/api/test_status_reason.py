@@ -438,6 +438,22 @@ def test_older_steps_are_counted_and_not_named() -> None:
     assert (waiting.count, waiting.is_all) == (2, True)
 
 
+@pytest.mark.parametrize("straggler", [1, 777, 1000, 1001, 1777, 2000])
+def test_straggler_is_named_however_far_back_it_is(straggler: int) -> None:
+    entries, indexes = [Entry(T.INPUT_COMMAND, b"", 1)], {}
+    for batch in (range(1, 1001), range(1001, 2001)):
+        for id in batch:
+            indexes[id] = len(entries)
+            run = pb.RunCommandMessage(result_completion_id=id)
+            entries.append(Entry(T.RUN_COMMAND, run.SerializeToString(), 1))
+        results = (pb.NotificationMessage(completion_id=id) for id in batch if id != straggler)
+        kind = T.RUN_COMPLETION
+        entries += [Entry(kind, each.SerializeToString(), 1) for each in results]
+    long = Journal(ME, TARGET, len(entries), entries.__getitem__, lambda _: False, lambda _: None)
+    (awaited,) = waiting_for(long, Future(0, (straggler,)), 16).awaited
+    assert awaited.index == indexes[straggler]
+
+
 @pytest.mark.parametrize(("timers", "is_all"), [((), True), ((9,), False)])
 def test_gather_awaits_all_results_unless_it_has_a_timeout(
     timers: tuple[int, ...], is_all: bool

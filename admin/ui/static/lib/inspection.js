@@ -46,7 +46,7 @@ export const journalLength = ({ journal }) => (journal.length > 0 ? journal[jour
 export const progressOf = (invocation) => `${journalLength(invocation)} ${invocation.status === "completed"} ${invocation.deployment}`;
 
 /** Whether a report can have arguments for a step. @param {import("./steps.js").Step} step */
-export const takesArguments = ({ kind, note }) => kind === "step" || note === "call" || note === "send";
+export const takesArguments = ({ kind, note }) => kind === "step" || /^(call|send|resolve)\b/.test(note);
 
 /** The arguments on one line, as in a call. @param {Command} [command] */
 export const argumentText = (command) => (command?.arguments ?? []).map(({ name, value }) => (name ? `${name}=${value}` : value)).join(", ");

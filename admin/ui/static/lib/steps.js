@@ -20,7 +20,7 @@ const KINDS = {
   CompletePromise: { kind: "promise", icon: "promise", note: "resolve promise" },
   AttachInvocation: { kind: "call", icon: "link", note: "attach to" },
   GetInvocationOutput: { kind: "call", icon: "link", note: "peek at result of" },
-  SendSignal: { kind: "signal", icon: "send", note: "signal to" },
+  SendSignal: { kind: "signal", icon: "send", note: "send signal" },
   CompleteAwakeable: { kind: "signal", icon: "send", note: "resolve awakeable" },
 };
 const STATE = /^(Get|Set|Clear).*State/;
@@ -34,6 +34,8 @@ const RUN_HOLD_MS = 50; // as in core/limits.py
 function describe(entry) {
   const { type } = entry;
   const known = KINDS[/** @type {keyof typeof KINDS} */ (type)];
+  if (type === "SendSignal" && entry.signal_index === 1) return { ...known, note: "cancel", name: entry.target ?? "" };
+  if (type === "SendSignal") return { ...known, name: [entry.signal_name, entry.target].filter(Boolean).join(" to ") };
   if (known) return { ...known, name: entry.name ?? entry.target ?? entry.key ?? "" };
   if (STATE.test(type)) {
     const verb = type.startsWith("Get") ? "read" : type.startsWith("Set") ? "set" : "clear";

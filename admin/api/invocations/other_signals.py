@@ -1,0 +1,39 @@
+"""Points out the signals that an invocation has received while it waits for another name."""
+
+from perdure.admin.api.invocations.invocation_json import entry_json
+from perdure.admin.api.invocations.status_reason import Reason
+from perdure.core.ids import InvocationId
+from perdure.engine.tables.journal import named_signal_suffix, unpack_notification
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.partition_store import PartitionStore
+
+_ROWS_MAX = 256
+_NAMED_MAX = 3
+_NAME_CHARACTERS_MAX = 200
+
+
+def describe_other_signals(store: PartitionStore, id: InvocationId, reason: Reason) -> str:
+    """Returns a remark to follow the reason's sentence, or an empty string.
+
+    The journal doesn't record whether a handler has consumed a signal, so the remark only says
+    which ones have arrived, newest first.
+    """
+    waits = reason.waits_for or ()
+    awaited = {named_signal_suffix(each.name or "") for each in waits if each.kind == "signal"}
+    if not awaited:
+        return ""
+    prefix = named_signal_suffix("")
+    indexes = [
+        unpack_notification(row)[0]
+        for suffix, row in store.notifications.scan_from(id, prefix, _ROWS_MAX)
+        if suffix.startswith(prefix) and suffix not in awaited
+    ]
+    names = [
+        repr((entry_json(index, entry).signal_name or "")[:_NAME_CHARACTERS_MAX])
+        for index in sorted(indexes, reverse=True)[:_NAMED_MAX]
+        if (entry := store.journal.get(id, index_suffix(index))) is not None
+    ]
+    if not names:
+        return ""
+    more = " and others" if len(indexes) > len(names) else ""
+    return f"; it has received signal{'s' if len(names) > 1 else ''} {', '.join(names)}{more}"

@@ -1,0 +1,53 @@
+"""Finds the invocation that holds up another one, so that commands can point to it."""
+
+from typing import cast
+
+from perdure.cli.admin_client import AdminClient, Document, rows_of
+from perdure.cli.output import print_message
+
+FAILING = ("failing", "code_changed", "gave_up", "crash_suspect")  # codes of reasons
+_UNSTARTED = ("pending", "scheduled")
+_REQUESTS_MAX = 100
+
+
+def fetch_why(client: AdminClient, path: str) -> Document:
+    """Returns an invocation's explanation, once the node has searched all of its calls."""
+    why = client.get(f"{path}/why")
+    for _ in range(_REQUESTS_MAX):
+        if not why.get("is_partial"):
+            break
+        why = client.get(f"{path}/why")  # the node waits a moment for its search
+    if why.get("is_partial"):
+        print_message("Its calls are still being searched. Repeat the command for the cause.")
+    return why
+
+
+def find_replayable_cause(why: Document) -> Document | None:
+    """Returns the link to look at next, among those that have a journal to replay.
+
+    That is the last failing one, the next one in a deadlock, or else the last one.
+    """
+    started = [link for link in rows_of(why, "chain")[1:] if link.get("status") not in _UNSTARTED]
+    failing = [link for link in started if _reason_of(link).get("code") in FAILING]
+    circle = cast(list[str], why.get("circle", ()))
+    deadlocked = [link for link in started if link["id"] in circle]
+    return next(iter(failing[-1:] + deadlocked + started[-1:]), None)
+
+
+def describe_cause(why: Document) -> list[tuple[str, str]]:
+    """Returns the root cause and the command to run next as facts, if it is another invocation."""
+    links = rows_of(why, "chain")
+    if len(links) <= 1:
+        return []
+    replayable = find_replayable_cause(why)
+    cause = replayable or links[-1]
+    name = f"{cause['target']} ({cause['id']})" if cause.get("target") else str(cause["id"])
+    sentence = _reason_of(cause).get("sentence")
+    return [
+        ("cause", f"{name}: {sentence}" if sentence else name),
+        ("next", f"perdure invocations {'inspect' if replayable else 'describe'} {cause['id']}"),
+    ]
+
+
+def _reason_of(link: Document) -> Document:
+    return cast(Document, link.get("reason", {}))
