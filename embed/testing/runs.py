@@ -152,7 +152,9 @@ def describe_entry(entry: dict[str, Any]) -> str:
     word = _WORDS.get(entry["type"], entry["type"])
     if "failure" in entry:
         word = word.replace("resolve", "reject")
-    subjects = (entry.get(name) for name in ("target", "key", "signal_name", "name"))
+    if entry["type"] == "CompleteAwakeable":  # its target is an id, which differs in every test
+        return word
+    subjects = (entry.get(name) for name in ("signal_name", "target", "key", "name"))
     return " ".join([word, *filter(None, subjects)][:2])
 
 
