@@ -226,7 +226,7 @@ def test_slow_reads_have_longer_timeout(
     ):
         assert terminal.type(*words).code == 0
     assert patience_ms.pop("/v3/deployments/dp_1") < ROUTE_TIMEOUT_MS
-    assert len(patience_ms) == 5
+    assert len(patience_ms) == 6
     assert min(patience_ms.values()) > 2 * ROUTE_TIMEOUT_MS
 
 

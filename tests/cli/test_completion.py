@@ -13,7 +13,7 @@ def complete(*words: str) -> list[tuple[str, str]]:
 
 
 def test_commands_are_completed() -> None:
-    assert complete("de") == [("plain", "dev"), ("plain", "deployments")]
+    assert complete("de") == [("plain", name) for name in ("dev", "debug", "deployments")]
 
 
 @pytest.mark.parametrize("command", ["dev", "run", "check"])

@@ -9,4 +9,4 @@ def test_watch_shows_the_attempt_of_the_step_rather_than_the_invocation() -> Non
     state = {"status": "running", "step_attempts": [{"step": "charge", "failed": 6}]}
     for count in (1, 2):
         (change,) = timeline.update({**state, "attempt_count": count})
-        assert describe(change) == "is running attempt 7 of charge"
+        assert describe(change, timeline) == "is running attempt 7 of charge"

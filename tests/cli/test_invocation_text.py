@@ -75,7 +75,8 @@ def test_describe_prints_no_structures(capsys: pytest.CaptureFixture[str]) -> No
             "of_a_later_release": [{"nested": {"values": [1, 2]}}],
             "journal": [{**call, "completion_ids": [1, 2]}],
             "events": [{"event": "suspended", "awaiting": awaiting}, {"event": "paused"}],
-        }
+        },
+        awaited=[],
     )
     printed = capsys.readouterr().out
     assert not set("{}[]") & set(printed)

@@ -9,6 +9,7 @@ import pytest
 from perdure import Retry, RetryLater, Service, TerminalError, current_step, step, sync
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.node.workers.workers import Workers
+from perdure.proto.step_reports import StepReport
 from perdure.sdk.api import step_execution
 from perdure.sdk.protocol import journal
 from perdure.sdk.runtime import invocation
@@ -103,7 +104,9 @@ def test_rapid_failures_share_reports(durable: Durable, monkeypatch: pytest.Monk
     monkeypatch.setattr(invocation, "encode_report", lambda r: reports.append(r) or encode(r))
     with pytest.raises(TerminalError, match="failed 100 times"):
         _ = durable.run(rapidly).result
-    assert 0 < len(reports) < 2 * invocation.COUNT_REPORTS_BURST
+    counts = [each for each in reports if isinstance(each, StepReport)]
+    assert 0 < len(counts) < 2 * invocation.COUNT_REPORTS_BURST
+    assert len(reports) - len(counts) < 50  # attempts that the history would drop aren't sent
 
 
 def test_log_has_the_attempt_number(durable: Durable, caplog: pytest.LogCaptureFixture) -> None:

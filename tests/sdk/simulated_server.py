@@ -16,7 +16,7 @@ from perdure.sdk.runtime.loop import DurableFuture
 Main = Callable[[Invocation], Coroutine[Any, Any, bytes]]
 _RUN, _SLEEP, _CALL = 0x8011, 0x800C, 0x800D
 _CALL_ID, _SIGNAL = 0x800E, 0xFBFF
-_ANY, _ALL = 1, 4  # kinds of conditions; older protocols have the first one only
+_ANY, _ALL_COMPLETED, _ALL = 1, 2, 4  # kinds of conditions; older protocols have the first one only
 _ATTEMPTS_MAX = 1_000
 
 
@@ -280,5 +280,7 @@ def _evaluate(condition: bytes, results: dict[Any, bool]) -> bool | None:
     ended = [failed for failed in parts if failed is not None]
     if kind == _ANY:
         return all(ended) if ended else None
+    if kind == _ALL_COMPLETED:
+        return False if len(ended) == len(parts) else None
     assert kind == _ALL
     return True if any(ended) else False if len(ended) == len(parts) else None

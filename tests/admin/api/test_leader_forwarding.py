@@ -63,8 +63,8 @@ def test_route_selects_the_partition(method: str, target: str, partition: int | 
 
 
 def test_routes_for_a_single_invocation_are_routed_to_its_leader() -> None:
-    routings = {route.routing for route in ROUTES if names_invocation(route)}
-    assert routings == {by_invocation}
+    routings = {route.routing.select for route in ROUTES if names_invocation(route)}
+    assert routings == {by_invocation.select}
 
 
 @pytest.mark.parametrize(

@@ -39,6 +39,7 @@ NOT_FOUND = {
     "perdure/partitions": "they are numbers",
     "perdure/logs": "they are numbers",
     "perdure/invocations/{id}/journal": "they are numbers",
+    "perdure/invocations/{id}/attempts": "they are numbers",
     "perdure/state/{service}/{key}": "a value is on the page of its object",
     "perdure/gatherings/{service}": "a setting of a handler, on its page",
     "perdure/views": "the pages of invocations and SQL list them",
