@@ -111,7 +111,7 @@ class AttemptReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     For the ``HANDLER``, it only adds details to the failure that ends the invocation's attempt.
     ``host`` and ``pid`` are set only at an address. A codec encodes the three texts.
-    ``is_pending`` means that this is no attempt: the invocation's attempt is about to end only
+    ``is_pending`` means that this is not an attempt: the invocation's attempt is about to end only
     because the step's retry isn't due yet.
     """
 
