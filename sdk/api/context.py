@@ -6,7 +6,7 @@ from base64 import urlsafe_b64encode
 from datetime import UTC, datetime
 from functools import partial
 from random import Random
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 import msgspec
 
@@ -23,6 +23,10 @@ from perdure.sdk.runtime.pending import guarded
 from perdure.sdk.runtime.results import read_result, read_signal
 from perdure.sdk.serialization.codecs import Use, codec_for
 from perdure.sdk.serialization.untyped import encode_message, encode_untyped
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
 
 T = TypeVar("T")
 
@@ -55,7 +59,11 @@ def invocation() -> Info:
     return Info(start.name, start.key, running.journal.headers, start.retries)
 
 
-def running(invocation_id: str, kind: type[T] = object) -> Sent[T]:  # type: ignore[assignment]
+@overload
+def running(invocation_id: str, kind: type[T] = object) -> Sent[T]: ...  # type: ignore[assignment]
+@overload
+def running(invocation_id: str, kind: "TypeForm[T]") -> Sent[T]: ...
+def running(invocation_id: str, kind: Any = object) -> Sent[Any]:
     """Returns a reference to another invocation, so that you can await, signal or cancel it.
 
         total = await running(invocation_id, int).result()
@@ -80,7 +88,11 @@ class Awakeable(DurableFuture[T], Generic[T]):
     id: str
 
 
-def awakeable(kind: type[T]) -> Awakeable[T]:
+@overload
+def awakeable(kind: type[T]) -> Awakeable[T]: ...
+@overload
+def awakeable(kind: "TypeForm[T]") -> Awakeable[T]: ...
+def awakeable(kind: "TypeForm[T]") -> Awakeable[T]:
     """Creates an awakeable: a future with an ID that another system uses to complete it.
 
     Use it to wait for a callback, a webhook or a human decision. The wait survives restarts.
@@ -148,7 +160,11 @@ def _check_id(awakeable_id: str) -> None:
         raise TerminalError(f"{awakeable_id!r} is not an awakeable ID: {error}", code=400) from None
 
 
-def signal(name: str, kind: type[T]) -> "DurableFuture[T]":
+@overload
+def signal(name: str, kind: type[T]) -> "DurableFuture[T]": ...
+@overload
+def signal(name: str, kind: "TypeForm[T]") -> "DurableFuture[T]": ...
+def signal(name: str, kind: "TypeForm[T]") -> "DurableFuture[T]":
     """Returns a future for the next signal with the given name.
 
         address = await signal("address", str)

@@ -18,6 +18,8 @@ from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.codecs import Use, codec_for
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from perdure.sdk.api.handlers import Object
 
 T = TypeVar("T")
@@ -93,7 +95,7 @@ class Entries(Generic[T]):
 class MappingField(Generic[T]):
     """The descriptor for a mapping declared in an ``Object``."""
 
-    def __init__(self, kind: type[T], prefix: str | None) -> None:
+    def __init__(self, kind: "TypeForm[T]", prefix: str | None) -> None:
         self._codec = codec_for(kind, Use.STATE)
         self._prefix = prefix
 
@@ -112,7 +114,11 @@ class MappingField(Generic[T]):
         return Entries(states.invocation, self._prefix or "", self._codec, states.is_writable)
 
 
-def mapping(kind: type[T], *, prefix: str | None = None) -> MappingField[T]:
+@overload
+def mapping(kind: type[T], *, prefix: str | None = None) -> MappingField[T]: ...
+@overload
+def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T]: ...
+def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T]:
     """Declares a state field whose entries are stored individually.
 
     Use it instead of a ``dict`` in ``state`` when there are many or large values, and each

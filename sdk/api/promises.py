@@ -18,6 +18,8 @@ from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_user_code
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
     from perdure.sdk.api.handlers import Object
 
 T = TypeVar("T")
@@ -122,7 +124,7 @@ class PromiseField(Generic[T]):
 
     name = ""
 
-    def __init__(self, kind: type[T]) -> None:
+    def __init__(self, kind: "TypeForm[T]") -> None:
         self._codec = codec_for(kind)
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
@@ -148,7 +150,11 @@ class PromiseField(Generic[T]):
         return Promise(self.name, self._codec)
 
 
-def promise(kind: type[T]) -> PromiseField[T]:
+@overload
+def promise(kind: type[T]) -> PromiseField[T]: ...
+@overload
+def promise(kind: "TypeForm[T]") -> PromiseField[T]: ...
+def promise(kind: "TypeForm[T]") -> PromiseField[T]:
     """Declares a durable promise in a ``Workflow``: a value that is set once and can be awaited.
 
         class Signup(Workflow):

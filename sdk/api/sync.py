@@ -41,6 +41,10 @@ from perdure.sdk.runtime.pending import PendingHandle, PendingResult, is_in_sync
 from perdure.sdk.runtime.threads import wait
 from perdure.sdk.source_location import find_user_code
 
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
+
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")
@@ -420,7 +424,11 @@ def sleep_until(moment: datetime) -> None:
     wait(context.sleep_until(moment))
 
 
-def signal(name: str, kind: type[T]) -> T:
+@overload
+def signal(name: str, kind: type[T]) -> T: ...
+@overload
+def signal(name: str, kind: "TypeForm[T]") -> T: ...
+def signal(name: str, kind: "TypeForm[T]") -> T:
     """Waits for the next signal with the given name and returns its value. See ``signal``."""
     return wait(context.signal(name, kind))
 
@@ -444,12 +452,20 @@ class Awakeable(Pending[T]):
         self.id = hook.id
 
 
-def awakeable(kind: type[T]) -> Awakeable[T]:
+@overload
+def awakeable(kind: type[T]) -> Awakeable[T]: ...
+@overload
+def awakeable(kind: "TypeForm[T]") -> Awakeable[T]: ...
+def awakeable(kind: "TypeForm[T]") -> Awakeable[T]:
     """Creates an awakeable, which another system completes using its ID. See ``awakeable``."""
     return Awakeable(context.awakeable(kind))
 
 
-def running(invocation_id: str, kind: type[T] = object) -> SyncSent[T]:  # type: ignore[assignment]
+@overload
+def running(invocation_id: str, kind: type[T] = object) -> SyncSent[T]: ...  # type: ignore[assignment]
+@overload
+def running(invocation_id: str, kind: "TypeForm[T]") -> SyncSent[T]: ...
+def running(invocation_id: str, kind: Any = object) -> SyncSent[Any]:
     """Returns a reference to another invocation. See ``running``."""
     return SyncSent(context.running(invocation_id, kind))
 
@@ -493,7 +509,11 @@ class MappingField(mappings.MappingField[T]):
         return self if instance is None else Entries(super().__get__(instance, owner))
 
 
-def mapping(kind: type[T], *, prefix: str | None = None) -> MappingField[T]:
+@overload
+def mapping(kind: type[T], *, prefix: str | None = None) -> MappingField[T]: ...
+@overload
+def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T]: ...
+def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T]:
     """Declares a state field whose entries are stored individually. See ``mapping``."""
     return MappingField(kind, prefix)
 
@@ -535,7 +555,11 @@ class PromiseField(promises.PromiseField[T]):
         return self if instance is None else Promise(super().__get__(instance, owner))
 
 
-def promise(kind: type[T]) -> PromiseField[T]:
+@overload
+def promise(kind: type[T]) -> PromiseField[T]: ...
+@overload
+def promise(kind: "TypeForm[T]") -> PromiseField[T]: ...
+def promise(kind: "TypeForm[T]") -> PromiseField[T]:
     """Declares a durable promise in a ``Workflow``. See ``promise``."""
     return PromiseField(kind)
 

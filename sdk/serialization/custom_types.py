@@ -1,12 +1,16 @@
 """Types that a program registers, with functions that convert them to a supported type."""
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar, get_origin
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, get_origin, overload
 
 import msgspec
 import msgspec.inspect
 
 from perdure.sdk.serialization.hints import has_part, members_of, types_of_fields
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
+
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -41,8 +45,16 @@ class CustomType(NamedTuple):
 _registered: dict[type[Any], CustomType] = {}
 
 
+@overload
 def register_type(
     kind: type[T], *, stored_as: type[S], encode: Callable[[T], S], decode: Callable[[S], T]
+) -> None: ...
+@overload
+def register_type(
+    kind: type[T], *, stored_as: "TypeForm[S]", encode: Callable[[T], S], decode: Callable[[S], T]
+) -> None: ...
+def register_type(
+    kind: type[T], *, stored_as: "TypeForm[S]", encode: Callable[[T], S], decode: Callable[[S], T]
 ) -> None:
     """Makes a class usable in arguments, results, state and signals, including inside other types.
 
