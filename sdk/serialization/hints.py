@@ -122,10 +122,14 @@ def types_of_fields(hint: Any) -> dict[str, Any]:
     if not (arguments := get_args(hint)):
         return found
     known = dict(zip(getattr(kind, "__parameters__", ()), arguments, strict=False))
-    for name, each in found.items():
-        if variables := variables_of(each):
-            (found[name],) = get_args(_TUPLE[each][*(known.get(one, one) for one in variables)])
-    return found
+    return {name: substitute(each, known) for name, each in found.items()}
+
+
+def substitute(hint: Any, arguments: Mapping[Any, Any]) -> Any:
+    """Replaces the type variables in a type with their arguments."""
+    if variables := variables_of(hint):
+        (hint,) = get_args(_TUPLE[hint][*(arguments.get(each, each) for each in variables)])
+    return hint
 
 
 def inherited_types(kind: type[Any]) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from uuid import UUID
 
 import msgspec
 
+from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.custom_types import decode_custom, find_custom_type
 from perdure.sdk.serialization.markers import add_marker, marker_of
 from perdure.sdk.serialization.round_trip import check_names
@@ -147,3 +148,23 @@ def split_items(content: bytes) -> list[bytes] | None:
             return None
         items = split_parts(content)  # with NaN
     return items if marker is None else [add_marker(each, marker) for each in items]
+
+
+def mark_items(codec: Codec, item: Codec) -> Codec:
+    """Returns a codec that marks each item, because the server joins batched calls into a list."""
+
+    def record(value: Any) -> tuple[bytes, Any]:
+        if type(value) is not list:
+            return codec.record(value)
+        found = [item.record(each) for each in value]
+        return join_items([content for content, _ in found]), [each for _, each in found]
+
+    def decode(data: bytes) -> Any:
+        items = split_items(data)
+        return codec.decode(data) if items is None else [item.decode(each) for each in items]
+
+    return codec._replace(
+        record=record,
+        decode=decode,
+        write=lambda value: join_items([item.write(each) for each in value]),
+    )

@@ -8,10 +8,11 @@ inside a string, because JSON escapes tabs there.
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import chain, islice
 from typing import Any
 
-from perdure.sdk.serialization.codec_interface import Codec
+from perdure.sdk.serialization.codec_interface import Ambiguous, Codec, Unreadable
 from perdure.sdk.serialization.round_trip import field_names
 
 BASE64 = b" \t"
@@ -76,6 +77,32 @@ def with_marker(
         return codec.decode(data) if found in (marker, None) else read_other(data)
 
     return codec._replace(record=record, decode=decode, write=write)
+
+
+def with_text_or_base64(codec: Codec, binary: Codec) -> Codec:
+    """Returns a codec that writes ``bytes`` as text, or as base64 if they aren't valid UTF-8.
+
+    ``codec`` writes text. ``binary`` writes base64, for a tuple whose only item is the value.
+    """
+    text = with_marker(codec, TEXT, lambda data: binary.decode(b"[%b]" % data)[0])
+
+    def record(value: Any) -> tuple[bytes, Any]:
+        try:
+            return text.record(value)
+        except ValueError as failure:
+            if not isinstance(failure, Unreadable | Ambiguous):
+                with suppress(ValueError):
+                    content, (found,) = binary.record((value,))
+                    return add_marker(content[1:-1], URL_SAFE), found
+            raise
+
+    def write(value: Any) -> bytes:
+        try:
+            return text.write(value)
+        except ValueError:
+            return add_marker(binary.write((value,))[1:-1], URL_SAFE)
+
+    return text._replace(record=record, write=write)
 
 
 def may_have_bytes(value: Any) -> bool:

@@ -1,7 +1,6 @@
 """The codec for pydantic models, and for other types that pydantic supports but msgspec doesn't."""
 
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import cache, partial
 from itertools import islice
 from typing import Any, get_args, get_origin
@@ -9,10 +8,10 @@ from typing import Any, get_args, get_origin
 import pydantic
 import pydantic_core
 
-from perdure.sdk.serialization.codec_interface import JSON, Ambiguous, Codec, Unreadable
+from perdure.sdk.serialization.codec_interface import JSON, Codec
 from perdure.sdk.serialization.hints import has_bytes
-from perdure.sdk.serialization.json_text import dump_json, join_items, split_items
-from perdure.sdk.serialization.markers import TEXT, URL_SAFE, add_marker, with_marker
+from perdure.sdk.serialization.json_text import dump_json, mark_items
+from perdure.sdk.serialization.markers import with_text_or_base64
 from perdure.sdk.serialization.round_trip import check_names, make_record
 from perdure.sdk.serialization.schemas import (
     RELEASE,
@@ -57,7 +56,7 @@ def model_codec(hint: Any) -> Codec:
     if not has_bytes(hint):
         return codec
     if get_origin(hint) is list:
-        return _list_codec(codec, model_codec(get_args(hint)[0]))
+        return mark_items(codec, model_codec(get_args(hint)[0]))
     return _with_bytes(hint, codec)
 
 
@@ -112,52 +111,14 @@ def _with_bytes(hint: Any, codec: Codec) -> Codec:
     binary = _codec_of(read_all(new_adapter(tuple[hint], config), config))
     settings = getattr(hint, "model_config", config)  # a model keeps its own
 
-    def read_base64(data: bytes) -> Any:
-        if settings.get("val_json_bytes") != "base64":
-            raise ValueError(
-                f"its bytes were stored as base64, the format that dataclasses use. {_IN_BASE64}"
-            )
-        return binary.decode(b"[%b]" % data)[0]
+    def reject_base64(_: bytes) -> Any:
+        raise ValueError(
+            f"its bytes were stored as base64, the format that dataclasses use. {_IN_BASE64}"
+        )
 
-    text = with_marker(codec, TEXT, read_base64)
-
-    def record(value: Any) -> tuple[bytes, Any]:
-        try:
-            return text.record(value)
-        except ValueError as failure:
-            if not isinstance(failure, Unreadable | Ambiguous):
-                with suppress(ValueError):
-                    content, (found,) = binary.record((value,))
-                    return add_marker(content[1:-1], URL_SAFE), found
-            raise
-
-    def write(value: Any) -> bytes:
-        try:
-            return text.write(value)
-        except ValueError:
-            return add_marker(binary.write((value,))[1:-1], URL_SAFE)
-
-    return text._replace(record=record, write=write)
-
-
-def _list_codec(codec: Codec, item: Codec) -> Codec:
-    """Returns a codec that marks each item, because the server joins batched calls into a list."""
-
-    def record(value: Any) -> tuple[bytes, Any]:
-        if type(value) is not list:
-            return codec.record(value)
-        found = [item.record(each) for each in value]
-        return join_items([content for content, _ in found]), [each for _, each in found]
-
-    def decode(data: bytes) -> Any:
-        items = split_items(data)
-        return codec.decode(data) if items is None else [item.decode(each) for each in items]
-
-    return codec._replace(
-        record=record,
-        decode=decode,
-        write=lambda value: join_items([item.write(each) for each in value]),
-    )
+    if settings.get("val_json_bytes") != "base64":
+        binary = binary._replace(decode=reject_base64)
+    return with_text_or_base64(codec, binary)
 
 
 def _make_adapter(hint: Any) -> Any:

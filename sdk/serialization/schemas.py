@@ -168,7 +168,13 @@ def _is_unread(schema: dict[str, Any]) -> bool:
         return schema.get("default", ...) is None and not _may_read_null(schema["schema"])
     if schema["type"] not in ("enum", "literal") or schema.get("sub_type"):
         return is_iterable(schema)
-    values = [each.value if isinstance(each, Enum) else each for each in _members(schema)]
+    # A ``Literal`` finds a member of an enum only if the member equals its value.
+    values = [
+        each.value
+        if isinstance(each, Enum) and (schema["type"] == "enum" or each == each.value)
+        else each
+        for each in _members(schema)
+    ]
     return not all(type(each) is str for each in values)
 
 

@@ -1,7 +1,8 @@
 """Builds the codec for a type, with msgspec or pydantic.
 
 msgspec encodes dataclasses, TypedDicts, structs, unions, enums and dates. If a pydantic model or
-field occurs anywhere in a type, pydantic encodes all of it. Plain ``bytes`` are stored unchanged.
+field occurs anywhere in a type, pydantic encodes all of it. The same goes for a path or a union of
+dataclasses, unless pydantic is missing. Plain ``bytes`` are stored unchanged.
 """
 
 import inspect
@@ -40,7 +41,9 @@ from perdure.sdk.serialization.round_trip import (
 _MISSING: Any = inspect.Parameter.empty
 _PLAIN = (int, str, bool, float, type(None))
 _YEARS = re.compile(rb'"-?P\d+Y')
-"""Starts a ``timedelta`` in years, which only pydantic writes and reads."""
+"""Starts a ``timedelta`` in years, which msgspec can't read."""
+_OLD_TYPED_DICT = "typing_extensions.TypedDict"
+"""Occurs in the error with which pydantic rejects ``typing.TypedDict`` on Python 3.11."""
 _CONTAINERS = (list, tuple, set, frozenset, deque)
 _OPTIONAL = (BASE64 + b'"', NONE)
 
@@ -72,7 +75,7 @@ def _make(hint: Any) -> Codec:
         raise TypeError("a dict has keys that JSON doesn't support. Use a list of pairs instead")
     if has_part(hint, is_pydantic_type) or has_part(hint, has_pydantic_keys, lambda _: {}):
         try:
-            return _pydantic_codec(hint)
+            return _extended_codec(hint)
         except ImportError as error:
             raise TypeError(
                 f"the dictionary keys in {hint} require pydantic. Install it (pip install "
@@ -80,12 +83,12 @@ def _make(hint: Any) -> Codec:
             ) from error
     if not has_bytes(hint) and has_part(hint, has_pydantic_keys, types_of_fields):
         with suppress(TypeError, ImportError):  # msgspec can still write the field if it is empty
-            return _pydantic_codec(hint)
+            return _extended_codec(hint)
     try:
         json_schema(hint)
     except UNKNOWN:
         try:
-            return _pydantic_codec(hint)  # it supports paths and unions of dataclasses, for example
+            return _extended_codec(hint)  # for paths and unions of dataclasses, for example
         except ImportError:
             pass
         raise
@@ -93,9 +96,7 @@ def _make(hint: Any) -> Codec:
     codec = _json_codec(hint)
     if not has_bytes(hint):
         return codec
-    return with_marker(
-        codec, BASE64, lambda data: _pydantic_codec(hint).decode(data), may_have_bytes
-    )
+    return with_marker(codec, BASE64, partial(_decode_extended, hint), may_have_bytes)
 
 
 def field_codec(hint: Any) -> Codec:
@@ -120,8 +121,8 @@ def _json_codec(hint: Any) -> Codec:
             found = decoder.decode(data or b"null")
         except msgspec.ValidationError as failure:
             if _YEARS.search(data):
-                with suppress(TypeError, ValueError, ImportError):
-                    return _pydantic_codec(hint).decode(data)
+                with suppress(TypeError, ValueError):
+                    return _decode_extended(hint, data)
             raise ValueError(str(failure)) from failure
         except msgspec.DecodeError as failure:
             found = decode_all_numbers(hint, data, failure)
@@ -198,6 +199,36 @@ def _read_plain(data: bytes) -> bytes:
 
 
 _make_cached = lru_cache(maxsize=4096)(_make)
+
+
+def _extended_codec(hint: Any) -> Codec:
+    """Returns the codec for a type that msgspec doesn't support.
+
+    Raises:
+        ImportError: The type requires pydantic.
+        TypeError: pydantic doesn't support the type either.
+    """
+    try:
+        return _pydantic_codec(hint)
+    except (ImportError, TypeError) as error:
+        if isinstance(error, TypeError) and _OLD_TYPED_DICT not in str(error):
+            raise
+        from perdure.sdk.serialization.fallback_codec import fallback_codec, needs_fallback
+
+        if not needs_fallback(hint):
+            raise
+    return fallback_codec(hint)
+
+
+def _decode_extended(hint: Any, data: bytes) -> Any:
+    """Decodes a value that was stored when its type still had a part that msgspec lacks."""
+    try:
+        codec = _pydantic_codec(hint)
+    except (ImportError, TypeError):
+        from perdure.sdk.serialization.fallback_codec import fallback_codec
+
+        codec = fallback_codec(hint)
+    return codec.decode(data)
 
 
 def _pydantic_codec(hint: Any) -> Codec:
