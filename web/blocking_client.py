@@ -11,11 +11,13 @@ import weakref
 from collections import deque
 from contextlib import suppress
 
+from perdure.core.errors import InvalidConfiguration
 from perdure.core.keep_alive import keep_alive_options
 from perdure.core.limits import CONNECT_TIMEOUT_MS
 from perdure.web.buffered_response import WholeResponse, timed_out
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import Origin, StreamFailure
+from perdure.web.tls_files import CurrentContext
 
 # Idle connections that a SyncClient keeps open. Further threads reconnect for each request.
 BLOCKING_IDLE_CONNECTIONS_MAX = 32
@@ -39,14 +41,23 @@ class BlockingHttpClient:
         weakref.finalize(self, _close_all, self._idle)
 
     def fetch(
-        self, method: str, target: str, headers: Headers, body: bytes, timeout_s: float | None
+        self,
+        method: str,
+        target: str,
+        headers: Headers,
+        body: bytes,
+        timeout_s: float | None,
+        tls: CurrentContext | None = None,
     ) -> WholeResponse | StreamFailure:
         """Sends a request, and returns the response or the reason why there is none.
 
-        ``timeout_s`` limits sending the request, and each wait for more of the response.
+        ``timeout_s`` limits sending the request, and each wait for more of the response. ``tls``
+        replaces the default TLS context if a new connection is needed.
         """
         try:
-            connection = self._take_idle() or self._connect(timeout_s)
+            connection = self._take_idle() or self._connect(timeout_s, tls)
+        except InvalidConfiguration as error:
+            return StreamFailure("connect", f"could not connect to {self._name}: {error.message}")
         except OSError as error:
             return StreamFailure("connect", f"could not connect to {self._name}: {error}")
         is_reusable = False
@@ -80,12 +91,14 @@ class BlockingHttpClient:
                 connection.close()  # in a child, this doesn't affect the parent's connection
         return None
 
-    def _connect(self, timeout_s: float | None) -> http.client.HTTPConnection:
+    def _connect(
+        self, timeout_s: float | None, tls: CurrentContext | None
+    ) -> http.client.HTTPConnection:
         host, port, limit_s = self._origin.host, self._origin.port, CONNECT_TIMEOUT_MS / 1000
         timeout_s = min(timeout_s or limit_s, limit_s)
         connection: http.client.HTTPConnection
         if self._origin.scheme == "https":
-            self._tls = self._tls or ssl.create_default_context()
+            self._tls = tls.get() if tls else self._tls or ssl.create_default_context()
             connection = http.client.HTTPSConnection(
                 host, port, timeout=timeout_s, context=self._tls
             )

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from functools import partial
+from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar, Unpack
 from urllib.parse import quote, urlsplit
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
     from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.selection import Filters, Selection
+    from perdure.sdk.client.tls import TlsFiles
 
 # A request gets an extra second for this many bytes of its body, so slow uploads can finish.
 CLIENT_UPLOAD_BYTES_PER_SECOND_MIN = 128 * KIB
@@ -89,7 +91,16 @@ class Client:
         timeout: How long to wait for an unresponsive server, including retries, before raising
             ``Unreachable``. It doesn't apply while waiting for a handler's result. Defaults to 35
             seconds, and None disables it.
+        ca_file: A PEM file with the certificate of a private CA to trust. By default, only the
+            system's CAs are trusted.
+        certificate_file: A PEM file with a client certificate, which is presented to both URLs if
+            they use HTTPS. There is none by default.
+        key_file: A PEM file with the certificate's private key, which must not be encrypted. By
+            default, the key is read from ``certificate_file``.
         http: A connection pool to use. By default, the client creates its own.
+
+    Raises:
+        ValueError: The URL is invalid, or a certificate or key can't be used.
     """
 
     def __init__(
@@ -100,6 +111,9 @@ class Client:
         token: str | None = None,
         codec: PayloadCodec | None = None,
         timeout: Duration | None = TIMEOUT_S,
+        ca_file: str | PathLike[str] | None = None,
+        certificate_file: str | PathLike[str] | None = None,
+        key_file: str | PathLike[str] | None = None,
         http: HttpClient | None = None,
     ) -> None:
         self._timeout_s = None if timeout is None else to_seconds("timeout", timeout)
@@ -116,6 +130,13 @@ class Client:
         self._base = parts.path.rstrip("/")
         self._headers = {"authorization": f"Bearer {token}"} if token else {}
         self._http = http
+        self._tls: TlsFiles | None = None
+        if (ca_file, certificate_file, key_file) != (None, None, None):
+            from perdure.sdk.client import tls  # rarely needed
+
+            if http is not None:
+                raise ValueError("http= can't be combined with ca_file or a client certificate")
+            self._tls = tls.TlsFiles(ca_file, certificate_file, key_file)
         is_default = admin_url is None and url.rstrip("/") == _DEFAULT_URL
         self._admin_url = _DEFAULT_ADMIN_URL if is_default else admin_url
         self._token = token
@@ -451,6 +472,10 @@ class Client:
                     )
                 share, has_timed_out = 1 - share, True
                 continue
+            if isinstance(response, StreamFailure) and self._origin.scheme == "https":
+                from perdure.sdk.client.tls import explain_failure  # rarely needed
+
+                response = explain_failure(response, self._tls)
             try:
                 return _checked(response, self.payloads)
             except Unreachable:
@@ -509,9 +534,11 @@ class Client:
                 "listing and managing invocations requires the address of the admin API: pass "
                 'admin_url to the client, such as admin_url="http://perdure.internal:9070"'
             )
-        return (kind or Client)(
+        admin = (kind or Client)(
             self._admin_url, token=self._token, timeout=self._timeout_s, http=self._http
         )
+        admin._tls = self._tls
+        return admin
 
     def _now(self) -> datetime:
         return datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC)
@@ -525,7 +552,8 @@ class Client:
             self._http = HttpClient(
                 partial(make_client_codec, "auto"),
                 _ENTROPY,
-                make_tls=ssl.create_default_context,
+                make_tls=self._tls.make_context if self._tls else ssl.create_default_context,
+                tls_version=self._tls.version if self._tls else lambda: None,
             )
         timeout = None
         # An embedded engine can't freeze on its own, and may run in virtual time.

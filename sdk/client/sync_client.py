@@ -4,6 +4,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
 from datetime import datetime
+from os import PathLike
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
 
@@ -182,6 +183,9 @@ class SyncClient:
         token: str | None = None,
         codec: PayloadCodec | None = None,
         timeout: Duration | None = TIMEOUT_S,
+        ca_file: str | PathLike[str] | None = None,
+        certificate_file: str | PathLike[str] | None = None,
+        key_file: str | PathLike[str] | None = None,
         client: Client | None = None,
         runner: Runner | None = None,
     ) -> None:
@@ -189,7 +193,14 @@ class SyncClient:
         if client is None and runner is None:
             kind, runner = _BlockingClient, InlineRunner()
         self._client = client or kind(
-            url, admin_url=admin_url, token=token, codec=codec, timeout=timeout
+            url,
+            admin_url=admin_url,
+            token=token,
+            codec=codec,
+            timeout=timeout,
+            ca_file=ca_file,
+            certificate_file=certificate_file,
+            key_file=key_file,
         )
         self._runner = runner or asyncio.Runner()
 
@@ -355,7 +366,8 @@ class _BlockingClient(Client):
                 "a handler can't make requests with SyncClient, because a replay would repeat "
                 "them. Call the other handler directly, or move this into a function with @step"
             )
-        return self._connections.fetch(method, target, headers, body, timeout_s)
+        context = self._tls and self._tls.context
+        return self._connections.fetch(method, target, headers, body, timeout_s, context)
 
     async def _pause(self, seconds: float) -> None:
         sleep(seconds)
