@@ -366,7 +366,7 @@ class _BlockingClient(Client):
                 "a handler can't make requests with SyncClient, because a replay would repeat "
                 "them. Call the other handler directly, or move this into a function with @step"
             )
-        context = self._tls and self._tls.context
+        context = None if self._tls is None else self._tls.context
         return self._connections.fetch(method, target, headers, body, timeout_s, context)
 
     async def _pause(self, seconds: float) -> None:
