@@ -36,6 +36,15 @@ def test_pythonpath_adds_to_the_project(run, tmp_path, tmp_path_factory):
     assert environment["PYTHONPATH"].split(os.pathsep)[:2] == [str(tmp_path), project]
 
 
+def test_system_checks_report_a_missing_certificate(run, tmp_path):
+    backend = {**settings.TASKS["default"], "OPTIONS": {"certificate_file": tmp_path / "own.pem"}}
+    with (
+        override_settings(TASKS={"default": backend}),
+        pytest.raises(SystemExit, match=r"own\.pem"),
+    ):
+        run()
+
+
 def test_system_checks_run_unless_skipped(run):
     backend = {**settings.TASKS["default"], "OPTIONS": {"tires": 3}}
     with override_settings(TASKS={"default": backend}):

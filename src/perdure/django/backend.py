@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cache, partial
+from os import PathLike
 from secrets import token_hex
 from typing import Any
 
@@ -60,6 +61,9 @@ _OPTIONS: dict[str, tuple[type[Any], ...]] = {
     "url": (str,),
     "admin_url": (str,),
     "token": (str, type(None)),
+    "ca_file": (str, PathLike, type(None)),
+    "certificate_file": (str, PathLike, type(None)),
+    "key_file": (str, PathLike, type(None)),
     "codec": (str, type(None)),
     "timeout": (float, int),
     "tries": (int,),
@@ -68,6 +72,7 @@ _OPTIONS: dict[str, tuple[type[Any], ...]] = {
     "separate_queues": (list, tuple, set),
     "send_in_tests": (bool,),
 }
+_TLS_OPTIONS = ("ca_file", "certificate_file", "key_file")
 _QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,36}")  # as the names in pools
 _PAUSES_S = (0, 0.05, 0.1, 0.2, 0.4)
 """While a task is on its way between two partitions of the server, neither of them knows it."""
@@ -99,6 +104,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         admin_url: The URL of the admin API, which ``get_result`` uses. Defaults to
             ``http://localhost:9070``.
         token: An API key, if the server requires one.
+        ca_file: A PEM file with the certificate of a private CA to trust. There is none by default.
+        certificate_file: A PEM file with a client certificate. There is none by default.
+        key_file: A PEM file with its private key. Defaults to ``certificate_file``.
         codec: The dotted path of a payload codec that encrypts arguments, results and errors. There
             is none by default.
         timeout: How many seconds to wait for an unresponsive server. Defaults to 35.
@@ -191,6 +199,12 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             problem, hint = _find_problem(option, value)
             if problem:
                 yield checks.Error(f"OPTIONS: {problem}.", hint, name, "perdure.E002")
+        try:
+            SyncClient(**self._tls_files()).close()
+        except ValueError as error:
+            yield checks.Error(f"OPTIONS: {error}.", None, name, "perdure.E002")
+        except TypeError:
+            pass  # a value that isn't a path, which has been reported above
         if self.has_outbox is True and self.database in connections:
             if wrong := outbox.find_problem(self.database):
                 yield checks.Error(f"OPTIONS: {wrong[0]}.", wrong[1], name, "perdure.E004")
@@ -273,7 +287,12 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
 
     def _connect(self, url: str) -> SyncClient:
         timeout_s = self.options.get("timeout", TIMEOUT_S)
-        return _client(url, self.options.get("token"), timeout_s, find_payloads())
+        return _client(
+            url, self.options.get("token"), timeout_s, find_payloads(), **self._tls_files()
+        )
+
+    def _tls_files(self) -> dict[str, Any]:
+        return {name: self.options[name] for name in _TLS_OPTIONS if name in self.options}
 
 
 def find_outboxes() -> list[Backend]:
@@ -339,9 +358,11 @@ def _make_entry(task: Any, args: Any, kwargs: Any) -> outbox.Entry:
 
 
 @cache
-def _client(url: str, token: str | None, timeout_s: float, payloads: Payloads) -> SyncClient:
+def _client(
+    url: str, token: str | None, timeout_s: float, payloads: Payloads, **tls_files: Any
+) -> SyncClient:
     """Returns the client that all threads of this process share."""
-    return SyncClient(url, token=token, timeout=timeout_s, codec=payloads)
+    return SyncClient(url, token=token, timeout=timeout_s, codec=payloads, **tls_files)
 
 
 def _find_problem(option: str, value: Any) -> tuple[str, str | None]:
