@@ -1,0 +1,60 @@
+"""Connects the clients of ``perdure.django`` to the engine of the ``durable`` fixture."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextvars import Context, copy_context
+from datetime import datetime
+from typing import Any
+
+from perdure.embed.testing.durable import Durable
+from perdure.embed.testing.fixture_client import FixtureClient
+from perdure.sdk.api.current_step import running_step
+from perdure.sdk.client import redirection
+from perdure.sdk.client.async_client import Client
+from perdure.web.buffered_response import WholeResponse
+
+_ASGIREF_VARIABLES = (
+    "asgiref.local",
+    "deadlock_context",
+    "async_single_thread_context",
+    "thread_sensitive_context",
+)
+
+
+def redirect_clients(durable: Durable) -> None:
+    """Redirects the clients until the test ends."""
+    durable.patch.setattr(redirection, "engine", _Engine(durable))
+
+
+class _Engine:
+    def __init__(self, durable: Durable) -> None:
+        self._durable = durable
+
+    def connect(self, *, is_admin: bool = False) -> Client:
+        return _RedirectedClient(self._durable, _run_outside_view, is_admin=is_admin)
+
+    def now(self) -> datetime:
+        return self._durable.now
+
+
+class _RedirectedClient(FixtureClient):
+    """Also works in a step, while another thread is already running the engine."""
+
+    async def fetch(
+        self, method: str, path: str, body: bytes, headers: Mapping[str, str], **options: Any
+    ) -> WholeResponse:
+        durable = self._durable
+        if running_step.get() is None and not durable.loop.is_running():
+            return await super().fetch(method, path, body, headers, **options)
+        client = durable._engine.admin if self._is_admin else durable._engine.ingress
+        request = client.fetch(method, path, body, headers, **options)
+        return asyncio.run_coroutine_threadsafe(request, durable.loop).result()
+
+
+async def _run_outside_view(function: Callable[[], Any]) -> Any:
+    """Hides an async view's state, or a step's ``sync_to_async`` would wait for its thread."""
+    context = Context()
+    for variable, value in copy_context().items():
+        if variable.name not in _ASGIREF_VARIABLES:
+            context.run(variable.set, value)
+    return context.run(function)

@@ -1,0 +1,23 @@
+"""Lets the pytest fixture receive the requests of the clients that ``perdure.django`` provides.
+
+Neither package may import the other.
+"""
+
+from datetime import datetime
+from typing import Protocol
+
+from perdure.sdk.client.async_client import Client
+
+
+class Engine(Protocol):
+    """The engine of a test."""
+
+    def connect(self, *, is_admin: bool = False) -> Client:
+        """Returns a client whose coroutines block, for a thread without an event loop."""
+
+    def now(self) -> datetime:
+        """Returns the time on the engine's clock."""
+
+
+engine: Engine | None = None
+"""The engine of the running test, if it uses the fixture."""
