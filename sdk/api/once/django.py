@@ -22,6 +22,8 @@ from perdure.sdk.api.once.sqlite import begin_writing
 from perdure.sdk.api.once.statements import to_text
 from perdure.sdk.errors import text_of
 
+MESSAGE_PREFIX = "message_"
+"""Starts the id of a ``PendingTask`` that is a client's send or signal. These stay in order."""
 _STORE_TASKS = f"insert into {TABLE} (id, name, result) values ({{}}, {{}}, {{}})"
 _FIND_TASKS = f"select result from {TABLE} where id = {{}}"
 _UPDATE_TASKS = f"update {TABLE} set result = {{}} where id = {{}}"
@@ -39,6 +41,7 @@ _ENQUEUES = (
     "it enqueues the task {}, which a rollback wouldn't undo. Enqueue it in the next step, or use "
     "`once=transaction.atomic`"
 )
+_SENDS = "a rollback wouldn't undo {}. Move it to the next step, or use `once=transaction.atomic`"
 _log = logging.getLogger("perdure.handlers")
 
 
@@ -109,7 +112,8 @@ class DjangoDatabase(Database):
         for entry in [each for each in connection.run_on_commit if _is_enqueue(each[1])]:
             connection.run_on_commit.remove(entry)
             entry[1]()
-        if callbacks := [each[1] for each in connection.run_on_commit]:
+        callbacks = [each[1] for each in connection.run_on_commit]
+        if callbacks := [each for each in callbacks if not hasattr(each, "has_no_effect")]:
             pending = _Pending(
                 {each.id: each.entry for each in callbacks if isinstance(each, PendingTask)},
                 [_describe(each) for each in callbacks if not isinstance(each, PendingTask)],
@@ -143,6 +147,9 @@ class DjangoDatabase(Database):
     def complete(self, id: str) -> list[str]:
         row, unsent, reasons = f"{id}/tasks", dict[str, str](), []
         for callback in self._callbacks if self._callbacks is not None else self._find_tasks(row):
+            if isinstance(callback, PendingTask) and _must_wait(callback.id, unsent):
+                unsent[callback.id] = callback.entry
+                continue
             try:
                 callback()
             except (Exception, SystemExit) as error:  # bulkhead: a committed step can't fail
@@ -200,9 +207,12 @@ def enter(atomic: Any) -> Iterator[Any]:
 
 def check_enqueue(path: str) -> None:
     """Refuses a running ``once`` step of another library, whose transaction can't hold a task."""
-    guard = current_guard()
-    if guard is not None and not isinstance(guard.database, DjangoDatabase) and not is_repeatable():
-        guard.refuse(_ENQUEUES.format(path))
+    _refuse_other_library(_ENQUEUES.format(path))
+
+
+def check_message(description: str) -> None:
+    """Like ``check_enqueue``, for a client's send or signal."""
+    _refuse_other_library(_SENDS.format(description))
 
 
 def find_step_connection() -> Any:
@@ -217,6 +227,17 @@ def install_hooks() -> None:
     """Shows the statements of this thread's connections, and of all new ones, to guards."""
     for each in connections.all(initialized_only=True) if settings.configured else ():
         _watch(each)
+
+
+def _refuse_other_library(reason: str) -> None:
+    guard = current_guard()
+    if guard is not None and not isinstance(guard.database, DjangoDatabase) and not is_repeatable():
+        guard.refuse(reason)
+
+
+def _must_wait(id: str, unsent: dict[str, str]) -> bool:
+    """Returns whether sending a message would overtake one that has failed."""
+    return id.startswith(MESSAGE_PREFIX) and any(each.startswith(MESSAGE_PREFIX) for each in unsent)
 
 
 def _watch(connection: Any, **_: Any) -> None:

@@ -10,12 +10,14 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from perdure.django.backend import Backend as Backend
     from perdure.django.backend import as_call as as_call
+    from perdure.django.clients import aclient as aclient
+    from perdure.django.clients import client as client
 
-_NAMES = ("Backend", "as_call")
+_MODULES = {"Backend": "backend", "as_call": "backend", "aclient": "clients", "client": "clients"}
 
 
 def __getattr__(name: str) -> Any:
     """Imports a name when it is used: Django imports apps before it has all settings."""
-    if name not in _NAMES:
+    if name not in _MODULES:
         raise AttributeError(f"module 'perdure.django' has no attribute {name!r}")
-    return getattr(import_module("perdure.django.backend"), name)
+    return getattr(import_module(f"perdure.django.{_MODULES[name]}"), name)

@@ -22,7 +22,7 @@ from perdure.core.clock import sleep
 from perdure.core.hashing import idempotent_invocation_id
 from perdure.core.ids import format_invocation_id
 from perdure.core.limits import DELAY_MS_MAX, ROUTE_TIMEOUT_MS
-from perdure.django import outbox, results
+from perdure.django import delivery, message_outbox, outbox, results
 from perdure.django.commits import (
     after_commit,
     call_outside_loop,
@@ -48,7 +48,12 @@ from perdure.django.tasks_api import (
     task_backends,
     task_enqueued,
 )
-from perdure.sdk.api.once.django import PendingTask, check_enqueue, find_step_connection
+from perdure.sdk.api.once.django import (
+    MESSAGE_PREFIX,
+    PendingTask,
+    check_enqueue,
+    find_step_connection,
+)
 from perdure.sdk.api.propagation import add_context, make_context, propagated
 from perdure.sdk.client.async_client import TIMEOUT_S
 from perdure.sdk.client.sync_client import SyncClient
@@ -136,8 +141,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         return _held[self.alias]
 
     def clear(self) -> None:
-        """Empties ``results``."""
+        """Empties ``results``, and ``client.sent``."""
         self.results.clear()
+        delivery.sent[self.alias].clear()
 
     def validate_task(self, task: Any) -> None:
         super().validate_task(task)
@@ -210,6 +216,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 yield checks.Error(f"OPTIONS: {wrong[0]}.", wrong[1], name, "perdure.E004")
             elif lack := outbox.find_lack(self.database):
                 yield checks.Warning(f"OPTIONS: {lack[0]}.", lack[1], name, "perdure.W001")
+            elif delay := message_outbox.find_delay(self.database):
+                yield checks.Warning(f"{delay[0]}.", delay[1], name, "perdure.W002")
         for queue in self.queues:
             if not _QUEUE.fullmatch(queue):
                 hint = "A queue has up to 36 letters, digits, underscores, dots and hyphens."
@@ -302,7 +310,10 @@ def find_outboxes() -> list[Backend]:
 
 
 def send_stored(id: str, stored: str) -> None:
-    """Sends a task that a ``once`` step has stored. The server ignores a duplicate."""
+    """Sends a task or message that a ``once`` step has stored."""
+    if id.startswith(MESSAGE_PREFIX):
+        delivery.send_stored(stored)
+        return
     entry = results.decode(stored.encode(), outbox.Entry)
     result = make_result(entry.path, id, entry.call)
     backend_of(entry.call)._deliver(entry, result, is_robust=True)

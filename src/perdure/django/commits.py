@@ -6,9 +6,9 @@ ignores manual savepoints, and runs callbacks after a commit that PostgreSQL tur
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeVar
@@ -45,17 +45,30 @@ def after_commit(transactions: Sequence[Any], callback: Callable[[], object]) ->
     """Calls ``callback`` once all these connections have committed, or now if there are none."""
     waiting = {connection.alias for connection in transactions}
 
-    def on_committed(alias: str) -> None:
-        waiting.discard(alias)
-        if not waiting:
-            callback()
-
     if not transactions:
         callback()
     for connection in transactions:
         # A `once` step looks for its own callbacks in Django's list.
-        is_alone = len(transactions) == 1
-        _on_commit(connection, callback if is_alone else partial(on_committed, connection.alias))
+        shared = partial(_count_commit, waiting, connection.alias, callback)
+        _on_commit(connection, callback if len(transactions) == 1 else shared)
+
+
+def find_callbacks(connection: Any) -> list[Callable[[], object]]:
+    """Returns the callbacks that wait for a connection's commit."""
+    callbacks = [entry[1] for entry in connection.run_on_commit]
+    return [
+        each.args[-1] if getattr(each, "func", None) is _count_commit else each
+        for each in callbacks
+    ]
+
+
+def raise_after_callbacks(transactions: Sequence[Any], error: Exception) -> None:
+    """Raises a callback's error after the commit's other callbacks, which Django would skip."""
+    for connection in transactions:
+        if (errors := getattr(connection, "perdure_errors", None)) is not None:
+            errors.append(error)
+            return
+    raise error
 
 
 def call_outside_loop(database: str, function: Callable[[], T]) -> T:
@@ -92,6 +105,32 @@ class _EarlierSavepoints:
         return not number.isdecimal() or int(number) <= self._last
 
 
+def _count_commit(waiting: set[str], alias: str, callback: Callable[[], object]) -> None:
+    waiting.discard(alias)
+    if not waiting:
+        callback()
+
+
+@contextmanager
+def _collecting_errors(connection: Any) -> Iterator[None]:
+    """Raises the first error that ``raise_after_callbacks`` receives, and logs the others."""
+    errors, outer = list[Exception](), getattr(connection, "perdure_errors", None)
+    connection.perdure_errors = errors
+    try:
+        yield
+        if errors:
+            raise errors.pop(0)
+    finally:
+        connection.perdure_errors = outer
+        for error in errors:
+            _log.error("a callback failed after the commit", exc_info=error)
+
+
+def _run_hooks(connection: Any, run_hooks: Callable[[], None]) -> None:
+    with _collecting_errors(connection):
+        run_hooks()
+
+
 def _on_commit(connection: Any, callback: Callable[[], object]) -> None:
     """Adds a callback to Django's own list, which Django clears at every kind of rollback."""
     connection.ensure_connection()  # connecting clears the list, too
@@ -99,6 +138,8 @@ def _on_commit(connection: Any, callback: Callable[[], object]) -> None:
         connection.is_watched_by_perdure = True
         connection.commit = partial(_commit, connection, connection.commit)
         connection.close = partial(_close, connection, connection.close)
+        run_hooks = connection.run_and_clear_commit_hooks
+        connection.run_and_clear_commit_hooks = partial(_run_hooks, connection, run_hooks)
     savepoints = _EarlierSavepoints(connection)
     connection.run_on_commit.append((savepoints, callback, False))
     if savepoints.is_manual:
@@ -114,8 +155,9 @@ def _commit(connection: Any, commit: Callable[[], None]) -> None:
         if not connection.in_atomic_block and _status(connection) != _IN_TRANSACTION:
             _take_callbacks(connection)
         raise
-    for callback in _take_callbacks(connection, only_manual=True):
-        callback()
+    with _collecting_errors(connection):
+        for callback in _take_callbacks(connection, only_manual=True):
+            callback()
 
 
 def _close(connection: Any, close: Callable[[], None]) -> None:

@@ -66,19 +66,24 @@ def write(database: str, id: str, entry: Entry) -> None:
     Raises:
         ImproperlyConfigured: the database can't have an outbox.
     """
-    if problem := find_problem(database):
-        raise ImproperlyConfigured(f"{problem[0]}. {problem[1]}")
-    table = _table(database)
-    statement = f"insert into {table} (handler, key, input, headers) values (%s, %s, %s, %s)"
     headers = msgspec.json.encode(entry.context).decode() if entry.context else None
     content = find_payloads().encode_json(msgspec.json.encode(entry), "task")
+    insert(database, HANDLER, id, content.decode(), headers)
+
+
+def insert(database: str, target: str, key: str, content: str, headers: str | None) -> None:
+    """Adds a row for the handler ``target``. See ``write``."""
+    if problem := find_problem(database):
+        raise ImproperlyConfigured(f"{problem[0]}. {problem[1]}")
+    table = table_of(database)
+    statement = f"insert into {table} (handler, key, input, headers) values (%s, %s, %s, %s)"
     with connections[database].cursor() as cursor:
-        cursor.execute(statement, [HANDLER, id, content.decode(), headers])
+        cursor.execute(statement, [target, key, content, headers])
 
 
 def find(database: str, id: str) -> Entry | None:
     """Returns a task whose row the server hasn't read."""
-    statement = f"select input::text from {_table(database)} where handler = %s and key = %s"
+    statement = f"select input::text from {table_of(database)} where handler = %s and key = %s"
     with connections[database].cursor() as cursor:
         cursor.execute(statement, [HANDLER, id])
         row = cursor.fetchone()
@@ -113,7 +118,7 @@ def _list_schemas(connection: Any) -> dict[str, bool]:
         return dict(cursor.fetchall())
 
 
-def _table(database: str) -> str:
+def table_of(database: str) -> str:
     """Returns the qualified name of the table, for a statement with parameters."""
     schema = find_schema(database)
     if schema is None:

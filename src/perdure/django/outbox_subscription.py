@@ -108,8 +108,8 @@ def _subscribe_when_ready(outbox: Outbox, server: int) -> None:
             sleep(_SERVER_RETRY_S)
     except TerminalError as error:
         print(
-            f"The server doesn't read the outbox {outbox.table}: {error}. Tasks wait there. "
-            "docs/python/django.md has the commands for this.",
+            f"The server doesn't read the outbox {outbox.table}: {error}. Calls of "
+            f"{outbox.handler} wait there. docs/python/django.md has the commands for this.",
             file=sys.stderr,
         )
 
@@ -130,8 +130,13 @@ def main() -> None:
             import django  # after the fork, so that the server doesn't wait for it
 
             django.setup()
+            from perdure.django.message_outbox import HANDLER
+
             for outbox in wanted.outboxes:
                 _subscribe_when_ready(outbox, wanted.server)
+            for outbox in wanted.outboxes:
+                messages = msgspec.structs.replace(outbox, handler=HANDLER)
+                _subscribe_when_ready(messages, wanted.server)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,317 @@
+"""``client`` and ``aclient``: the SDK's clients, with Django's settings, transactions and tests.
+
+They hold no connections or settings of their own, and look up their backend for each request.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable, Mapping
+from copy import deepcopy
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+import msgspec
+from asgiref.sync import sync_to_async
+
+from perdure.core.clock import sleep
+from perdure.core.labels import APPLIED_HEADER
+from perdure.django import round_trips
+from perdure.django.commits import call_outside_loop
+from perdure.django.delivery import Delivery, SentMessage, sent
+from perdure.django.messages import Message, find_due_time, make_send, parse_change
+from perdure.django.payloads import find_payloads
+from perdure.django.servers import connect_async, find_backend, is_remote
+from perdure.sdk.api.calls import target_of
+from perdure.sdk.api.once.django import check_message
+from perdure.sdk.client import redirection
+from perdure.sdk.client.async_client import Client, ClientCall
+from perdure.sdk.client.started import Handle, Started, Status
+from perdure.sdk.client.sync_client import (
+    InlineRunner,
+    SyncCall,
+    SyncClient,
+    SyncHandle,
+    SyncStarted,
+)
+from perdure.sdk.errors import OutsideStep, TerminalError
+from perdure.sdk.runtime import tracing
+from perdure.sdk.runtime.invocation import is_in_handler
+from perdure.sdk.runtime.payloads import Payloads
+
+if TYPE_CHECKING:
+    from perdure.django.backend import Backend
+
+T = TypeVar("T")
+
+
+class DjangoClient(Client):
+    """A ``Client`` for async views, which you import as ``perdure.django.aclient``.
+
+        order = await aclient.send(buy, "tea", "4242")
+
+    It behaves like the synchronous client. See ``SyncDjangoClient``.
+
+    Args:
+        alias: The backend's alias in ``TASKS``. Defaults to ``default``, or to the only perdure
+            backend.
+    """
+
+    def __init__(self, alias: str | None = None) -> None:
+        super().__init__()
+        self._alias = alias
+        self._is_admin = False
+
+    def with_backend(self, alias: str) -> "DjangoClient":
+        """Returns a client for another backend.
+
+        Args:
+            alias: The backend's alias in ``TASKS``.
+        """
+        return type(self)(alias)
+
+    @property
+    def sent(self) -> list[SentMessage]:
+        """The sends, signals and cancellations that tests have committed, in order."""
+        return sent[find_backend(self._alias).alias]
+
+    @property
+    def payloads(self) -> Payloads:
+        """The encoding that the project's workers, or the test's engine, currently use."""
+        engine = redirection.engine
+        return find_payloads() if engine is None else engine.connect().payloads
+
+    @payloads.setter
+    def payloads(self, _: Payloads) -> None:
+        """Ignores the default that ``Client`` assigns."""
+
+    if not TYPE_CHECKING:  # the signature is unchanged
+
+        def using(self, **options):
+            """Applies options to a call. See ``Client.using``."""
+            call = super().using(**options)
+            return _Call(self, call._idempotency_key, call._headers, call._delay, call._scope)
+
+    async def fetch(
+        self,
+        method: str,
+        path: str,
+        body: bytes,
+        headers: Mapping[str, str],
+        *,
+        may_repeat: bool = True,
+        wait_s: float | None = 0,
+    ) -> Any:
+        """Makes a request, or defers it until the commit. See ``Client.fetch``."""
+        backend = self._find_backend()
+        if method == "POST" and (message := parse_change(path, body, headers)):
+            arguments = () if is_remote(backend) else self._read_value(message)
+            await self._submit(Delivery(backend, message, (arguments, {})))
+            return _Accepted
+        request = round_trips.Request(
+            method, path, body, headers, may_repeat, wait_s, self._is_admin
+        )
+        if wait_s != 0 and not self._is_admin and is_remote(backend):
+            return await self._wait(backend, request)
+        return await self._run(partial(round_trips.fetch, backend, request))
+
+    def _find_backend(self) -> "Backend":
+        if is_in_handler():
+            raise OutsideStep(
+                "a handler can't use the clients of perdure.django, because a replay would repeat "
+                "their requests. Call or send to the other handler directly, or move this into a "
+                "function with @step"
+            )
+        return find_backend(self._alias)
+
+    def _read_value(self, message: Message) -> tuple[Any, ...]:
+        if message.kind == "cancel":
+            return ()
+        if message.kind == "reject":
+            return (self.payloads.decode_text(message.body.decode()),)
+        content = self.payloads.decode(message.body)
+        try:
+            return (msgspec.json.decode(content or b"null"),)
+        except ValueError:  # bytes are sent as they are
+            return (content,)
+
+    async def _submit(self, delivery: Delivery) -> None:
+        check_message(str(delivery.message))
+        await self._run(delivery.submit)
+
+    async def _run(self, function: Callable[[], T]) -> T:
+        """Calls a blocking function in the thread that has the caller's transactions."""
+        result: T = await sync_to_async(function)()
+        return result
+
+    async def _wait(self, backend: "Backend", request: round_trips.Request) -> Any:
+        """Makes a request that may take long, without occupying a thread.
+
+        It gets its own connection, because a pool can't outlive the request's event loop.
+        """
+        await self._run(partial(round_trips.check_transaction, backend, request))
+        transit = round_trips.Transit(backend, request)
+        async with connect_async(backend, self.payloads) as server:
+            while True:
+                try:
+                    return await round_trips.send(server, request)
+                except TerminalError as error:
+                    if not await self._run(partial(transit.wait, error)):
+                        raise
+
+    def _connect_admin(self, kind: type[Client] | None = None) -> Client:
+        admin = type(self)(self._alias)
+        admin._is_admin = True
+        return admin
+
+    def _now(self) -> datetime:
+        return super()._now() if redirection.engine is None else redirection.engine.now()
+
+
+class SyncDjangoClient(SyncClient):
+    """A ``SyncClient`` for views, which you import as ``perdure.django.client``.
+
+        with transaction.atomic():
+            order = client.send(buy, "tea", "4242")
+
+    It uses the backend's options. Sends, signals, cancellations and the values of awakeables are
+    delivered in order when the transaction commits, through the outbox if there is one, and are
+    discarded if it rolls back. Calls raise ``TransactionManagementError`` in a transaction.
+
+    During tests, requests go to the ``durable`` fixture if the test uses it, and never to a server.
+
+    Args:
+        alias: The backend's alias in ``TASKS``. Defaults to ``default``, or to the only perdure
+            backend.
+    """
+
+    def __init__(self, alias: str | None = None) -> None:
+        self._django_client = _BlockingClient(alias)
+        super().__init__(client=self._django_client, runner=InlineRunner())
+
+    def with_backend(self, alias: str) -> "SyncDjangoClient":
+        """Returns a client for another backend.
+
+        Args:
+            alias: The backend's alias in ``TASKS``.
+        """
+        return SyncDjangoClient(alias)
+
+    @property
+    def sent(self) -> list[SentMessage]:
+        """The sends, signals and cancellations that tests have committed, in order."""
+        return self._django_client.sent
+
+    if not TYPE_CHECKING:  # the signature is unchanged
+
+        def using(self, **options):
+            """Applies options to a call. See ``Client.using``."""
+            return _SyncCall(super().using(**options)._options, self._runner)
+
+
+class _BlockingClient(DjangoClient):
+    """Its coroutines block instead of suspending, so they need no event loop."""
+
+    async def _run(self, function: Callable[[], T]) -> T:
+        if redirection.engine is not None and asyncio._get_running_loop() is not None:
+            raise RuntimeError(
+                "`client` would block an event loop that the test's engine needs. In a coroutine, "
+                "use `await aclient...` from perdure.django instead"
+            )
+        return call_outside_loop(find_backend(self._alias).database, function)
+
+    async def _wait(self, backend: "Backend", request: round_trips.Request) -> Any:
+        return await self._run(partial(round_trips.fetch, backend, request))
+
+    async def _pause(self, seconds: float) -> None:
+        sleep(seconds)
+
+
+class _Accepted:
+    """The response to a request that is delivered later."""
+
+    body = b""
+    headers = ((APPLIED_HEADER, b""),)
+
+
+class _Recorder(Client):
+    """Captures the request that the SDK's own code builds for a send."""
+
+    recorded: tuple[str, bytes, dict[str, str]]
+
+    async def fetch(
+        self, method: str, path: str, body: bytes, headers: Mapping[str, str], **_: Any
+    ) -> Any:
+        fields = tracing.add_current(headers) if tracing.API in sys.modules else headers
+        self.recorded = path, body, dict(fields)
+        return _Accepted
+
+
+class _Call(ClientCall):
+    _client: DjangoClient
+
+    async def send(self, handler: Any, *args: Any, **kwargs: Any) -> Started[Any]:
+        client, declared = self._client, target_of(handler)[0]
+        backend = client._find_backend()
+        if declared.options.gather and (self._idempotency_key or self._delay):
+            raise ValueError(
+                f"{declared!r} debounces or batches its calls, so they can't have a delay or an "
+                "idempotency key"
+            )
+        is_private = declared.options.private
+        if is_private or (is_private is None and declared.service.service_options.private):
+            raise ValueError(f"{declared!r} is private, so only other handlers can call it")
+        recorder = _Recorder(codec=client.payloads)
+        call = ClientCall(recorder, self._idempotency_key, self._headers, 0, self._scope)
+        codec, _ = await call._request(handler, args, kwargs, is_send=True)
+        due_at = find_due_time(self._delay, client._now())
+        message = make_send(handler, *recorder.recorded, self._scope, due_at)
+        arguments = ((), {}) if is_remote(backend) else deepcopy((args, kwargs))
+        delivery = Delivery(backend, message, arguments)
+        await client._submit(delivery)
+        started: Any = _Unidentified(delivery) if delivery.id is None else Started(delivery.id)
+        started.__dict__["origin"] = client, codec
+        return cast("Started[Any]", started)
+
+
+class _SyncCall(SyncCall):
+    def send(self, handler: Any, *args: Any, **kwargs: Any) -> Any:
+        started: Any = self._runner.run(self._options.send(handler, *args, **kwargs))
+        is_identified = isinstance(started, Started)
+        handle: Any = SyncStarted(started.id) if is_identified else _SyncUnidentified()
+        handle.__dict__.update(started=started, runner=self._runner)
+        return handle
+
+
+class _Unidentified(Handle[Any]):
+    """A ``Started`` whose ID is unknown until the server has accepted the send."""
+
+    def __init__(self, delivery: Delivery) -> None:
+        self._delivery = delivery
+
+    @property
+    def id(self) -> str:  # type: ignore[override]  # it is read-only in `Started` as well
+        if self._delivery.id is None:
+            raise RuntimeError(
+                f"{self._delivery.message} has no invocation ID yet, because a call that has a "
+                "unique key, or is debounced or batched, may join another invocation. Use the "
+                "handle after the commit. With the outbox, or in a test without the `durable` "
+                "fixture, it never gets an ID: use lookup(unique=...) or list(labels=...) later"
+            )
+        return self._delivery.id
+
+    async def status(self) -> Status:
+        return await self._read_status()
+
+
+class _SyncUnidentified(SyncHandle[Any]):
+    @property
+    def id(self) -> str:
+        return self._started.id
+
+    def status(self) -> Status:
+        return self._do(self._started._read_status())
+
+
+client = SyncDjangoClient()
+aclient = DjangoClient()

@@ -1,0 +1,110 @@
+"""Messages in the outbox: their rows, and the handler that delivers them.
+
+They share the table with tasks, but have their own handler and therefore their own subscription.
+"""
+
+import msgspec
+from django.db import Error, connections
+
+from perdure.django import outbox
+from perdure.django.json_values import check_size
+from perdure.django.messages import Message, post
+from perdure.django.payloads import find_payloads
+from perdure.django.servers import connect, find_backend
+from perdure.sdk.api.context import invocation
+from perdure.sdk.api.handlers import Object, handler
+from perdure.sdk.api.steps import step
+from perdure.sdk.client.sync_client import InlineRunner
+from perdure.sdk.errors import AccessRefused, Failure, TerminalError
+from perdure.sdk.protocol import commands
+from perdure.sdk.runtime.invocation import current
+
+_OVERDUE_MINUTES = 5  # the server reads the table every second
+
+
+class DjangoMessage(Object, elsewhere=True):
+    """Delivers the messages in the outbox. The key is their lane, so they stay in order."""
+
+    @handler
+    async def deliver(self, message: Message) -> None:
+        """Delivers one message, and fails if the server rejects it."""
+        # A subscription can't call a private handler, but clients mustn't use the backend's token.
+        if "x-restate-ingress-path" in invocation().headers:
+            raise TerminalError("only the outbox may call this handler", code=403)
+        await contact_server(message)
+        if message.kind != "send":  # the ingress couldn't deduplicate these after a crash
+            current().journal.add(_to_command(message))
+
+    @handler
+    async def flush(self) -> None:
+        """Returns once the lane's earlier messages have been delivered."""
+
+
+HANDLER = f"{DjangoMessage.service_name}/deliver"
+
+
+@step
+def contact_server(message: Message) -> None:
+    """Posts a send. For other messages, checks that the invocation can still receive them.
+
+    A handler's own sends and signals would be dropped silently if the server rejected them.
+    """
+    client, run = connect(find_backend(message.backend, may_be_removed=True)), InlineRunner().run
+    try:
+        if message.kind == "send":
+            run(post(message, client))
+            return
+        status = run(client.request("GET", f"/restate/invocation/{message.id}/status", b"", {}))
+    except TerminalError as error:
+        if isinstance(error, AccessRefused) and error.code == 401:  # retry until it is corrected
+            raise PermissionError(f"the backend's 'token' option is invalid: {error}") from error
+        raise TerminalError(f"the server rejected {message}: {error}", code=error.code) from error
+    is_awakeable = message.target != message.id  # only its first value counts, so none is too late
+    if msgspec.json.decode(status)["stage"] == "completed" and not is_awakeable:
+        raise TerminalError(f"the server rejected {message}: it has completed", code=409)
+
+
+def encode(message: Message) -> str:
+    """Returns a message as it is stored in the project's database."""
+    content = find_payloads().encode_json(msgspec.json.encode(message), "message")
+    check_size(content, f"{message}, when encoded for the database,")
+    return content.decode()
+
+
+def write(database: str, lane: str, content: str) -> None:
+    """Adds an encoded message to the current transaction."""
+    outbox.insert(database, HANDLER, lane, content, None)
+
+
+def has_rows(database: str, lane: str) -> bool:
+    """Returns whether a lane has messages that the server hasn't read."""
+    return _exists(database, "key = %s", lane)
+
+
+def find_delay(database: str) -> tuple[str, str] | None:
+    """Returns a warning and a hint if the server doesn't seem to read messages."""
+    try:
+        if not _exists(database, "created_at < now() - %s * interval '1 minute'", _OVERDUE_MINUTES):
+            return None
+    except Error:  # as while an image is built
+        return None
+    return (
+        f"sends or signals have been in the outbox for more than {_OVERDUE_MINUTES} minutes",
+        f"Start `manage.py perdure`, or subscribe service://{HANDLER} to {outbox.TABLE}.",
+    )
+
+
+def _exists(database: str, condition: str, value: object) -> bool:
+    statement = f"select from {outbox.table_of(database)} where handler = %s and {condition}"
+    with connections[database].cursor() as cursor:
+        cursor.execute(f"select exists ({statement})", [HANDLER, value])
+        return bool(cursor.fetchone()[0])
+
+
+def _to_command(message: Message) -> commands.Command:
+    if message.kind == "cancel":
+        return commands.cancel(message.target)
+    result = Failure(500, message.body.decode(), {}) if message.kind == "reject" else message.body
+    if message.name is None:
+        return commands.complete_awakeable(message.target, result)
+    return commands.signal(message.target, message.name, result)

@@ -1,0 +1,192 @@
+"""Messages: the requests of a client that need no response, and can therefore wait for a commit.
+
+A message is a serialized request to the ingress. Its body has already passed through the codec.
+"""
+
+import re
+from collections.abc import Mapping
+from datetime import datetime, timedelta
+from typing import Any, Literal
+from urllib.parse import unquote
+
+import msgspec
+
+from perdure.core.hashing import idempotent_invocation_id, key_partition_key, workflow_invocation_id
+from perdure.core.ids import (
+    format_invocation_id,
+    parse_awakeable_id,
+    parse_invocation_id,
+    partition_key_of,
+)
+from perdure.core.labels import APPLIED_HEADER
+from perdure.core.limits import DELAY_MS_MAX, KEY_BYTES_MAX
+from perdure.django.json_values import check_size
+from perdure.sdk.api.calls import target_of
+from perdure.sdk.api.server_options import OPTION_HEADERS
+from perdure.sdk.api.unique import HEADER as UNIQUE_HEADER
+from perdure.sdk.client.async_client import Client
+from perdure.sdk.options import Duration, check_delay
+from perdure.sdk.own_log import warn_unsupported
+
+Kind = Literal["send", "resolve", "reject", "cancel"]
+_CHANGE = re.compile(r"/perdure/invocations/([^/]*)/(?:cancel|signals/([^/]*)/(resolve|reject))")
+_AWAKEABLE = re.compile(r"/restate/awakeables/([^/]*)/(resolve|reject)")
+_NAME = r"[A-Za-z0-9_.-]{1,36}"
+_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+
+
+class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A send, signal or cancellation, as the outbox and ``once`` steps store it.
+
+    Attributes:
+        kind: What the message does.
+        target: The handler of a send. Otherwise, the ID of the invocation or awakeable.
+        id: The ID of the invocation, or None if the server chooses it.
+        lane: The outbox delivers the messages of a lane in order.
+        name: The name of a signal.
+        due_at: When a delayed send starts.
+        backend: The alias of the backend that delivers the message.
+    """
+
+    kind: Kind
+    target: str
+    id: str | None
+    lane: str
+    path: str
+    body: bytes
+    headers: dict[str, str]
+    name: str | None = None
+    due_at: datetime | None = None
+    backend: str = "default"
+
+    def __str__(self) -> str:
+        if self.kind == "send":
+            return f"the send to {self.target}"
+        if self.kind == "cancel":
+            return f"the cancellation of {self.target}"
+        if self.name is None:
+            return f"the completion of the awakeable {self.target}"
+        return f"the signal {self.name!r} to {self.target}"
+
+
+def make_send(
+    target: Any,
+    path: str,
+    body: bytes,
+    headers: dict[str, str],
+    scope: str | None,
+    due_at: datetime | None,
+) -> Message:
+    """Returns the message that starts a handler.
+
+    Raises:
+        ValueError: The server would reject the request.
+    """
+    handler, key = target_of(target)
+    service, idempotency_key = handler.service_name, headers.get("idempotency-key")
+    name = "/".join(part for part in (service, key, handler.name) if part is not None)
+    _check_request(name, key, headers, scope)
+    check_size(body, f"the arguments of {name}")
+    if handler.options.unique or handler.options.gather or UNIQUE_HEADER in headers:
+        id, lane = None, _format_lane(key_partition_key(scope or key or service))
+    else:
+        id = format_invocation_id(
+            workflow_invocation_id(service, key or "", scope)
+            if idempotency_key is None
+            else idempotent_invocation_id(service, key, handler.name, idempotency_key, scope)
+        )
+        lane = lane_of(id)
+    return Message(
+        kind="send",
+        target=name,
+        id=id,
+        lane=lane,
+        path=path,
+        body=body,
+        headers=headers,
+        due_at=due_at,
+    )
+
+
+def parse_change(path: str, body: bytes, headers: Mapping[str, str]) -> Message | None:
+    """Returns the message for a signal, cancellation or awakeable, or None for other requests.
+
+    Raises:
+        ValueError: The server would reject the request.
+    """
+    kind: Any
+    if match := _CHANGE.fullmatch(path):
+        id = target = unquote(match[1])
+        name, kind = match[2] and unquote(match[2]), match[3] or "cancel"
+        if name == "":
+            raise ValueError("the name of a signal can't be empty")
+    elif match := _AWAKEABLE.fullmatch(path):
+        target, name, kind = unquote(match[1]), None, match[2]
+        if (awakeable := parse_awakeable_id(target)) is None:
+            raise ValueError(f"no invocation can wait for the awakeable {target!r}")
+        id = format_invocation_id(awakeable[0])
+    else:
+        return None
+    check_size(body, f"the value for {target}")
+    return Message(
+        kind=kind,
+        target=target,
+        id=id,
+        lane=lane_of(id),
+        path=path,
+        body=body,
+        headers=dict(headers),
+        name=name,
+    )
+
+
+def find_due_time(delay: Duration | datetime, now: datetime) -> datetime | None:
+    """Returns when a send starts, so that waiting in the outbox doesn't extend its delay."""
+    if not delay:
+        return None
+    due = check_delay(delay)
+    delay_s = max(0, (due - now).total_seconds()) if isinstance(due, datetime) else due
+    if not 0 <= delay_s * 1000 < DELAY_MS_MAX:
+        raise ValueError(f"delay must be between 0 and 100 years, not {delay!r}")
+    return now + timedelta(seconds=delay_s)
+
+
+def lane_of(invocation_id: str) -> str:
+    """Returns an invocation's lane, which all invocations of an object or workflow share."""
+    return _format_lane(partition_key_of(parse_invocation_id(invocation_id)))
+
+
+async def post(message: Message, client: Client) -> str | None:
+    """Sends a message to the ingress, and returns the ID of its invocation."""
+    path, is_send = message.path, message.kind == "send"
+    if message.due_at is not None:
+        delay_s = max(0, (message.due_at - client._now()).total_seconds())
+        path += f"?delay={round(delay_s * 1000)}ms"
+    may_repeat = not _CHANGE.fullmatch(path)  # each signal and cancellation counts
+    reply = await client.fetch("POST", path, message.body, message.headers, may_repeat=may_repeat)
+    options = [name for header, name in OPTION_HEADERS.items() if header in message.headers]
+    if options and APPLIED_HEADER not in dict(reply.headers):
+        warn_unsupported(f"a call of {message.target}", ", ".join(options))
+    return str(msgspec.json.decode(reply.body)["invocationId"]) if is_send else message.id
+
+
+def _format_lane(partition_key: int) -> str:
+    return f"{partition_key:016x}"
+
+
+def _check_request(name: str, key: str | None, headers: dict[str, str], scope: str | None) -> None:
+    for what, text in (("key", key), ("idempotency key", headers.get("idempotency-key"))):
+        if text is not None and len(text.encode()) > KEY_BYTES_MAX:
+            raise ValueError(f"the {what} of {name[:100]} exceeds {KEY_BYTES_MAX} bytes")
+    if scope is not None and not re.fullmatch(_NAME, scope):
+        raise ValueError(f"scope {scope!r} is invalid: use 1 to 36 characters of A-Z a-z 0-9 _ . -")
+    limit_key = headers.get("x-restate-limit-key")
+    if limit_key and not (scope and re.fullmatch(f"{_NAME}(/{_NAME})?/?", limit_key)):
+        raise ValueError(
+            f"limit_key {limit_key!r} is invalid: it needs a scope, and consists of one or two "
+            "names of 1 to 36 characters of A-Z a-z 0-9 _ . -, separated by a slash"
+        )
+    for header, value in headers.items():
+        if not _HEADER_NAME.fullmatch(header) or _CONTROL_CHARACTER.search(value):
+            raise ValueError(f"the header {header!r} of {name} has an invalid name or value")

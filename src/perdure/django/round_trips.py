@@ -1,0 +1,137 @@
+"""Makes the requests that need a response, and therefore can't wait for a commit."""
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from django.db.transaction import TransactionManagementError
+
+from perdure.core.clock import sleep
+from perdure.core.ids import IdError
+from perdure.django import message_outbox
+from perdure.django.commits import has_raw_transaction
+from perdure.django.delivery import find_unsent, is_in_transaction
+from perdure.django.messages import lane_of
+from perdure.django.servers import connect, is_remote
+from perdure.sdk.client.async_client import TIMEOUT_S
+from perdure.sdk.client.sync_client import InlineRunner
+from perdure.sdk.errors import TerminalError, Unreachable
+
+if TYPE_CHECKING:
+    from perdure.django.backend import Backend
+
+_INVOCATION = re.compile(r"/(?:restate/invocation|(?:perdure/)?invocations|perdure/streams)/(\w+)")
+_READING_POST = re.compile(r"/restate/lookup|/perdure/invocations/\w+/inspect.*")
+_POLL_S = 0.1
+_FLUSHES = 2  # a row that the server has read may still be on its way to the lane's partition
+_WAYS_OUT = (
+    "after the `atomic` block. With ATOMIC_REQUESTS, decorate the view with "
+    "@transaction.non_atomic_requests"
+)
+
+
+class Request(NamedTuple):
+    """The arguments of ``Client.fetch``, and which of the server's APIs receives them."""
+
+    method: str
+    path: str
+    body: bytes
+    headers: Mapping[str, str]
+    may_repeat: bool
+    wait_s: float | None
+    is_admin: bool
+
+    @property
+    def invocation_id(self) -> str | None:
+        """The ID of the invocation that the request refers to, if any."""
+        match = _INVOCATION.match(self.path)
+        return match[1] if match else None
+
+
+def check_transaction(backend: "Backend", request: Request) -> None:
+    """Refuses a request that a rollback wouldn't undo, or that would wait for the commit.
+
+    Raises:
+        TransactionManagementError: The request has to be made after the commit.
+    """
+    if request.method != "GET" and not _READING_POST.fullmatch(request.path):
+        if is_in_transaction(backend):
+            hint = "Do this" if request.is_admin else "Use `send`, or make the call"
+            raise TransactionManagementError(
+                f"can't request {request.path} in a transaction, because the server would act "
+                f"before the commit, and a rollback wouldn't undo that. {hint} {_WAYS_OUT}."
+            )
+        return
+    is_waiting = request.wait_s != 0 and not request.is_admin
+    if is_waiting and has_raw_transaction(backend.database):
+        raise TransactionManagementError("can't wait for an invocation before the commit.")
+    for message in find_unsent():
+        is_missing = message.kind == "send" and message.id and message.id == request.invocation_id
+        if is_waiting or is_missing:
+            raise TransactionManagementError(
+                f"can't {'wait for' if is_waiting else 'read'} an invocation yet, because "
+                f"{message} is waiting for the commit. Do this {_WAYS_OUT}. In a TestCase, wrap "
+                "the send in captureOnCommitCallbacks(execute=True)."
+            )
+
+
+def fetch(backend: "Backend", request: Request) -> Any:
+    """Makes a request, and blocks until it has the response."""
+    check_transaction(backend, request)
+    transit = Transit(backend, request)
+    while True:
+        client = connect(backend, is_admin=request.is_admin)
+        try:
+            return InlineRunner().run(send(client, request))
+        except TerminalError as error:
+            if not transit.wait(error):
+                raise
+
+
+async def send(client: Any, request: Request) -> Any:
+    """Passes a request to a client."""
+    return await client.fetch(*request[:4], may_repeat=request.may_repeat, wait_s=request.wait_s)
+
+
+class Transit:
+    """Waits for an invocation that the server doesn't know because it is still in the outbox."""
+
+    def __init__(self, backend: "Backend", request: Request) -> None:
+        self._backend = backend
+        self._id = request.invocation_id
+        self._polls_left = backend.options.get("timeout", TIMEOUT_S) / _POLL_S
+        self._flushes_left = _FLUSHES
+
+    def wait(self, error: TerminalError) -> bool:
+        """Waits briefly and returns True if the request that failed should be repeated.
+
+        Raises:
+            Unreachable: The outbox wasn't delivered within the backend's timeout.
+        """
+        backend = self._backend
+        if not (error.code == 404 and self._id and backend.has_outbox and is_remote(backend)):
+            return False
+        try:
+            lane = lane_of(self._id)
+        except IdError:
+            return False
+        if any(message.lane == lane for message in find_unsent()):
+            return False  # the rows that this transaction has added won't disappear
+        if message_outbox.has_rows(backend.database, lane):
+            self._polls_left -= 1
+            if self._polls_left < 0:
+                raise Unreachable(
+                    f"{self._id} may still be in the outbox, which the server isn't reading. "
+                    f"Check that service://{message_outbox.HANDLER} is subscribed to it"
+                ) from error
+            sleep(_POLL_S)
+            return True
+        if not self._flushes_left:
+            return False
+        self._flushes_left -= 1
+        sleep(_POLL_S)
+        path = f"/{message_outbox.DjangoMessage.service_name}/{lane}/flush"
+        with suppress(TerminalError):  # the workers are older, or the token is restricted
+            InlineRunner().run(connect(backend).request("POST", path, b"", {}))
+        return True

@@ -1,0 +1,137 @@
+"""The clients of ``perdure.django`` with a server, a payload codec and a PostgreSQL outbox."""
+
+import asyncio
+import os
+from contextlib import suppress
+
+import pytest
+from django.conf import settings
+from django.db import connection, connections, transaction
+from django.db.transaction import TransactionManagementError
+from django.test import override_settings
+from tests.frameworks.django_handlers import Log, Review, collect, echo, shop
+from tests.postgres.database import Database
+
+from perdure import AesGcmCodec, App, Cancelled, Embedded, Service, TerminalError
+from perdure.django import aclient, client
+from perdure.django.message_outbox import HANDLER, DjangoMessage, find_delay
+from perdure.django.messages import lane_of, parse_change
+from perdure.django.outbox import TABLE, properties_of
+from perdure.django.outbox_subscription import Outbox, subscribe
+
+pytestmark = pytest.mark.slow
+
+CODEC = AesGcmCodec({"key": os.urandom(32)})
+_TABLE = f"""create table {TABLE} (
+    id bigint generated always as identity primary key, handler text not null, key text,
+    input json, headers json, created_at timestamptz not null default clock_timestamp()
+)"""
+unserved = Service("ClientUnserved", elsewhere=True)
+
+
+@unserved.handler
+async def missing() -> None: ...
+
+
+def with_options(**options):
+    backend = settings.TASKS["default"]
+    options = backend.get("OPTIONS", {}) | options
+    return override_settings(TASKS={"default": {**backend, "OPTIONS": options}})
+
+
+@pytest.fixture(scope="module", autouse=True)
+def server():
+    app = App(DjangoMessage, shop, Log, Review, codec=CODEC)
+    engine = Embedded(None, app, ingress="127.0.0.1:0", admin="127.0.0.1:0")
+    codec = f"{__name__}.CODEC"
+    with engine, with_options(url=engine.ingress_url, admin_url=engine.admin_url, codec=codec):
+        yield engine
+
+
+@pytest.fixture(scope="module")
+def postgres(server, request):
+    pytest.importorskip("psycopg", reason="psycopg is missing: pip install 'perdure[postgres]'")
+    database = Database()
+    request.addfinalizer(database.remove)
+    connections.settings["orders"] = connection.settings_dict | {
+        "ENGINE": "django.db.backends.postgresql",
+        "HOST": database.properties["host"],
+        "NAME": "postgres",
+        "USER": "test",
+    }
+    with database.connect() as db:
+        db.execute(_TABLE)
+    outbox = Outbox(
+        admin_url=server.admin_url,
+        token=None,
+        database="orders",
+        name="orders",
+        properties=properties_of("orders"),
+        table=TABLE,
+        handler=HANDLER,
+    )
+    assert subscribe(outbox, "public")
+    yield
+    connections["orders"].close()
+    del connections["orders"], connections.settings["orders"]
+
+
+@pytest.fixture
+def outbox(postgres):
+    with with_options(outbox=True, database="orders"):
+        yield
+
+
+def test_each_event_loop_can_use_the_async_client():
+    async def view(text: str) -> list[str]:
+        started = await aclient.send(echo, text)
+        return [await started.result(), await aclient.call(echo, text)]
+
+    assert [asyncio.run(view(text)) for text in "ab"] == [["a", "a"], ["b", "b"]]
+
+
+@pytest.mark.usefixtures("outbox")
+def test_outbox_delivers_messages_in_order():
+    review = Review("outbox")
+    with transaction.atomic("orders"):
+        with suppress(ValueError), transaction.atomic("orders"):
+            client.send(Log("outbox").add, -1)
+            raise ValueError
+        added = [client.send(Log("outbox").add, number) for number in range(5)]
+        collected, cancelled = client.send(collect, 3), client.send(collect, 1)
+        collected.resolve("item", 1)
+        collected.reject("item", "secret")
+        cancelled.cancel()
+        client.send(review.run)
+        asked = client.send(review.ask)
+        with pytest.raises(TransactionManagementError):
+            collected.result()
+        with connections["orders"].cursor() as cursor:
+            rows = cursor.execute(f"select input::text from {TABLE}").fetchall()
+        assert {row[0][:9] for row in rows} == {'"[encoded'}
+    collected.resolve("item", 3)
+    assert client.lookup(review.run).status().stage != "completed"
+    client.resolve(client.call(review.find_callback), 7)
+    assert (collected.result(), added[-1].result()) == ([1, "secret", 3], [0, 1, 2, 3, 4])
+    assert asked.result() == 7
+    with pytest.raises(Cancelled):
+        cancelled.result()
+    assert find_delay("orders") is None
+
+
+@pytest.mark.usefixtures("outbox")
+def test_rejected_message_is_a_failed_invocation():
+    started = client.send(missing)
+    started.resolve("item")
+    with pytest.raises(TerminalError):
+        started.result()
+    failed = client.list(service=DjangoMessage, key=lane_of(started.id), status="failed")
+    errors = sorted(each.error for each in failed)
+    assert "the send to ClientUnserved/missing" in errors[0]
+    assert "the signal 'item'" in errors[1]
+
+
+def test_clients_cannot_forge_a_message():
+    message = parse_change(f"/perdure/invocations/{client.send(collect, 1).id}/cancel", b"", {})
+    with pytest.raises(TerminalError, match="only the outbox"):
+        client.call(DjangoMessage("lane").deliver, message)
