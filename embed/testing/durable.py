@@ -23,6 +23,7 @@ from perdure.embed.testing.engine_in_test import FAILURES_MAX, EngineInTest
 from perdure.embed.testing.fixture_client import FixtureClient, run_here
 from perdure.embed.testing.limit_rules import LimitOptions, encode_rule
 from perdure.embed.testing.outside_waits import RunId, Wait
+from perdure.embed.testing.redirected_clients import redirect_clients
 from perdure.embed.testing.runs import ReplayDiffers, Run, Stuck
 from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
@@ -96,6 +97,7 @@ class Durable:
         patch.setattr(step_execution, "pause", self._pause)
         patch.setattr(step_execution, "STEP_WAIT_MS", float("inf"))
         patch.setattr(step_execution, "on_try", self._count_try)
+        redirect_clients(self)
         if seed:
             patch.setattr(Invocation, "end_step", self._engine.shuffled(Invocation.end_step, seed))
 

@@ -53,12 +53,10 @@ def durable(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> 
     """Runs handlers on an in-memory engine, skipping time while they wait."""
     with needing_server("the fixture `durable`"):
         from perdure.embed.testing.durable import Durable
-        from perdure.embed.testing.redirected_clients import redirect_clients
 
     seed = request.config.getoption("--durable-seed")
     module = getattr(request.node.getparent(pytest.Module), "module", None)
     with closing(Durable(monkeypatch, seed, getattr(module, "__name__", ""))) as fixture:
-        redirect_clients(fixture)
         yield fixture
 
 

@@ -4,14 +4,16 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextvars import Context, copy_context
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from perdure.embed.testing.durable import Durable
 from perdure.embed.testing.fixture_client import FixtureClient
 from perdure.sdk.api.current_step import running_step
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client
 from perdure.web.buffered_response import WholeResponse
+
+if TYPE_CHECKING:
+    from perdure.embed.testing.durable import Durable
 
 _ASGIREF_VARIABLES = (
     "asgiref.local",
@@ -21,13 +23,13 @@ _ASGIREF_VARIABLES = (
 )
 
 
-def redirect_clients(durable: Durable) -> None:
+def redirect_clients(durable: "Durable") -> None:
     """Redirects the clients until the test ends."""
     durable.patch.setattr(redirection, "engine", _Engine(durable))
 
 
 class _Engine:
-    def __init__(self, durable: Durable) -> None:
+    def __init__(self, durable: "Durable") -> None:
         self._durable = durable
 
     def connect(self, *, is_admin: bool = False) -> Client:
