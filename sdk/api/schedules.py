@@ -18,6 +18,9 @@ from perdure.sdk.source_location import describe_function
 METADATA = "perdure.schedule"
 """The server reads the schedule from this field of a handler's metadata."""
 
+DEFAULT_ZONE = b"UTC".decode()
+"""Not the same object as a literal ``"UTC"``, so that the Django app can tell if a zone was set."""
+
 Overlap = Literal["skip", "queue-one", "queue-all", "cancel", "kill", "allow"]
 
 
@@ -62,7 +65,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     cron: str | list[str] = ""
     every: Duration | str = ""
     at: datetime | str | list[datetime | str] = ""
-    zone: str = "UTC"
+    zone: str = DEFAULT_ZONE
     key: str | None = None
     input: Any = UNSET
     scope: str = ""

@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import socket
 from collections.abc import Callable
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import cache
 from os import getpid
 from typing import Any
@@ -14,11 +14,13 @@ from django.conf import settings
 from django.utils import timezone
 
 from perdure.core.limits import STEP_WAIT_MS
+from perdure.django.declarations import options_of
 from perdure.django.failures import AttemptFailed, storable, to_task_error
 from perdure.django.json_values import check_size, to_json_value
 from perdure.django.lookup import restore_task
 from perdure.django.tasks_api import (
     TaskContext,
+    TaskError,
     TaskResult,
     TaskResultStatus,
     normalize_json,
@@ -31,10 +33,20 @@ from perdure.sdk.api.context import invocation
 from perdure.sdk.api.current_step import current_step, running_step
 from perdure.sdk.api.handlers import Object, handler
 from perdure.sdk.api.steps import step
-from perdure.sdk.errors import PauseForPeople, RetryLater, TerminalError, text_of
+from perdure.sdk.errors import (
+    OriginalError,
+    PauseForPeople,
+    RetryLater,
+    StepFailed,
+    TerminalError,
+    identify_class,
+    text_of,
+)
 from perdure.sdk.retries import Retry
 from perdure.sdk.runtime.causes import find_result
+from perdure.sdk.runtime.invocation import current_if_any
 from perdure.sdk.serialization.codecs import codec_for
+from perdure.sdk.source_location import find_raising_line
 
 TRIES = 10  # which take five minutes
 # Longer than a worker waits by itself, so that the server records every failed attempt.
@@ -63,13 +75,30 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     workers: list[str]
 
 
-class TaskFailed(TerminalError, code=500):
-    """The exception of a task in its last try."""
+class TaskFailed(StepFailed, code=500):
+    """Raised in a handler when the last attempt of a Django task has failed.
+
+        try:
+            run_task(read_page, 1)
+        except TaskFailed as error:
+            if not error.caused_by(TimeoutError):
+                raise
+
+    It is a ``StepFailed``, and describes the task's exception in the same way.
+    """
 
     exception: str
     traceback: str
     started_at: datetime
     workers: list[str]
+    classes: tuple[str, ...] = ()  # a worker of release 0.6.0 sends neither of these
+    location: str = ""
+
+    @property
+    def _original(self) -> OriginalError:  # type: ignore[override]
+        classes = self.classes or (":".join(self.exception.rsplit(".", 1)),)
+        message = self.message.partition(": ")[2]
+        return OriginalError(classes, message, self.location, self.traceback)
 
 
 class DjangoTask(Object, elsewhere=True):
@@ -105,7 +134,7 @@ def separate_queue_of(backend: str, queue: str) -> str | None:
 
 def find_separate_queues() -> set[str]:
     """Returns the separate queues of all backends."""
-    options = (task_backends[alias].options for alias in settings.TASKS)
+    options = (task_backends[alias].options for alias in getattr(settings, "TASKS", ()))
     return {queue for each in options for queue in each.get("separate_queues", ())}
 
 
@@ -119,12 +148,59 @@ def backend_of(call: Enqueued) -> Any:
 
 async def _run_as_step(path: str, call: Enqueued) -> Outcome:
     task = restore_task(path)
-    tries = getattr(task, "tries", None) or backend_of(call).options.get("tries")
+    options = options_of(task)
+    tries = options.tries or getattr(task, "tries", None) or backend_of(call).options.get("tries")
     retry = Retry(tries=tries or TRIES, first=_FIRST_DELAY_S)
     work: Callable[..., Any] = _run_async if inspect.iscoroutinefunction(task.func) else _run
-    run = step(work, name=task.name, retry=retry)
-    outcome: Outcome = await run(path, invocation().id, call)
+    run = step(
+        work,
+        name=task.name,
+        retry=retry,
+        timeout=options.timeout,
+        stop_grace=options.stop_grace,
+        process=options.process,
+    )
+    try:
+        outcome: Outcome = await run(path, invocation().id, call)
+    except StepFailed as error:
+        if isinstance(error, TaskFailed) or not error.caused_by(TimeoutError, ChildProcessError):
+            raise
+        report = step(_report_interruption, name="task_finished")
+        await report(path, invocation().id, call, error._original, retry.tries or TRIES)
     return outcome
+
+
+def _report_interruption(
+    path: str, id: str, call: Enqueued, error: OriginalError, attempts: int
+) -> None:
+    """Fails a task whose last attempt timed out or lost its process, so couldn't report that."""
+    result, exception = _begin(path, id, call), error.classes[0].replace(":", ".")
+    set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
+    set_fields(result, worker_ids=result.worker_ids[:1] * attempts)
+    result.errors.append(TaskError(exception_class_path=exception, traceback=error.traceback))
+    task_finished.send_robust(type(backend_of(call)), task_result=result)
+    raise TaskFailed(
+        f"{exception.rpartition('.')[2]}: {error.message}",
+        exception=exception,
+        traceback=error.traceback,
+        started_at=result.started_at,
+        workers=result.worker_ids,
+        classes=error.classes,
+        location=error.location,
+    )
+
+
+def read_clock() -> datetime:
+    """Like ``timezone.now``, but in a handler it returns the same time on every replay."""
+    running = current_if_any()
+    if running is None:
+        now: datetime = timezone.now()
+        return now
+    now_ms = running.clock.now_ms()
+    # Journals of release 0.6.0 have no such entry.
+    recorded = running.record_if_new("enqueued_at", lambda: b"%d" % now_ms)
+    now = datetime.fromtimestamp(int(recorded or now_ms) / 1000, UTC)
+    return now if settings.USE_TZ else timezone.make_naive(now, timezone.get_default_timezone())
 
 
 def call_options(number: str, call: Enqueued, now: datetime) -> dict[str, Any]:
@@ -260,6 +336,10 @@ def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalErro
         traceback=recorded.traceback,
         started_at=result.started_at,
         workers=result.worker_ids,
+        classes=tuple(
+            identify_class(kind) for kind in type(error).__mro__ if issubclass(kind, BaseException)
+        ),
+        location=storable(find_raising_line(error)),
     )
 
 

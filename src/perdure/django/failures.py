@@ -19,6 +19,7 @@ DJANGO_TRACEBACK_CHARACTERS_MAX = 64 * KIB
 
 
 _MESSAGE = re.compile(r"AttemptFailed: attempt \d+ on (\S+) raised (([^\s:]+).*)", re.DOTALL)
+_INTERRUPTION = re.compile(r"(TimeoutError|ChildProcessError): ")  # not raised by the task
 _CAUSED = "\nThe above exception was the direct cause of the following exception:\n"
 
 
@@ -42,7 +43,12 @@ class FailedAttempt(NamedTuple):
 
 def read_failed_attempt(failure: Mapping[str, Any]) -> FailedAttempt | None:
     """Returns the task's error in an event, or None for other failures, such as a lost worker."""
-    found = _MESSAGE.match(failure.get("message", ""))
+    message = failure.get("message", "")
+    if interruption := _INTERRUPTION.match(message):
+        traceback = failure.get("stacktrace") or message
+        path = f"builtins.{interruption[1]}"
+        return FailedAttempt("", TaskError(exception_class_path=path, traceback=traceback))
+    found = _MESSAGE.match(message)
     if found is None:
         return None
     worker, summary, path = found.groups()

@@ -16,16 +16,15 @@ if asyncio._get_running_loop() is None:  # this thread will run the event loop, 
 
 from perdure.core.limits import DJANGO_CONCURRENCY_MAX  # noqa: E402
 from perdure.django.backend import find_outboxes  # noqa: E402 - the settings come first
-from perdure.django.execution import DjangoTask, find_separate_queues, service_of  # noqa: E402
 from perdure.django.message_outbox import DjangoMessage  # noqa: E402
 from perdure.django.outbox import DjangoOutbox  # noqa: E402
 from perdure.django.payloads import find_payloads  # noqa: E402
+from perdure.django.program import load_task_services  # noqa: E402
 from perdure.sdk.api.handlers import declared  # noqa: E402
 from perdure.sdk.serving.app import App  # noqa: E402
 
-_queues = map(service_of, sorted(find_separate_queues()))
 _outbox = [DjangoOutbox, DjangoMessage] if find_outboxes() else []
-app = App(DjangoTask, *_queues, *_outbox, *declared, codec=find_payloads())
+app = App(*load_task_services(), *_outbox, *declared, codec=find_payloads())
 # The top-level package, so that mysite.settings.web and mysite.settings.worker are one project.
 app.project = (settings.SETTINGS_MODULE or "").partition(".")[0]
 app.has_blocking_requests = True  # `enqueue` and `get_result`

@@ -54,6 +54,8 @@ def read_result(id: str, stored: Stored, ingress: SyncClient, backend: str) -> A
     details = stored.details
     if details["service"].partition(".")[0] != DjangoTask.service_name:
         raise TaskResultDoesNotExist(id)
+    if details["handler"] != "run":  # a schedule's handler, which calls the task
+        raise TaskResultDoesNotExist(id)
     try:
         call = decode(stored.input, Enqueued) if stored.input else _guess_call(details, backend)
     except ValueError as error:
