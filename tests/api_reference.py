@@ -74,7 +74,11 @@ _SECTIONS = {
         "sync.stream sync.running sync.Saga sync.wait sync.Pending SyncStep SyncHandler "
         "SyncBoundHandler SyncCallOptions SyncSent",
     ),
-    "Django": ("Import these from `perdure.django`.", "django.Backend django.as_call"),
+    "Django": (
+        "Import these from `perdure.django`.",
+        "django.Backend django.task_options django.run_task django.arun_task django.start_task "
+        "django.TaskFailed django.as_call",
+    ),
     "AI agents": (
         "Each adapter is a module in `perdure.ai`, and requires the extra for its framework.",
         "ai.pydantic_ai.Durable ai.openai_agents.durable_models ai.openai_agents.DurableModel "

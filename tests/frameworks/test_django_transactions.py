@@ -143,7 +143,7 @@ async def enqueue_in_handler() -> str:
 
 
 def test_handler_cannot_enqueue(durable):
-    assert "as_call" in durable.run(enqueue_in_handler).result
+    assert "run_task" in durable.run(enqueue_in_handler).result
     assert sent() == []
 
 

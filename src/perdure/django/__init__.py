@@ -12,8 +12,23 @@ if TYPE_CHECKING:
     from perdure.django.backend import as_call as as_call
     from perdure.django.clients import aclient as aclient
     from perdure.django.clients import client as client
+    from perdure.django.declarations import task_options as task_options
+    from perdure.django.execution import TaskFailed as TaskFailed
+    from perdure.django.task_calls import arun_task as arun_task
+    from perdure.django.task_calls import run_task as run_task
+    from perdure.django.task_calls import start_task as start_task
 
-_MODULES = {"Backend": "backend", "as_call": "backend", "aclient": "clients", "client": "clients"}
+_MODULES = {
+    "Backend": "backend",
+    "as_call": "backend",
+    "aclient": "clients",
+    "client": "clients",
+    "task_options": "declarations",
+    "TaskFailed": "execution",
+    "arun_task": "task_calls",
+    "run_task": "task_calls",
+    "start_task": "task_calls",
+}
 
 
 def __getattr__(name: str) -> Any:

@@ -3,6 +3,7 @@
 from importlib import import_module
 
 from django.apps import AppConfig
+from django.core import checks
 
 
 class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
@@ -14,3 +15,8 @@ class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
     def ready(self) -> None:
         """Registers the checks of task backends, which come with the module for tasks."""
         import_module("perdure.django.tasks_api")
+        checks.register(_check_schedules)
+
+
+def _check_schedules(**_: object) -> list[object]:
+    return [*import_module("perdure.django.schedules").check_schedules()]

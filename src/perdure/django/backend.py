@@ -34,6 +34,7 @@ from perdure.django.execution import (
     backend_of,
     call_options,
     make_result,
+    read_clock,
     separate_queue_of,
     service_of,
 )
@@ -75,6 +76,7 @@ _OPTIONS: dict[str, tuple[type[Any], ...]] = {
     "database": (str,),
     "outbox": (bool,),
     "separate_queues": (list, tuple, set),
+    "schedules": (dict,),
     "send_in_tests": (bool,),
 }
 _TLS_OPTIONS = ("ca_file", "certificate_file", "key_file")
@@ -121,6 +123,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         outbox: If True, tasks are stored in the caller's PostgreSQL transaction, so a crash after
             the commit can't lose them. Defaults to False.
         separate_queues: The queues that can have dedicated workers. Empty by default.
+        schedules: Periodic tasks, by name. Each is a dictionary with the ``task``'s dotted path,
+            its ``schedule`` as in ``task_options``, and optionally ``args`` and ``kwargs``. Empty
+            by default.
         send_in_tests: If True, tasks are sent to the server even during tests. Defaults to False.
     """
 
@@ -160,7 +165,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         if is_in_handler():
             raise OutsideStep(
                 f"a handler can't enqueue {task.module_path}, because a replay would do it again. "
-                "Use perdure.django.as_call, or enqueue it in a function with @step"
+                "Use perdure.django.run_task or arun_task, or enqueue it in a function with @step"
             )
         check_enqueue(task.module_path)
         entry = _make_entry(task, args, kwargs)
@@ -338,7 +343,7 @@ def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
         backend=task.backend,
         queue=to_json_value(task.queue_name),
         priority=int(task.priority),
-        enqueued_at=timezone.now(),
+        enqueued_at=read_clock(),
         run_after=task.run_after,
     )
     service = service_of(separate_queue_of(task.backend, task.queue_name))
