@@ -10,6 +10,7 @@ from urllib.parse import quote
 import msgspec
 
 from perdure.embed.testing.asgi_service import AsgiService
+from perdure.embed.testing.django_tasks import load_task_services
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import VirtualClock
 from perdure.node.ingress.invoke_request import QUERY_HEADER
@@ -73,8 +74,9 @@ class ServicesInTest:
             self.app.services = {**first.services, _helper.service_name: _helper}
         else:
             called = None if handler is None else target_of(handler)[0]
+            task_services = load_task_services()  # first, because it imports the project's handlers
             services = self._chosen or _find_services(called, self._module)
-            by_name = self._added | {each.service_name: each for each in services}
+            by_name = self._added | {s.service_name: s for s in (*task_services, *services)}
             self.app = App(*by_name.values(), _helper)
         return ServiceLink(*self._start(clock), self._seed, f"{_helper.service_name}/")
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from perdure.embed.testing.django_tasks import find_replaceable_task
 from perdure.sdk.api.handlers import Handler, Method
 from perdure.sdk.api.resources import Resource, SyncResource
 from perdure.sdk.api.steps import Step
@@ -34,6 +35,9 @@ class Stub:
 
     def replace(self, original: Replaceable, patch: pytest.MonkeyPatch) -> None:
         """Replaces a step, handler or resource until the end of the test."""
+        if (task := find_replaceable_task(original)) is not None:
+            patch.setattr(task, "function", task.wrap(self.answer))
+            return
         if isinstance(original, Resource | SyncResource):
             patch.setattr(original, "stand_in", self.give)
             return
