@@ -1,7 +1,10 @@
 """``perdure invocations inspect``: shows the arguments and stacks that a replay recovers."""
 
 import json
-from contextlib import suppress
+import os
+import sys
+from base64 import b64decode
+from contextlib import redirect_stdout, suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -18,7 +21,7 @@ from perdure.core.limits import INSPECTION_PAGE_MAX
 
 if TYPE_CHECKING:
     from perdure.proto.inspection import InspectedCommand
-    from perdure.sdk.client.inspection import Inspection
+    from perdure.sdk.client.inspection import Inspection, InspectionResponse
 
 _LIMIT = 100
 _SCREEN_COMMANDS = 5  # about as many as fit on a screen with a stack
@@ -51,7 +54,7 @@ def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> 
 
     Exits with code 1 if there is no report to show.
     """
-    from perdure.sdk.client.inspection import NEEDS_UPGRADE, NO_ROUTE, InspectionResponse
+    from perdure.sdk.client.inspection import NEEDS_UPGRADE, NO_ROUTE
 
     path = path_to("/perdure/invocations", invocation_id)
     query = {"from": str(first), "limit": str(limit)}
@@ -62,7 +65,9 @@ def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> 
             print_error(NEEDS_UPGRADE)
             raise click.exceptions.Exit(FAILED) from error
         raise
-    response = msgspec.convert(document, InspectionResponse)
+    response = _read_response(document)
+    if response.report is not None and response.encoded_report is not None:
+        document = {**document, "report": msgspec.to_builtins(response.report)}
     if context.as_json:
         click.echo(json.dumps(document, indent=2))  # in ASCII, which escapes all control characters
     elif response.report is not None:
@@ -77,6 +82,27 @@ def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> 
     if response.unavailable is not None:
         print_error(response.unavailable.message, advice=plain(response.unavailable.next_step))
         raise click.exceptions.Exit(FAILED)
+
+
+def _read_response(document: object) -> "InspectionResponse":
+    """Parses a response. Under ``manage.py perdure``, the project's codec decodes its report."""
+    from perdure.proto.inspection import InspectionReport
+    from perdure.sdk.client.inspection import InspectionResponse
+    from perdure.sdk.errors import UndecodablePayload
+    from perdure.sdk.serving.program import PROGRAM_VARIABLE, UnusableProgram, load_for_command
+
+    response = msgspec.convert(document, InspectionResponse)
+    payload, program = response.encoded_report, os.environ.get(PROGRAM_VARIABLE)
+    if payload is None or not program:
+        return response
+    try:
+        with redirect_stdout(sys.stderr):  # the program may print
+            payloads = load_for_command(program).payloads
+        content = payloads.decode(b64decode(payload.value_base64) or payload.value.encode())
+        response.report = msgspec.json.decode(content, type=InspectionReport)
+    except (UnusableProgram, UndecodablePayload, msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise click.ClickException(f"can't decode the report: {error}") from error
+    return response
 
 
 def _show(context: CliContext, path: str, inspection: "Inspection") -> None:
@@ -111,8 +137,6 @@ def _fetch_subjects(
     context: CliContext, path: str, inspection: "Inspection"
 ) -> "list[InspectedCommand]":
     """Returns the steps and calls that the stacks refer to, unless they are on screen anyway."""
-    from perdure.sdk.client.inspection import InspectionResponse
-
     if inspection.next_from is None and len(inspection.commands) <= _SCREEN_COMMANDS:
         return []
     known = {command.index: command for command in inspection.commands}
@@ -120,7 +144,7 @@ def _fetch_subjects(
     for index in [index for index in indexes if index not in known][:_EXTRA_REPLAYS_MAX]:
         query = {"from": str(index), "limit": "1"}
         document = context.client.request("POST", f"{path}/inspect", query=query).document
-        if (report := msgspec.convert(document, InspectionResponse).report) is not None:
+        if (report := _read_response(document).report) is not None:
             known |= {command.index: command for command in report.commands}
     for index in indexes:
         if index not in known:

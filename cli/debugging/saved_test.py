@@ -2,6 +2,8 @@
 
 import os
 import re
+import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 from perdure.cli.debugging.subject import CannotDebug, Subject
@@ -14,14 +16,19 @@ _HEADER = '''"""Replays an invocation up to its failure. Written by `perdure deb
 The journal contains production data: review it before you commit or share it.
 """
 
-from pathlib import Path
+{imports}from pathlib import Path
 
-from perdure.testing import Durable
+{libraries}from perdure.testing import Durable
 
 HERE = Path(__file__).parent
 JOURNAL = HERE / {journal!r}
 PROGRAM = {program}
-'''
+{setup}'''
+_DJANGO_SETUP = """os.environ.setdefault("DJANGO_SETTINGS_MODULE", {settings!r})
+sys.path.append(str((HERE / {root!r}).resolve()))
+django.setup()
+"""
+_DATABASE_MARK = "pytestmark = pytest.mark.django_db(transaction=True)\n"
 _HANDLER_TEST = """
 
 def test_{name}(durable: Durable) -> None:
@@ -37,6 +44,7 @@ def test_{name}(durable: Durable) -> None:
     assert MAY_RUN_STEP, f"check that it is safe to run step {{STEP}}, then set MAY_RUN_STEP = True"
     durable.reproduce(JOURNAL, PROGRAM{options})
 """
+_DJANGO_PROGRAM = "perdure.django.handlers"
 _ID_CHARACTERS = 8
 
 
@@ -73,6 +81,7 @@ def save_test(file: Path, subject: Subject, program: str, replay: Replay, may_ru
             options=options,
             step=step and step.name,
             may_run=may_run,
+            **_django_parts(program, file.parent, runs_step=step is not None),
         )
         with file.open("x", encoding="utf-8") as output:
             output.write(source)
@@ -80,6 +89,22 @@ def save_test(file: Path, subject: Subject, program: str, replay: Replay, may_ru
         message = f"can't write {error.filename or file}: {error.strerror}"
         raise CannotDebug(message, "choose another location with --save-test FILE") from error
     return journal
+
+
+def _django_parts(program: str, folder: Path, *, runs_step: bool) -> dict[str, str]:
+    """Returns the lines with which a Django project's test finds its settings and database."""
+    settings = os.environ.get("DJANGO_SETTINGS_MODULE", "")
+    file = getattr(sys.modules.get(settings), "__file__", None)
+    if program != _DJANGO_PROGRAM or file is None:
+        return {"imports": "", "libraries": "", "setup": ""}
+    path = Path(file).resolve()
+    root = path.parents[settings.count(".") + (path.stem == "__init__")]
+    setup = _DJANGO_SETUP.format(settings=settings, root=os.path.relpath(root, folder.resolve()))
+    libraries = "import django\n"
+    if runs_step and find_spec("pytest_django") is not None:
+        libraries += "import pytest\n"
+        setup += _DATABASE_MARK
+    return {"imports": "import os\nimport sys\n", "libraries": f"{libraries}\n", "setup": setup}
 
 
 def _name(subject: Subject) -> str:

@@ -13,6 +13,8 @@ from perdure.sdk.source_location import find_raising_line
 _OURS = str(Path(__file__).parents[2])
 _IMPORT = str(Path(importlib.__file__).parent)
 _BLOCKING_MODULES = ("threading", "queue", "select", "selectors", "socket")
+PROGRAM_VARIABLE = "_PERDURE_PROGRAM"
+"""The program whose codec commands may use. ``manage.py perdure`` sets it."""
 
 
 class UnusableProgram(ValueError):

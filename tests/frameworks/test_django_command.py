@@ -2,11 +2,14 @@
 
 import os
 import sys
+from unittest.mock import patch
 
 import pytest
 from django.conf import settings
 from django.test import override_settings
+from tests.rooms import ROOT
 
+from perdure.cli.debugging.saved_test import _django_parts
 from perdure.django.management.commands.perdure import Command
 
 
@@ -52,3 +55,34 @@ def test_system_checks_run_unless_skipped(run):
             run()
         assert "--skip-checks" not in run("--skip-checks")[0]
         assert "--help" in run("--help")[0]
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ("check --json", "check --json -- perdure.django.handlers"),
+        ("debug inv_1 --save-test", "debug inv_1 --save-test -- perdure.django.handlers"),
+        ("invocations list", "invocations list"),
+        ("dev --port 1", "dev perdure.django.handlers --port 1"),
+    ],
+)
+def test_commands_receive_the_program(run, given, expected):
+    assert run(*given.split())[0][3:] == expected.split()
+
+
+@pytest.mark.parametrize("is_overridden", [False, True])
+def test_token_is_only_sent_to_the_projects_server(run, is_overridden):
+    options = {"admin_url": "http://durable.test", "token": "secret"}
+    with override_settings(TASKS={"default": {**settings.TASKS["default"], "OPTIONS": options}}):
+        _, environment = run("reload", *["--admin-url=http://other.test"] * is_overridden)
+    passed = [environment.get(name) for name in ("PERDURE_ADMIN_URL", "PERDURE_AUTH_TOKEN")]
+    assert passed == ([None, None] if is_overridden else [*options.values()])
+
+
+def test_saved_test_sets_up_the_project(tmp_path):
+    parts = _django_parts("perdure.django.handlers", tmp_path, runs_step=False)
+    names = {"HERE": tmp_path}
+    with patch.object(sys, "path", [*sys.path]):
+        exec("".join(parts.values()), names)
+        assert sys.path[-1] == str(ROOT)
+    assert repr(settings.SETTINGS_MODULE) in parts["setup"]

@@ -1,9 +1,9 @@
-"""``manage.py perdure``: server, task processes and web UI, in one command."""
+"""``manage.py perdure``: runs the server or any other command with the project's settings."""
 
 import argparse
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Any
 
@@ -12,24 +12,32 @@ from django.core.management.base import BaseCommand, CommandError, handle_defaul
 from django.db import connections
 
 from perdure.core.limits import DJANGO_CONCURRENCY_MAX
-from perdure.django.backend import find_outboxes
+from perdure.django.backend import Backend, find_outboxes
 from perdure.django.outbox import HANDLER, TABLE, properties_of
 from perdure.django.outbox_subscription import Outbox, subscribe_beside
 from perdure.django.queues import services_for
+from perdure.django.tasks_api import task_backends
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
+from perdure.sdk.serving.program import PROGRAM_VARIABLE
 
 PROGRAM = "perdure.django.handlers"
 PASSWORD = "DJANGO_OUTBOX_PASSWORD_"
+_SERVING_COMMANDS = ("dev", "up", "server", "run")
+_REPLAYING_COMMANDS = ("check", "debug")  # whose last argument is the program
+_URL_VARIABLES = ("PERDURE_ADMIN_URL", "RESTATE_ADMIN_URL")
+_TOKEN_VARIABLES = ("PERDURE_AUTH_TOKEN", "RESTATE_AUTH_TOKEN", "PERDURE_AUTH_TOKEN_FILE")
 
 
 class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
-    """Becomes ``perdure dev`` or ``perdure up``, with the tasks of the project."""
+    """Becomes a ``perdure`` command, by default ``dev`` or ``up``, for this project."""
 
     help = (
         "Runs the tasks of this project, with a server and its web UI. With DEBUG, this is "
         "`perdure dev`, which reloads changed files, and else `perdure up`. Further options are "
         "those of that command: `manage.py perdure --help`. With `--connect URL`, it only starts "
-        "workers, as `perdure run` does. `--queues a,b` limits the workers to these queues."
+        "workers, as `perdure run` does. `--queues a,b` limits the workers to these queues. "
+        "`manage.py perdure COMMAND` runs any other command, such as `check`, `reload`, `debug ID` "
+        "or `invocations list`, with this project's program, admin URL, token and codec."
     )
 
     def run_from_argv(self, argv: list[str]) -> None:
@@ -41,32 +49,70 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
         parser.add_argument("--connect")
         known, others = parser.parse_known_args(argv[2:])
         handle_default_options(known)
-        if not known.skip_checks and {"--help", "-h"}.isdisjoint(others):
+        command = others.pop(0) if others and not others[0].startswith("-") else None
+        is_serving = command is None or command in _SERVING_COMMANDS
+        needs_checks = is_serving or command == "check"
+        if needs_checks and not known.skip_checks and {"--help", "-h"}.isdisjoint(others):
             try:
                 self.check()
             except CommandError as error:
                 sys.exit(str(error))
         if known.connect is not None:
             others.append(f"--connect={known.connect}")
+        if command is not None and not is_serving:
+            if known.queues is not None:
+                parser.error(f"--queues can't be used with `{command}`")
+            _use_project_server(others)
+            program = ["--", PROGRAM] if command in _REPLAYING_COMMANDS else []
+            return _become([command, *others, *program])
+        command = command or _default_command(others)
         if known.queues is not None:
             try:
-                others.append(_select_queues(known.queues, is_worker=known.connect is not None))
+                others.append(_select_queues(known.queues, command))
             except CommandError as error:
                 parser.error(str(error))
-        self.handle(others=others)
+        return self.handle(command=command, others=others)
 
-    def handle(self, *_: Any, others: list[str] = [], **__: Any) -> None:  # noqa: B006
-        """Replaces this process, so signals reach the server."""
-        command = "dev" if settings.DEBUG else "up"
+    def handle(self, *_: Any, command: str = "", others: Sequence[str] = (), **__: Any) -> None:
+        """Starts the server, the workers or both."""
+        command = command or _default_command(others)
         os.environ["PYTHONPATH"] = os.pathsep.join(_project_paths())
-        others = _apply_concurrency(others)
-        if any(each.startswith("--connect=") for each in others):
-            command = "run"
-        elif outboxes := [*_read_outboxes()]:
+        others = _apply_concurrency([*others])
+        if command != "run" and (outboxes := [*_read_outboxes()]):
             subscribe_beside(outboxes)
-        arguments = [sys.executable, "-m", "perdure", command, PROGRAM, *others]
-        connections.close_all()
-        os.execve(sys.executable, arguments, os.environ)
+        _become([command, PROGRAM, *others])
+
+
+def _default_command(options: Sequence[str]) -> str:
+    if any(option.startswith("--connect=") for option in options):
+        return "run"
+    return "dev" if settings.DEBUG else "up"
+
+
+def _become(arguments: list[str]) -> None:
+    """Replaces this process with a ``perdure`` command, so that signals reach the command."""
+    connections.close_all()
+    os.execve(sys.executable, [sys.executable, "-m", "perdure", *arguments], os.environ)
+
+
+def _use_project_server(arguments: list[str]) -> None:
+    """Passes the project's program, admin URL and token to a command, through its environment.
+
+    If the user has chosen another server, it doesn't receive the project's token.
+    """
+    os.environ["PYTHONPATH"] = os.pathsep.join(_project_paths())
+    os.environ[PROGRAM_VARIABLE] = PROGRAM
+    aliases = sorted(task_backends, key=lambda alias: alias != "default")
+    backends = (task_backends[alias] for alias in aliases)
+    options = next((each.options for each in backends if isinstance(each, Backend)), {})
+    has_url = any(each.partition("=")[0] in ("--admin-url", "--server") for each in arguments)
+    url = next(filter(None, map(os.environ.get, _URL_VARIABLES)), None)
+    if has_url or url not in (None, options.get("admin_url")):
+        return
+    if "admin_url" in options:  # otherwise, the command prefers the local node's socket
+        os.environ[_URL_VARIABLES[0]] = options["admin_url"]
+    if options.get("token") and not any(map(os.environ.get, _TOKEN_VARIABLES)):
+        os.environ[_TOKEN_VARIABLES[0]] = options["token"]
 
 
 def _project_paths() -> list[str]:
@@ -76,9 +122,9 @@ def _project_paths() -> list[str]:
     return [*dict.fromkeys(path for path in map(os.path.abspath, paths) if os.path.exists(path))]
 
 
-def _select_queues(queues: str, *, is_worker: bool) -> str:
+def _select_queues(queues: str, command: str) -> str:
     """Returns the option ``--only`` that corresponds to a value of ``--queues``."""
-    if settings.DEBUG and not is_worker:
+    if command == "dev":
         raise CommandError("--queues needs --connect, or DEBUG = False")
     from perdure.django.handlers import app  # imports all tasks
 
