@@ -1,7 +1,7 @@
 """Django tasks with options, and handlers that run them."""
 
 import asyncio
-import time
+import threading
 from datetime import timedelta
 from typing import Any
 
@@ -29,7 +29,7 @@ async def overrun() -> None:
 @task_options(timeout=0.05, stop_grace=1, process=True, tries=1)
 @task
 def block() -> None:
-    time.sleep(600)
+    threading.Event().wait()
 
 
 @pipeline.handler

@@ -166,14 +166,14 @@ async def _run_as_step(path: str, call: Enqueued) -> Outcome:
         if isinstance(error, TaskFailed) or not error.caused_by(TimeoutError, ChildProcessError):
             raise
         report = step(_report_interruption, name="task_finished")
-        await report(path, invocation().id, call, error._original, retry.tries or TRIES)
+        outcome = await report(path, invocation().id, call, error._original, retry.tries or TRIES)
     return outcome
 
 
 def _report_interruption(
     path: str, id: str, call: Enqueued, error: OriginalError, attempts: int
-) -> None:
-    """Fails a task whose last attempt timed out or lost its process, so couldn't report that."""
+) -> Outcome:
+    """Raises ``TaskFailed`` for a task whose last attempt timed out or lost its process."""
     result, exception = _begin(path, id, call), error.classes[0].replace(":", ".")
     set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
     set_fields(result, worker_ids=result.worker_ids[:1] * attempts)

@@ -104,7 +104,9 @@ def _use_project_server(arguments: list[str]) -> None:
     os.environ[PROGRAM_VARIABLE] = PROGRAM
     aliases = sorted(task_backends, key=lambda alias: alias != "default")
     backends = (task_backends[alias] for alias in aliases)
-    options = next((each.options for each in backends if isinstance(each, Backend)), {})
+    options: dict[str, Any] = next(
+        (each.options for each in backends if isinstance(each, Backend)), {}
+    )
     has_url = any(each.partition("=")[0] in ("--admin-url", "--server") for each in arguments)
     url = next(filter(None, map(os.environ.get, _URL_VARIABLES)), None)
     if has_url or url not in (None, options.get("admin_url")):
