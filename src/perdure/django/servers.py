@@ -61,6 +61,5 @@ def is_remote(backend: "Backend") -> bool:
 
 def connect_async(backend: "Backend", codec: Any) -> Client:
     """Returns a new client of the ingress, which belongs to the running event loop."""
-    options = backend.options
-    timeout = options.get("timeout", TIMEOUT_S)
-    return Client(backend._url, token=options.get("token"), codec=codec, timeout=timeout)
+    token, timeout = backend.options.get("token"), backend.options.get("timeout", TIMEOUT_S)
+    return Client(backend._url, token=token, codec=codec, timeout=timeout, **backend._tls_files())
