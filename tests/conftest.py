@@ -59,6 +59,11 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def pytest_collection_finish() -> None:
+    """Hides Django's settings from subprocesses, where they would activate pytest-django."""
+    os.environ.pop("DJANGO_SETTINGS_MODULE", None)
+
+
 def pytest_configure(config: pytest.Config) -> None:
     if suite := config.getoption("--suite"):
         config.pluginmanager.register(SuiteSelection(Suite(suite), config.rootpath))

@@ -6,11 +6,20 @@ from pathlib import Path
 
 import django
 import pytest
+from django.conf import settings
 
 from perdure.sdk.api.propagation import propagate, propagated
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.frameworks.django_settings")
 django.setup()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def settings_variable() -> Iterator[None]:
+    """Restores the variable that `manage.py` would have set, for the processes of these tests."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("DJANGO_SETTINGS_MODULE", settings.SETTINGS_MODULE)
+        yield
 
 
 @pytest.fixture(autouse=True)
