@@ -4,7 +4,7 @@ import asyncio
 import gc
 import inspect
 from collections import Counter, defaultdict
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from http import HTTPStatus
@@ -28,6 +28,9 @@ from perdure.embed.testing.runs import ReplayDiffers, Run, Stuck
 from perdure.embed.testing.service_link import Interruption
 from perdure.embed.testing.services import ServicesInTest, call_by_name, send_signals
 from perdure.embed.testing.stubs import Replaceable, Stub
+from perdure.embed.testing.watchdog import Watchdog
+from perdure.engine.invocations import transitions
+from perdure.engine.tables.invocations import Success
 from perdure.node.ingress.invoke_request import QUERY_HEADER
 from perdure.proto.automatic_keys import PREFIX
 from perdure.proto.frames import FrameReader, is_command
@@ -36,7 +39,7 @@ from perdure.sdk.api.handlers import BoundHandler, Handler, Method
 from perdure.sdk.api.resources import close_resources
 from perdure.sdk.api.steps import Step
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
-from perdure.sdk.errors import JournalMismatch, TerminalError, Unreachable
+from perdure.sdk.errors import Failure, JournalMismatch, TerminalError, Unreachable
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.protocol import wire
 from perdure.sdk.runtime import guard
@@ -69,13 +72,16 @@ class Durable:
     ``ReplayDiffers``.
     """
 
-    def __init__(self, patch: pytest.MonkeyPatch, seed: int = 0, module: str = "") -> None:
+    def __init__(
+        self, patch: pytest.MonkeyPatch, seed: int = 0, module: str = "", terminal: int = 2
+    ) -> None:
         """Creates the fixture.
 
         Args:
             patch: Undoes the fixture's patches when the test ends.
             seed: Shuffles the order in which steps and calls complete. 0 leaves it unchanged.
             module: The test's module, whose service is preferred if two have the same name.
+            terminal: The file descriptor that receives reports about a test that seems to hang.
         """
         self.patch = patch
         self._seed = seed
@@ -93,7 +99,9 @@ class Durable:
         self._meanwhile: Callable[..., Any] | None = None  # of ``crashes`` or ``cancels``
         self._answered = set[Wait]()  # the waits for which it has been called
         self.tries = defaultdict[str, Counter[str]](Counter)  # by invocation id, then by step
+        self._watchdog = Watchdog(self._engine, self._services, terminal)
         guard.install()
+        patch.setattr(transitions, "on_end", self._engine.keeping_results(transitions.on_end))
         patch.setattr(step_execution, "pause", self._pause)
         patch.setattr(step_execution, "STEP_WAIT_MS", float("inf"))
         patch.setattr(step_execution, "on_try", self._count_try)
@@ -213,19 +221,24 @@ class Durable:
             charged = durable.stub(charge, "receipt-1", fails=[TimeoutError()])
 
         Args:
-            step: The step, handler or resource to replace.
+            step: The step, handler or resource to replace. ``Bank.charge`` replaces a method for
+                all instances, and ``bank.charge`` only for that instance or object key.
             result: The value to return, or a function that computes it from the arguments. For a
                 resource, it is always the value itself. Defaults to None.
             fails: Exceptions that the first attempts raise, one each. Empty by default.
             lost: The number of further attempts that take effect but then raise
                 ``ConnectionError``, as if the response had been lost. Defaults to 0.
+
+        Raises:
+            TypeError: ``step`` is something else, such as a plain function or a ``partial``.
+            RuntimeError: The test's engine has already started without the handler.
         """
         stub = Stub(result, tuple(fails) if isinstance(fails, list | tuple) else fails, lost)
         self._stubs.append(stub)
         stub.replace(step, self.patch)
         called = step.declared if isinstance(step, Method) else step
-        if isinstance(called, Handler):  # perhaps of another program, which isn't here
-            self._services.add(called.service)
+        if isinstance(called, Handler | BoundHandler):
+            self._services.add_stubbed(called.target[0], has_started=self._engine.is_open)
         return stub
 
     def resolve(self, awakeable_id: str, value: Any = None) -> None:
@@ -456,6 +469,7 @@ class Durable:
         self._do(self._engine.close())
         self._do(close_resources())
         self._engine.loop.close()
+        self._watchdog.close()
 
     # --- Inside -----------------------------------------------------------------------------------
 
@@ -477,16 +491,19 @@ class Durable:
             if not request.done():
                 request.cancel()
                 raise Stuck("; ".join(self.find_reasons()))
-        response = self.loop.run_until_complete(request)
+        response = self._do(request)
         self.settle(until_ms=self._engine.clock.now_ms())
         return response
 
-    def _do(self, work: Coroutine[Any, Any, T]) -> T:
+    def _do(self, work: Awaitable[T]) -> T:
+        self._watchdog.start()
         return self._engine.loop.run_until_complete(work)
 
     async def _start(self, handler: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         await self._open(handler)
         self._services.use_context()
+        for ended in self._engine.unretained.keys() - {run.id for run in self._open_runs}:
+            del self._engine.unretained[ended]  # a workflow's next run has the same ID
         if isinstance(handler, str):
             invocation = await call_by_name(self._engine.ingress, handler, args)
             decode: Callable[[bytes], Any] = _decode_json
@@ -542,12 +559,22 @@ class Durable:
     async def _end(self, run: Run[Any]) -> None:
         self._open_runs.remove(run)
         self.tries.pop(run.id, None)  # a workflow's rerun has the same id, but its own counts
-        path = f"/restate/invocation/{run.id}/output"
         try:
-            content = await self._engine.ingress.request("GET", path, b"", {})
+            content = await self._read_output(run.id)
             run.end(run.decode(content and self._engine.ingress.payloads.decode(content)))
         except TerminalError as error:
             run.end(error)
+
+    async def _read_output(self, invocation_id: str) -> bytes:
+        ingress, result = self._engine.ingress, self._engine.unretained.get(invocation_id)
+        if result is None:
+            return await ingress.request(
+                "GET", f"/restate/invocation/{invocation_id}/output", b"", {}
+            )
+        if isinstance(result, Success):
+            return result.value
+        failure = Failure(result.code, result.message, dict(result.metadata))
+        raise ingress.payloads.decode_error(failure)
 
     def _interrupt(
         self,

@@ -19,7 +19,8 @@ from perdure.embed.testing.outside_waits import RunId, Wait, find_outside_waits,
 from perdure.embed.testing.runs import Stuck
 from perdure.embed.testing.service_link import ServiceLink
 from perdure.embed.testing.virtual_time import InlineExecutor, VirtualClock, VirtualLoop
-from perdure.engine.tables.invocations import Completed
+from perdure.engine.invocations.transition_types import Termination
+from perdure.engine.tables.invocations import Completed, Result
 from perdure.engine.tables.keys import split_timer_key
 from perdure.engine.tables.schedules import split_schedule_time_key
 from perdure.engine.tables.timers import TimerKind
@@ -84,6 +85,8 @@ class EngineInTest:
         self._has_other_events = asyncio.Event()  # clear while time is skipped for a pool
         self._repeats = Counter[tuple[str, ...]]()  # since time last advanced
         self._is_done: Callable[[], bool] = lambda: False
+        self.unretained = dict[str, Result]()  # results that the engine has discarded, by ID
+        self.calls = Counter[str]()  # the attempts of each handler
 
     async def open(self, link: ServiceLink) -> None:
         """Starts the engine, connected to the services through a link."""
@@ -101,7 +104,19 @@ class EngineInTest:
         self._is_up.set()
 
     def _note_call(self, handler: str) -> None:
+        self.calls[handler] += 1
         self.note_repeat(f"{handler} was called")
+
+    def keeping_results(self, on_end: Callable[[Termination], None]) -> Callable[..., None]:
+        """Wraps the engine's transition, to see the results of invocations that leave no record."""
+
+        def keep(end: Termination) -> None:
+            partitions = self._node.node.partitions if self._node and not end.is_retained else ()
+            if any(local.processor.store is end.context.store for local in partitions):
+                self.unretained.setdefault(format_invocation_id(end.id), end.result)
+            on_end(end)
+
+        return keep
 
     async def crash(self) -> None:
         """Simulates a process crash, and starts a new engine with the same data."""
@@ -112,6 +127,7 @@ class EngineInTest:
         """Stops the engine and discards its data."""
         await self._abandon()
         self._storage, self.is_open = MemoryStorage(), False
+        self.unretained.clear()
 
     async def wait_up(self) -> None:
         """Waits for the restart after a crash."""
@@ -196,7 +212,7 @@ class EngineInTest:
         id = parse_invocation_id(invocation_id)
         partitions = self._node.node.partitions if self._node is not None else ()
         rows = (local.processor.store.invocations.get(id) for local in partitions)
-        return any(isinstance(row, Completed) for row in rows)
+        return invocation_id in self.unretained or any(isinstance(row, Completed) for row in rows)
 
     def find_waits(self) -> set[Wait]:
         """Returns the handlers that are waiting for outside input."""

@@ -3,8 +3,10 @@
 The engine is only imported when a test requests a fixture.
 """
 
+import os
 from collections.abc import Generator, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
     from perdure.embed.testing.durable import Durable
 
 _FIXTURES = {"durable", "durable_async"}
+_TERMINAL = pytest.StashKey[int]()  # a copy of stderr, which pytest's capturing doesn't redirect
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -48,6 +51,13 @@ def pytest_configure(config: pytest.Config) -> None:
     marked.discard("perdure")
 
 
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Saves the real stderr, because the captured output of a hanging test is never shown."""
+    with suppress(OSError):  # the process has no stderr
+        terminal = session.config.stash[_TERMINAL] = os.dup(2)
+        session.config.add_cleanup(partial(os.close, terminal))
+
+
 @pytest.fixture
 def durable(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> "Iterator[Durable]":
     """Runs handlers on an in-memory engine, skipping time while they wait."""
@@ -56,7 +66,8 @@ def durable(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> 
 
     seed = request.config.getoption("--durable-seed")
     module = getattr(request.node.getparent(pytest.Module), "module", None)
-    with closing(Durable(monkeypatch, seed, getattr(module, "__name__", ""))) as fixture:
+    terminal = request.config.stash.get(_TERMINAL, 2)
+    with closing(Durable(monkeypatch, seed, getattr(module, "__name__", ""), terminal)) as fixture:
         yield fixture
 
 

@@ -1,5 +1,6 @@
 """A test's services, written with perdure's SDK or provided as another SDK's ASGI application."""
 
+import inspect
 import sys
 from collections.abc import Callable
 from contextvars import copy_context
@@ -23,6 +24,7 @@ from perdure.sdk.serialization.payloads import PayloadCodec
 from perdure.sdk.serving.app import App
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.sdk.serving.replay import Recording
+from perdure.sdk.source_location import describe_function
 from perdure.web.exchange import Application, Exchange
 
 OnHead = Callable[[Exchange], None]
@@ -51,11 +53,36 @@ class ServicesInTest:
         self._module = module
         self._chosen: tuple[Any, ...] = ()
         self._added = dict[str, Any]()
+        self._stubbed = list[Handler[..., Any]]()
         self._asgi: AsgiService | None = None
 
     def add(self, service: Any) -> None:
         """Serves an additional service, which may be declared as belonging to another program."""
         self._added[service.service_name] = service
+
+    def add_stubbed(self, handler: Handler[..., Any], *, has_started: bool) -> None:
+        """Serves a stubbed handler, even if it belongs to another program.
+
+        Raises:
+            RuntimeError: The engine has started without that handler.
+        """
+        if has_started:
+            self._check_stubbed(handler)
+        self.add(handler.service)
+        self._stubbed.append(handler)
+
+    def _check_stubbed(self, handler: Handler[..., Any]) -> None:
+        served = self.app.find(handler.service_name, handler.name)
+        if served is None:
+            raise RuntimeError(
+                f"can't stub {handler}, because this test doesn't serve it. Stub it before the "
+                "test's first call. If the test serves an App, add the handler's service to it"
+            )
+        if inspect.unwrap(served.function) is not inspect.unwrap(handler.function):
+            raise RuntimeError(
+                f"can't stub {handler}, because this test serves another declaration of it, at "
+                f"{describe_function(served.function)}. Stub that handler instead"
+            )
 
     def choose(self, services: tuple[Any, ...], replay: str) -> None:
         """Sets the services of the next engine."""
@@ -78,6 +105,8 @@ class ServicesInTest:
             services = self._chosen or _find_services(called, self._module)
             by_name = self._added | {s.service_name: s for s in (*task_services, *services)}
             self.app = App(*by_name.values(), _helper)
+        for stubbed in self._stubbed:
+            self._check_stubbed(stubbed)
         return ServiceLink(*self._start(clock), self._seed, f"{_helper.service_name}/")
 
     def check_served(self, handler: Any) -> None:

@@ -11,6 +11,10 @@ T = TypeVar("T")
 
 # Event loop timers that are due this soon are treated as part of work in progress.
 _SOON_S = 0.5
+# After this much time in such timers alone, something is polling, and would keep the loop busy
+# forever. Until it stops, only timers up to `_INSTANT_S` count as work.
+_POLLING_S = 60.0
+_INSTANT_S = 0.005
 # While callbacks are pending, the kernel is only polled once in this many loop iterations.
 _TURNS_BETWEEN_POLLS = 16
 
@@ -69,6 +73,7 @@ class _IdleSelector(selectors.DefaultSelector):
         super().__init__()
         self._clock, self._is_working, self._on_idle = clock, is_working, on_idle
         self._turns = 0
+        self._polled_s = 0.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         is_busy = timeout is not None and timeout <= 0  # callbacks are waiting
@@ -79,7 +84,10 @@ class _IdleSelector(selectors.DefaultSelector):
         if events or is_busy:
             return events
         if not self._is_working():
-            if timeout is not None and timeout <= _SOON_S:
+            if timeout is None or timeout > _SOON_S:
+                self._polled_s = 0.0
+            elif self._polled_s < _POLLING_S or timeout <= _INSTANT_S:
+                self._polled_s += timeout
                 self._clock.skip(timeout)
                 return events
             if self._on_idle(timeout):

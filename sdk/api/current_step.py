@@ -11,7 +11,7 @@ from uuid import uuid4
 from weakref import WeakKeyDictionary, ref
 
 from perdure.core.limits import STEP_PROGRESS_BYTES_MAX
-from perdure.sdk.errors import OutsideStep
+from perdure.sdk.errors import OutsideStep, PauseForPeople
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.invocation import is_in_handler
 from perdure.sdk.serialization.untyped import encode_message
@@ -106,6 +106,8 @@ starters: "WeakKeyDictionary[threading.Thread, ref[CurrentStep]]" = WeakKeyDicti
 """The step that started each thread. See ``step_threads``."""
 executing = set[Any]()
 """The steps whose functions are running in this process."""
+stubbed_in_parent = set[str]()
+"""In a step's process: the steps and resources that a test has stubbed, by ``qualified_name``."""
 
 
 def current_step() -> CurrentStep:
@@ -150,6 +152,20 @@ def find_starter() -> CurrentStep | None:
     reference = starters.get(threading.current_thread())
     step = reference() if reference is not None else None
     return step if step is not None and (step.is_cancelled or not step._is_over) else None
+
+
+def qualified_name(target: object) -> str:
+    """Returns a name for a step or resource that is the same in every process."""
+    return f"{target.__module__}.{getattr(target, '__qualname__', '')}"
+
+
+def check_not_stubbed(target: object) -> None:
+    """Keeps a step's process from using the real step or resource in place of a test's stub."""
+    if stubbed_in_parent and (name := qualified_name(target)) in stubbed_in_parent:
+        raise PauseForPeople(
+            f"{name} is stubbed, but stubs don't reach the process of a step with process=True. "
+            f"Stub step {current_step().name} instead"
+        )
 
 
 class DirectCall:

@@ -7,13 +7,18 @@ from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from typing import Any, NamedTuple
 
+from perdure.sdk.api.current_step import stubbed_in_parent
 from perdure.sdk.runtime import labels, logs, tracing
 from perdure.sdk.source_location import is_users
+
+stubbed = dict[str, object]()
+"""The stubs of the running test, by the ``qualified_name`` of what they replace."""
 
 
 class StepContext(NamedTuple):
     variables: list[tuple[str, str, bytes]]  # the module, a global name and the pickled value
     trace_headers: dict[str, str]
+    stubbed: tuple[str, ...] = ()
 
 
 def read_context() -> StepContext:
@@ -22,11 +27,13 @@ def read_context() -> StepContext:
         if variable in values:
             with suppress(Exception):  # a connection, for example, can't be shared
                 variables.append((module, name, pickle.dumps(values[variable])))
-    return StepContext(variables, tracing.read_context() if tracing.is_used() else {})
+    trace_headers = tracing.read_context() if tracing.is_used() else {}
+    return StepContext(variables, trace_headers, tuple(stubbed))
 
 
 def enter_context(step_context: StepContext) -> None:
     """Sets the variables of the modules that this process has imported, and the parent span."""
+    stubbed_in_parent.update(step_context.stubbed)
     for module, name, content in step_context.variables:
         with suppress(Exception):
             getattr(sys.modules[module], name).set(pickle.loads(content))

@@ -11,6 +11,7 @@ from contextvars import copy_context
 from functools import update_wrapper
 from typing import Any, Generic, TypeVar, overload
 
+from perdure.sdk.api.current_step import check_not_stubbed
 from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.serialization.hints import has_parameters
@@ -159,6 +160,7 @@ async def _wait_for_end(loop: asyncio.AbstractEventLoop) -> None:
 
 def _check_caller(found: Resource[Any] | SyncResource[Any]) -> None:
     """Rejects the use of a resource in a handler, outside its steps."""
+    check_not_stubbed(found)
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop):
         loop.refuse(

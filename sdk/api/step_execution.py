@@ -852,6 +852,14 @@ def are_running() -> bool:
     return bool(_trying) or are_computing()
 
 
+def reload_functions() -> None:
+    """Makes the later attempts of unfinished steps use functions that a test has replaced."""
+    for work in [*_running]:
+        if (function := work._step.function) != work._call.func:
+            work._call = partial(function, *work._call.args, **work._call.keywords)
+            work._copy_arguments()
+
+
 def end_all() -> None:
     """Stops all steps on the running event loop, as if the process had exited."""
     loop = asyncio.get_running_loop()

@@ -20,7 +20,7 @@ from msgspec import UNSET, UnsetType
 
 from perdure.core.limits import STOP_GRACE_MS, STOP_GRACE_MS_MAX
 from perdure.sdk import strict_mode
-from perdure.sdk.api.current_step import DirectCall
+from perdure.sdk.api.current_step import DirectCall, check_not_stubbed
 from perdure.sdk.api.once.transactions import in_transaction
 from perdure.sdk.api.step_execution import StepExecution, StepResult
 from perdure.sdk.api.step_threads import track_threads
@@ -125,7 +125,10 @@ class Step(Generic[P, R]):
     """
 
     is_awaited = True
-    _original: "Step[P, R] | None" = None  # of a step that ``using`` has returned
+    # A step that is derived from another follows its function, which a test may replace.
+    _original: "Step[..., Any] | None" = None
+    _followed: Callable[..., Any] | None = None  # the original's function when it was last read
+    _binding: tuple[Any, type[Any]] | None = None  # the instance and class of a bound method
 
     def __init__(self, function: Callable[P, Any], options: StepOptions) -> None:
         track_threads()
@@ -146,19 +149,33 @@ class Step(Generic[P, R]):
         self.function = function
         self._codec = _find_codec(function)
         update_wrapper(self, function)
+        if isinstance(function, Step):  # its attributes have just replaced this step's own
+            self._original = function._original or function
         if self.is_awaited:
             mark_as_coroutine_function(self, function)
 
     @property
     def function(self) -> Callable[P, Any]:
         """The underlying function."""
-        return self._function if self._original is None else self._original.function
+        if self._original is not None and self._original.function is not self._followed:
+            self._follow(self._original)
+        return self._function
 
     @function.setter
     def function(self, function: Callable[P, Any]) -> None:
         if self._original is not None:
             self._original.function = function
+        else:
+            self._set_function(function)
+
+    def _follow(self, original: "Step[..., Any]") -> None:
+        function = followed = original.function
+        if self._binding is not None and hasattr(function, "__get__"):
+            function = function.__get__(*self._binding)
+            if original.process_function in (followed, getattr(function, "__func__", followed)):
+                self.process_function = function
         self._set_function(function)
+        self._followed = followed
 
     def _set_function(self, function: Callable[P, Any]) -> None:
         self._function = function
@@ -188,7 +205,7 @@ class Step(Generic[P, R]):
         vars(variant).update(vars(self))
         variant.options = StepOptions(**options)
         variant._original = self._original or self
-        variant._set_function(self.function)
+        variant._follow(variant._original)
         return variant
 
     def __repr__(self) -> str:
@@ -197,6 +214,7 @@ class Step(Generic[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> "Coroutine[object, None, R]":
         invocation = current_if_any()
         if invocation is None:
+            check_not_stubbed(self)
             return _run_plainly(self.function, args, kwargs)
         return self._record(invocation, args, kwargs)  # type: ignore[return-value]
 
@@ -208,22 +226,20 @@ class Step(Generic[P, R]):
     ) -> "Step[Q, R]": ...
     def __get__(self, instance: Any, owner: type[Any]) -> Any:
         """Binds the step to an instance when it is used as a method."""
-        if instance is None or not hasattr(self.function, "__get__"):
+        if instance is None or self._binding or not hasattr(self.function, "__get__"):
             return self
         bound = object.__new__(type(self))
         vars(bound).update(vars(self))
-        bound._original = None
-        bound.function = vars(bound)["__wrapped__"] = self.function.__get__(instance, owner)
-        if self.function is self.process_function:
-            bound.process_function = bound.function
-        bound._carrier = bound.function
+        bound._original, bound._binding = self._original or self, (instance, owner)
+        bound._follow(bound._original)
+        bound._carrier = vars(bound)["__wrapped__"] = bound._function
         return bound
 
     def _record(
         self, invocation: Invocation, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> DurableFuture[R]:
-        if self._original is not None:
-            self._set_function(self._original.function)  # a test may have replaced it
+        if self._original is not None and self._original.function is not self._followed:
+            self._follow(self._original)
         has_copies = self.has_values or bool(kwargs) or not ATOMS.issuperset(map(type, args))
         if has_copies:
             args = read_iterators(args, kwargs)

@@ -25,11 +25,12 @@ from typing import (
 
 from perdure.sdk.api import context, mappings, promises, sagas, steps
 from perdure.sdk.api.calls import CallOptions, Sent
-from perdure.sdk.api.current_step import DirectCall
+from perdure.sdk.api.current_step import DirectCall, check_not_stubbed
 from perdure.sdk.api.handler_options import HandlerOptions
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method, Object
 from perdure.sdk.api.handlers import Service as AsyncService
 from perdure.sdk.api.labels import LabelValues
+from perdure.sdk.api.once.opening import run_blocking
 from perdure.sdk.api.steps import StepOptions
 from perdure.sdk.api.unique import Unique
 from perdure.sdk.errors import TerminalError
@@ -323,8 +324,11 @@ class SyncStep(steps.Step[P, R]):
         """Runs the step and returns its result. Outside a handler, calls the function directly."""
         if is_in_handler():
             return wait(super().__call__(*args, **kwargs))
+        check_not_stubbed(self)
         with DirectCall():
             result: R = self.function(*args, **kwargs)
+            if inspect.iscoroutine(result) and hasattr(self.function, "is_stub"):
+                result = run_blocking(result)
         return result
 
     def start(self, *args: P.args, **kwargs: P.kwargs) -> Pending[R]:

@@ -346,7 +346,8 @@ class Invocation:
         if self.threads and waited_ms >= THREAD_WAIT_MS and not self.steps.are_running:
             self._suspend()
         self._flush()
-        return self.threads > 0 and not self.is_over
+        # A running step prevents the suspension, and its result restarts these checks.
+        return self.threads > 0 and not self.is_over and not self.steps.are_running
 
     def report_steps(self) -> None:
         """Sends a report now, if the steps have changed."""

@@ -125,3 +125,26 @@ def test_client_interrupts_an_invocation_from_a_step(durable: Durable) -> None:
     assert len(uploads.calls) == 2
     report.resolve("paid", 5)
     assert report.result() == 5
+
+
+class FixtureDeploy(Workflow, elsewhere=True, retention=0):
+    @handler
+    async def run(self) -> int:
+        if (code := await signal("code", int)) >= 400:
+            raise TerminalError("rejected", code=code)
+        return code
+
+
+def test_each_run_of_a_workflow_without_retention_has_its_result(durable: Durable) -> None:
+    durable.serve(FixtureDeploy)
+    runs = []
+    for code in (1, 2, 418):
+        runs.append(durable.run(FixtureDeploy("a").run))
+        assert not runs[-1].has_ended
+        runs[-1].signal("code", code)
+    assert [run.result for run in runs[:2]] == [1, 2]
+    with pytest.raises(TerminalError, match="rejected") as raised:
+        _ = runs[2].result
+    assert raised.value.code == 418
+    crashes = durable.crashes(FixtureDeploy("a").run, meanwhile=lambda run: run.signal("code", 3))
+    assert {run.result for run in crashes} == {3}
