@@ -126,7 +126,7 @@ class Step(Generic[P, R]):
 
     is_awaited = True
     # A step that is derived from another follows its function, which a test may replace.
-    _original: "Step[..., Any] | None" = None
+    _original: "Step[Any, Any] | None" = None
     _followed: Callable[..., Any] | None = None  # the original's function when it was last read
     _binding: tuple[Any, type[Any]] | None = None  # the instance and class of a bound method
 
@@ -168,7 +168,7 @@ class Step(Generic[P, R]):
         else:
             self._set_function(function)
 
-    def _follow(self, original: "Step[..., Any]") -> None:
+    def _follow(self, original: "Step[Any, Any]") -> None:
         function = followed = original.function
         if self._binding is not None and hasattr(function, "__get__"):
             function = function.__get__(*self._binding)
@@ -204,8 +204,9 @@ class Step(Generic[P, R]):
         variant = object.__new__(type(self))
         vars(variant).update(vars(self))
         variant.options = StepOptions(**options)
-        variant._original = self._original or self
-        variant._follow(variant._original)
+        original: Any = self._original or self
+        variant._original = original
+        variant._follow(original)
         return variant
 
     def __repr__(self) -> str:
@@ -230,8 +231,9 @@ class Step(Generic[P, R]):
             return self
         bound = object.__new__(type(self))
         vars(bound).update(vars(self))
-        bound._original, bound._binding = self._original or self, (instance, owner)
-        bound._follow(bound._original)
+        original: Any = self._original or self
+        bound._original, bound._binding = original, (instance, owner)
+        bound._follow(original)
         bound._carrier = vars(bound)["__wrapped__"] = bound._function
         return bound
 

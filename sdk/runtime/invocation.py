@@ -347,7 +347,7 @@ class Invocation:
             self._suspend()
         self._flush()
         # A running step prevents the suspension, and its result restarts these checks.
-        return self.threads > 0 and not self.is_over and not self.steps.are_running
+        return not self.steps.are_running and self.threads > 0 and not self.is_over
 
     def report_steps(self) -> None:
         """Sends a report now, if the steps have changed."""
