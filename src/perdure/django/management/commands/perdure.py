@@ -113,6 +113,8 @@ def _use_project_server(arguments: list[str]) -> None:
         return
     if "admin_url" in options:  # otherwise, the command prefers the local node's socket
         os.environ[_URL_VARIABLES[0]] = options["admin_url"]
+    if "ca_file" in options:
+        os.environ.setdefault("PERDURE_CA_FILE", os.fspath(options["ca_file"]))
     if options.get("token") and not any(map(os.environ.get, _TOKEN_VARIABLES)):
         os.environ[_TOKEN_VARIABLES[0]] = options["token"]
 
