@@ -100,6 +100,8 @@ FENCES = {
     "sqlalchemy": ("sdk/api/once/sqlalchemy.py",),
     "django": (
         "sdk/api/django_connections.py",
+        "sdk/api/django_test_connections.py",
+        "sdk/api/django_tests.py",
         "sdk/api/once/django.py",
     ),
     "datafusion": ("admin/sql/",),

@@ -21,6 +21,17 @@ def is_django_used() -> bool:
     return bool(settings.configured)
 
 
+def isolate_in_test(attempt: Any) -> None:
+    """Gives a step's attempt its own connections to the test databases, if this is a test."""
+    from perdure.sdk.api.django_tests import is_django_test
+
+    if is_django_test():
+        from perdure.sdk.api.django_test_connections import install, release_connections
+
+        install()
+        attempt.on_close = release_connections
+
+
 def close_connections(*, only_old: bool = False) -> None:
     """Closes this thread's connections, or only those that are broken or past ``CONN_MAX_AGE``."""
     if not is_django_used():

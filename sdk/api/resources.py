@@ -4,6 +4,7 @@ import asyncio
 import atexit
 import inspect
 import os
+import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, ExitStack, asynccontextmanager, contextmanager
@@ -130,6 +131,17 @@ def _begin_process() -> None:
 
 if hasattr(os, "register_at_fork"):  # a client on Windows imports the program too
     os.register_at_fork(after_in_child=_begin_process)
+
+
+def close_resources_of_test() -> None:
+    """Closes the synchronous resources after a Django test, whose settings they may have read."""
+    global _process
+    if "django.test.utils" in sys.modules:
+        from perdure.sdk.api.django_tests import is_django_test
+
+        if is_django_test():
+            ended, _process = _process, _Process()
+            ended._opened.close()
 
 
 async def close_resources() -> None:

@@ -6,6 +6,7 @@ means asking the function to end and waiting until it has, for at most the step'
 
 import asyncio
 import inspect
+import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from perdure.core.executor import PoolExecutor
 from perdure.core.limits import STEP_PROCESS_EXIT_MS
 from perdure.sdk.api.current_step import CurrentStep, lock
-from perdure.sdk.api.django_connections import close_connections
+from perdure.sdk.api.django_connections import close_connections, isolate_in_test
 from perdure.sdk.options import Duration, to_seconds
 from perdure.sdk.runtime.slots import thread_limit
 
@@ -60,6 +61,7 @@ class StepAttempt(CurrentStep):
     # Class-level defaults, which most attempts never change.
     is_committing = False
     logs: "LogTail | None" = None  # from its first log record on, if failures carry them
+    on_close: "Callable[[StepAttempt], None] | None" = None
     _has_begun = False  # the function has started in its thread
     _outcome: "asyncio.Future[Any] | None" = None  # of the function, while it runs elsewhere
     _interrupt: Callable[[], object] | None = None
@@ -77,6 +79,8 @@ class StepAttempt(CurrentStep):
         self._last_progress = execution.progress
         self.attempt = attempt
         self.is_last_attempt = is_last
+        if "django.test.utils" in sys.modules:
+            isolate_in_test(self)
 
     @property
     def invocation(self) -> "Invocation":
@@ -105,6 +109,14 @@ class StepAttempt(CurrentStep):
     @property
     def has_begun_in_thread(self) -> bool:
         return self._has_begun
+
+    @property
+    def is_over(self) -> bool:
+        return self._is_over
+
+    @property
+    def is_abandoned(self) -> bool:
+        return self._is_abandoned
 
     @property
     def stop_error(self) -> BaseException | None:
@@ -191,6 +203,8 @@ class StepAttempt(CurrentStep):
         self._outcome = None  # the traceback of its error refers to this object
         for timer in self._timers:
             timer.cancel()
+        if self.on_close is not None:
+            self.on_close(self)
 
     async def _wait(self) -> Any:
         assert self._outcome is not None

@@ -64,6 +64,7 @@ class Job(NamedTuple):
     index_in_module: int | None = None
     logs: LogSettings | None = None
     step_context: StepContext | None = None
+    test_settings: bytes | None = None  # what a Django test has overridden. None: not a test
 
     @property
     def is_legacy(self) -> bool:
@@ -156,6 +157,8 @@ def _call(job: Job, step: _Step) -> Any:
     sys.meta_path[1:1] = job.finders
     if job.logs is not None:
         logging.disable()  # the worker has already logged whatever the imports log
+    if job.test_settings is not None:
+        import_module("perdure.sdk.api.django_tests").seal_process(job.test_settings)
     if job.has_django:
         import_module("django").setup()
     function = find(_import(job), Location(job.module, job.function, job.index_in_module))

@@ -4,12 +4,13 @@ The process is spawned rather than forked, because a worker has threads and open
 """
 
 import asyncio
+import inspect
 import os
 import pickle
 import signal
 import socket
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -17,6 +18,7 @@ from weakref import WeakKeyDictionary
 
 from perdure.core.child_process import Child, describe_exit, start_child
 from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_PROCESSES_MAX
+from perdure.sdk.api import django_tests
 from perdure.sdk.api.process_context import read_context
 from perdure.sdk.api.process_errors import unpack_error
 from perdure.sdk.api.process_functions import locate, split_call
@@ -27,23 +29,47 @@ from perdure.sdk.api.step_child import CANCEL, LENGTH, MAIN_ALIAS, Job, Reply
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime import shutdown
 
+_RunAsync = Callable[[Coroutine[Any, Any, Any]], Coroutine[Any, Any, Any]]
 _MAIN = "from perdure.sdk.api.step_child import main; main()"
 _LAST_RECORDS_S = 1.0  # for reading what a cancelled step has logged before it exited
 _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 
 
 async def run_in_process(
-    attempt: StepAttempt, function: Callable[..., Any], call: partial[Any]
+    attempt: StepAttempt, function: Callable[..., Any], call: partial[Any], run_async: _RunAsync
 ) -> Any:
     """Returns the result of the call, once its process and all its descendants have ended.
 
     ``function`` is the declared function, of which ``call`` may only have a copy.
     """
+    test_settings = None
+    if django_tests.is_django_test():
+        if not django_tests.real_process_blocks:
+            return await _run_in_test(attempt, function, split_call(call), run_async)
+        test_settings = django_tests.pack_overrides()
     slots = _slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(STEP_PROCESSES_MAX))
     async with slots:
-        return await attempt.supervise(
-            _run(attempt, _make_job(attempt, function, split_call(call)))
-        )
+        job = _make_job(attempt, function, split_call(call))
+        return await attempt.supervise(_run(attempt, job._replace(test_settings=test_settings)))
+
+
+async def _run_in_test(
+    attempt: StepAttempt, function: Callable[..., Any], call: partial[Any], run_async: _RunAsync
+) -> Any:
+    """Runs the call in this process, which alone has the test's databases, settings and mocks.
+
+    Arguments and the result are still pickled, so what fails in production fails in the test.
+    """
+    args, kwargs = pickle.loads(_make_job(attempt, function, call).arguments)
+    value = await attempt.run_in_thread(partial(function, *args, **kwargs))
+    if inspect.iscoroutine(value):
+        value = await attempt.run_in_task(run_async(value))
+    try:
+        return pickle.loads(pickle.dumps(value))
+    except Exception as error:  # bulkhead: pickling runs the program's code
+        raise PauseForPeople(
+            f"step {attempt.name} has run, but its result can't be pickled: {error}"
+        ) from None
 
 
 def _make_job(attempt: StepAttempt, function: Callable[..., Any], call: partial[Any]) -> Job:

@@ -6,6 +6,7 @@ if the library is synchronous, so ``run_blocking`` can run it without an event l
 
 import inspect
 import logging
+import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from importlib import import_module
@@ -106,6 +107,8 @@ async def transact(database: Database, work: Callable[[], Awaitable[T]], *, comm
     """Runs ``work`` in a transaction, which is rolled back unless ``commit`` is true."""
     try:
         await database.run(database.begin)
+        if "django.test.utils" in sys.modules:
+            await import_module("perdure.sdk.api.django_tests").check_once_database(database)
         result = await work()
         if commit:
             await database.run(database.commit)

@@ -1,9 +1,11 @@
 """The app ``perdure.django`` as Django lists it."""
 
+import sys
 from importlib import import_module
 
 from django.apps import AppConfig
 from django.core import checks
+from django.db.models.signals import post_migrate
 
 
 class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
@@ -13,9 +15,14 @@ class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
     label = "perdure"
 
     def ready(self) -> None:
-        """Registers the checks of task backends, which come with the module for tasks."""
+        """Registers the checks of task backends, and prepares for tests if they follow."""
         import_module("perdure.django.tasks_api")
         checks.register(_check_schedules)
+        if "pytest_django" in sys.modules or sys.argv[1:2] == ["test"]:
+            from perdure.django.testing import note_real_databases, reset_step_table
+
+            note_real_databases()
+            post_migrate.connect(reset_step_table)
 
 
 def _check_schedules(**_: object) -> list[object]:

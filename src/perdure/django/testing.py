@@ -1,0 +1,96 @@
+"""Support for a Django project's tests. See docs/python/django.md."""
+
+import json
+import os
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management.base import CommandError
+from django.db import connections, router, transaction
+
+from perdure.sdk.api import django_tests
+from perdure.sdk.api.django_tests import find_real_databases, identify_database, is_django_test
+from perdure.sdk.api.once.database import TABLE
+from perdure.sdk.api.once.table import create_step_table
+
+_PYTEST_PLUGIN = "perdure.embed.testing.plugin"
+
+
+@contextmanager
+def real_processes() -> Iterator[None]:
+    """Runs ``process=True`` steps in real processes, so that you can test crashes and timeouts.
+
+        with real_processes():
+            run = durable.run(convert, "crashes-the-parser.pdf")
+
+    Otherwise, Django's tests run these steps in threads. A real process gets the test's settings,
+    but no database. Its email, tasks, caches and storages stay in its own memory.
+    """
+    django_tests.real_process_blocks.append(None)
+    try:
+        yield
+    finally:
+        django_tests.real_process_blocks.pop()
+
+
+def holds_calls(options: Mapping[str, Any]) -> bool:
+    """Returns whether tests are running that haven't asked for a server in a backend's options.
+
+    Django's test runner and pytest-django switch to test databases, which a server's workers
+    don't use. Plain pytest doesn't, so there an explicit ``url`` counts as asking.
+    """
+    if options.get("send_in_tests"):
+        return False
+    is_asked = "url" in options and "send_in_tests" not in options
+    return is_django_test() or (_PYTEST_PLUGIN in sys.modules and not is_asked)
+
+
+def note_real_databases() -> None:
+    """Remembers the project's databases before the test runner replaces them."""
+    databases = [
+        identify_database(database)
+        for database in settings.DATABASES.values()
+        if database.get("NAME") not in (None, "", ":memory:", database.get("TEST", {}).get("NAME"))
+    ]
+    os.environ.setdefault(django_tests.REAL_DATABASES_VARIABLE, json.dumps(databases))
+
+
+def check_command() -> None:
+    """Refuses ``manage.py perdure`` in a test's process, which the command would replace."""
+    if is_django_test():
+        raise CommandError("A test can't run this command. Use `Durable` or `Embedded` instead.")
+    check_worker()
+
+
+def check_worker() -> None:
+    """Refuses to serve the real database from a process that a test has started."""
+    if is_django_test() or django_tests.sends_in_tests():
+        return
+    for database in settings.DATABASES.values():
+        if identify_database(database) in find_real_databases():
+            raise ImproperlyConfigured(
+                f"A test has started this process, which would use the real database "
+                f"{database['NAME']}. Give it settings that name the test database."
+            )
+
+
+def reset_step_table(sender: Any, using: str, **_: Any) -> None:
+    """Creates or empties the table of ``once`` steps, after a test database is migrated or flushed.
+
+    The table has no model, so Django neither flushes it nor creates it if migrations are disabled.
+    """
+    first = next(config for config in apps.get_app_configs() if config.models_module)
+    connection = connections[using]
+    is_real = identify_database(connection.settings_dict) in find_real_databases()
+    if sender is first and is_django_test() and not is_real:
+        if TABLE in connection.introspection.table_names():
+            with connection.cursor() as cursor:
+                cursor.execute(f"delete from {TABLE}")
+        elif router.allow_migrate(using, "perdure"):
+            create_step_table(partial(transaction.atomic, using))
