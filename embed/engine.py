@@ -18,6 +18,8 @@ from perdure.embed.thread_runner import ThreadRunner
 from perdure.node.config.model import AdminConfig, Config, IngressConfig
 from perdure.node.config.modes import Risk
 from perdure.node.config.values import parse_address
+from perdure.sdk.api.django_tests import check_data_directory, embedded_urls
+from perdure.sdk.api.resources import close_resources_of_test
 from perdure.sdk.api.step_loops import step_loops
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.sync_client import SyncClient
@@ -151,6 +153,7 @@ class Embedded(Client):
             raise
         self.ingress_url = ready.ingress_url.rstrip("/")
         self.admin_url = ready.admin_url.rstrip("/")
+        embedded_urls[self] = [url for url in (self.ingress_url, self.admin_url) if url]
         self._http = self._engine.open_http(Listener.INGRESS)
         self._is_running = True
         self._watcher = asyncio.create_task(self._watch())
@@ -164,6 +167,8 @@ class Embedded(Client):
             await self._engine.stop()
             await self._endpoint.aclose(0)
         await self._close_step_thread()
+        embedded_urls.pop(self, None)
+        close_resources_of_test()
         self.close()
 
     async def _close_step_thread(self) -> None:
@@ -220,6 +225,8 @@ class Embedded(Client):
     def _configure(
         self, folder: str | PathLike[str] | None, ingress: str | None, admin: str | None
     ) -> Config:
+        if folder is not None:
+            check_data_directory(folder)
         config = Config() if folder is None else Config(base_dir=Path(folder))
         exposure = Risk.NONE if folder is None or has_data(config) else Risk.DATA
         if ingress is not None:

@@ -452,6 +452,10 @@ class Client:
             TerminalError: The handler failed, or the server rejected the request.
             Unreachable: The server can't be reached.
         """
+        if "django.test.utils" in sys.modules:
+            from perdure.sdk.api.django_tests import check_server
+
+            check_server(f"{self._origin.scheme}://{self._origin.authority.decode()}")
         fields = {**self._headers, **headers}
         if tracing.API in sys.modules:
             fields = tracing.add_current(fields)

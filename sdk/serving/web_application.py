@@ -70,6 +70,12 @@ def connected(
         return nullcontext()
     address = address or DEFAULT_URL
     check_url(address)
+    if "django.test.utils" in sys.modules:
+        from perdure.sdk.api.django_tests import is_real_server
+
+        if is_real_server(address):
+            _log.warning("Not connected: a Django test would take real work from %s", address)
+            return nullcontext()
     program = Program(
         name=name or name_of_module(sys._getframe(1).f_globals),
         version=version or version_of(app),
