@@ -1,7 +1,6 @@
 """``Backend``: sends the tasks of a Django project to a server of perdure."""
 
 import re
-import sys
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -49,6 +48,7 @@ from perdure.django.tasks_api import (
     task_backends,
     task_enqueued,
 )
+from perdure.django.testing import holds_calls
 from perdure.sdk.api.once.django import (
     MESSAGE_PREFIX,
     PendingTask,
@@ -85,7 +85,6 @@ _PAUSES_S = (0, 0.05, 0.1, 0.2, 0.4)
 """While a task is on its way between two partitions of the server, neither of them knows it."""
 _TRANSIT_S = 2 * ROUTE_TIMEOUT_MS / 1000
 """The longest that this takes, if a partition has to elect a new leader."""
-_PYTEST_PLUGIN = "perdure.embed.testing.plugin"
 _held = defaultdict[str, list[Any]](list)
 """Tasks that tests have enqueued, by backend. Django creates a backend object for each thread."""
 
@@ -271,18 +270,8 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         call.send(handler, entry.call)
 
     def _holds_tasks(self) -> bool:
-        """Returns whether tests are running that haven't asked for a server.
-
-        Django's test runner and pytest-django switch to test databases, which a server's workers
-        don't use. Plain pytest doesn't, so there an explicit ``url`` counts as asking.
-        """
-        if self.options.get("send_in_tests"):
-            return False
-        state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-        if hasattr(state, "saved_data"):
-            return True
-        is_asked = "url" in self.options and "send_in_tests" not in self.options
-        return _PYTEST_PLUGIN in sys.modules and not is_asked
+        """Returns whether tests are running that haven't asked for a server."""
+        return holds_calls(self.options)
 
     def _find_entry(self, admin: SyncClient, result_id: str) -> outbox.Entry | None:
         """Returns a task that is a row of the outbox, or was one before the server had it."""

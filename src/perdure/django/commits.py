@@ -37,6 +37,8 @@ def find_transactions(database: str, *, includes_others: bool) -> list[Any]:
 def has_raw_transaction(database: str) -> bool:
     """Returns whether a transaction was begun without Django, for example with SQL's ``BEGIN``."""
     connection = connections[database]
+    if hasattr(connection, "is_borrowing"):  # a step shares the transaction of a test
+        return False
     is_managed = connection.in_atomic_block or _is_manual(connection)
     return not is_managed and _status(connection) in (_IN_TRANSACTION, _FAILED)
 

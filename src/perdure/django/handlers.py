@@ -7,7 +7,10 @@ from django.conf import settings
 from django.db import connections
 from django.utils.module_loading import autodiscover_modules
 
+from perdure.django.testing import check_worker
+
 django.setup()
+check_worker()
 autodiscover_modules("tasks")
 if asyncio._get_running_loop() is None:  # this thread will run the event loop, and never query
     for _connection in connections.all(initialized_only=True):

@@ -17,6 +17,7 @@ from perdure.django.outbox import HANDLER, TABLE, properties_of
 from perdure.django.outbox_subscription import Outbox, subscribe_beside
 from perdure.django.queues import services_for
 from perdure.django.tasks_api import task_backends
+from perdure.django.testing import check_command
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
 from perdure.sdk.serving.program import PROGRAM_VARIABLE
 
@@ -62,6 +63,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
         if command is not None and not is_serving:
             if known.queues is not None:
                 parser.error(f"--queues can't be used with `{command}`")
+            check_command()
             _use_project_server(others)
             program = ["--", PROGRAM] if command in _REPLAYING_COMMANDS else []
             return _become([command, *others, *program])
@@ -75,6 +77,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
 
     def handle(self, *_: Any, command: str = "", others: Sequence[str] = (), **__: Any) -> None:
         """Starts the server, the workers or both."""
+        check_command()
         command = command or _default_command(others)
         os.environ["PYTHONPATH"] = os.pathsep.join(_project_paths())
         others = _apply_concurrency([*others])
