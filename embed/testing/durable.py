@@ -11,11 +11,10 @@ from http import HTTPStatus
 from itertools import count
 from os import PathLike, fspath
 from pathlib import Path
-from typing import Any, Literal, ParamSpec, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 from urllib.parse import urlencode
 
 import msgspec
-import pytest
 
 from perdure.core.limits import FRAME_BYTES_MAX
 from perdure.embed.check.journals import Comparison, describe, load, load_file
@@ -23,6 +22,7 @@ from perdure.embed.testing.engine_in_test import FAILURES_MAX, EngineInTest
 from perdure.embed.testing.fixture_client import FixtureClient, run_here
 from perdure.embed.testing.limit_rules import LimitOptions, encode_rule
 from perdure.embed.testing.outside_waits import RunId, Wait
+from perdure.embed.testing.patches import Patches
 from perdure.embed.testing.redirected_clients import redirect_clients
 from perdure.embed.testing.runs import ReplayDiffers, Run, Stuck
 from perdure.embed.testing.service_link import Interruption
@@ -36,7 +36,7 @@ from perdure.proto.automatic_keys import PREFIX
 from perdure.proto.frames import FrameReader, is_command
 from perdure.sdk.api import step_execution
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
-from perdure.sdk.api.resources import close_resources
+from perdure.sdk.api.resources import close_resources, close_resources_of_test
 from perdure.sdk.api.steps import Step
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
 from perdure.sdk.errors import Failure, JournalMismatch, TerminalError, Unreachable
@@ -48,6 +48,9 @@ from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serialization.untyped import encode_untyped
 from perdure.sdk.serving.replay import Recording
+
+if TYPE_CHECKING:
+    import pytest
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -73,17 +76,22 @@ class Durable:
     """
 
     def __init__(
-        self, patch: pytest.MonkeyPatch, seed: int = 0, module: str = "", terminal: int = 2
+        self,
+        patch: "pytest.MonkeyPatch | None" = None,
+        seed: int = 0,
+        module: str = "",
+        terminal: int = 2,
     ) -> None:
-        """Creates the fixture.
+        """Creates the fixture. In a ``TestCase``, write ``self.enterContext(Durable())``.
 
         Args:
-            patch: Undoes the fixture's patches when the test ends.
+            patch: Undoes the fixture's patches when the test ends. By default, ``close`` does.
             seed: Shuffles the order in which steps and calls complete. 0 leaves it unchanged.
             module: The test's module, whose service is preferred if two have the same name.
             terminal: The file descriptor that receives reports about a test that seems to hang.
         """
-        self.patch = patch
+        self._own_patches = Patches()
+        self.patch = patch = patch or cast("pytest.MonkeyPatch", self._own_patches)
         self._seed = seed
         self._services = ServicesInTest(seed, module)
         self._engine = EngineInTest(self._services.are_working)
@@ -464,12 +472,20 @@ class Durable:
         self.settle(again)
         return again
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
     def close(self) -> None:
         guard.remove()
         self._do(self._engine.close())
         self._do(close_resources())
         self._engine.loop.close()
         self._watchdog.close()
+        self._own_patches.undo()
+        close_resources_of_test()
 
     # --- Inside -----------------------------------------------------------------------------------
 

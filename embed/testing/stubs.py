@@ -4,9 +4,7 @@ import inspect
 from collections.abc import Callable, Iterable
 from functools import update_wrapper, wraps
 from types import MethodType
-from typing import Any
-
-import pytest
+from typing import TYPE_CHECKING, Any
 
 from perdure.embed.testing.django_tasks import find_replaceable_task
 from perdure.sdk.api import process_context
@@ -17,6 +15,9 @@ from perdure.sdk.api.step_execution import reload_functions
 from perdure.sdk.api.steps import Step
 from perdure.sdk.runtime.invocation import is_in_handler, running_invocation
 from perdure.sdk.runtime.threads import wait
+
+if TYPE_CHECKING:
+    import pytest
 
 Replaceable = (
     Step[..., Any]
@@ -43,7 +44,7 @@ class Stub:
         self._lost = lost
         self.reset()
 
-    def replace(self, original: object, patch: pytest.MonkeyPatch) -> None:
+    def replace(self, original: object, patch: "pytest.MonkeyPatch") -> None:
         """Replaces a step, handler or resource until the end of the test."""
         if (task := find_replaceable_task(original)) is not None:
             patch.setattr(task, "function", task.wrap(self.answer))
@@ -66,7 +67,9 @@ class Stub:
                 "wraps one, pass that instead. To replace a plain function, use monkeypatch"
             )
 
-    def _replace_step(self, step: Step[..., Any], instance: Any, patch: pytest.MonkeyPatch) -> None:
+    def _replace_step(
+        self, step: Step[..., Any], instance: Any, patch: "pytest.MonkeyPatch"
+    ) -> None:
         step = step._original or step
         function: Any = step.function
         if isinstance(function, staticmethod):
@@ -83,7 +86,7 @@ class Stub:
         reload_functions()
 
     def _replace_handler(
-        self, handler: Handler[..., Any], key: str | None, patch: pytest.MonkeyPatch
+        self, handler: Handler[..., Any], key: str | None, patch: "pytest.MonkeyPatch"
     ) -> None:
         previous = handler.function
         stand_in = self._make_stand_in(previous, has_self=handler.kind is not None)
