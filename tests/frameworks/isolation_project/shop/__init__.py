@@ -1,0 +1,1 @@
+"""An app whose steps use the database, email, the cache and storage."""
