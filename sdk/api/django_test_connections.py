@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from functools import cache, partial
 from itertools import islice
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from django.db import Error, connections
@@ -20,14 +20,16 @@ from django.db.backends.signals import connection_created
 
 from perdure.sdk.api.current_step import find_starter, running_step
 from perdure.sdk.api.django_tests import is_django_test, refuse
-from perdure.sdk.api.step_attempt import StepAttempt
+
+if TYPE_CHECKING:
+    from perdure.sdk.api.step_attempt import StepAttempt
 
 WAIT_S = 20.0
 """How long a query waits for another step's transaction before it is treated as a deadlock."""
 _SAVEPOINT = "perdure_step"
 
 _opened = WeakSet[Any]()  # the connections of threads that don't work for a step
-_by_attempt = WeakKeyDictionary[StepAttempt, dict[tuple[int, str], Any]]()  # by thread and alias
+_by_attempt = WeakKeyDictionary["StepAttempt", dict[tuple[int, str], Any]]()  # by thread and alias
 _lock = threading.RLock()
 
 
@@ -194,18 +196,18 @@ class _BufferedCursor:
         return [*self._rows]
 
 
-def _find_attempt() -> StepAttempt | None:
-    attempt = running_step.get() or find_starter()
-    if not isinstance(attempt, StepAttempt) or attempt.on_close is None:
+def _find_attempt() -> "StepAttempt | None":
+    attempt: Any = running_step.get() or find_starter()
+    if getattr(attempt, "on_close", None) is not release_connections:
         return None
     return attempt if attempt.is_abandoned or not attempt.is_over else None
 
 
-def _connections_of(attempt: StepAttempt) -> dict[tuple[int, str], Any]:
+def _connections_of(attempt: "StepAttempt") -> dict[tuple[int, str], Any]:
     return _by_attempt.setdefault(attempt, {})
 
 
-def release_connections(attempt: StepAttempt) -> None:
+def release_connections(attempt: "StepAttempt") -> None:
     """Closes an attempt's connections, which would prevent dropping the test database."""
     for connection in [*_by_attempt.get(attempt, {}).values()]:
         with suppress(Error):
