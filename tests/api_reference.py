@@ -77,7 +77,8 @@ _SECTIONS = {
     "Django": (
         "Import these from `perdure.django`.",
         "django.Backend django.task_options django.run_task django.arun_task django.start_task "
-        "django.TaskFailed django.as_call",
+        "django.TaskFailed django.as_call django.SyncDjangoClient django.DjangoClient "
+        "django.SentMessage django.testing.real_processes",
     ),
     "AI agents": (
         "Each adapter is a module in `perdure.ai`, and requires the extra for its framework.",
@@ -89,6 +90,8 @@ _SECTIONS = {
 }
 # Types that users receive, but don't import from `perdure`.
 _RETURNED = {
+    "django.clients": "django.SyncDjangoClient django.DjangoClient",
+    "django.delivery": "django.SentMessage",
     "sdk.api.calls": "CallOptions",
     "sdk.api.context": "Info Awakeable",
     "sdk.api.handler_options": "Options ServiceOptions HandlerOptions",
@@ -109,7 +112,8 @@ _MODULE_OF = {name: module for module, names in _RETURNED.items() for name in na
 _WITHOUT_CONSTRUCTOR = (
     "Attempt BulkResult Call CurrentStep Erasure Handler Inspection Listed PayloadCodec Rewind "
     "Selection Sent Started State Workflow streams.StreamWriter sync.Awakeable sync.Pending "
-    "django.Backend"
+    "django.Backend django.SyncDjangoClient django.DjangoClient django.SentMessage "
+    "django.TaskFailed"
 )
 # The structs that `**options` stands for.
 _OPTIONS = {
@@ -209,7 +213,7 @@ def exported(module: str) -> list[str]:
     names = list[str]()
     for node in _module(module).body:
         match node:
-            case ast.Assign(targets=[ast.Name("__all__" | "_NAMES")]):
+            case ast.Assign(targets=[ast.Name("__all__" | "_NAMES" | "_MODULES")]):
                 names += [each for each in ast.literal_eval(node.value) if _find(module, each)]
             case ast.ClassDef() | ast.FunctionDef() if not node.name.startswith("_"):
                 names.append(node.name)
