@@ -41,8 +41,8 @@ async def reload_workers(context: Context, request: Request) -> ReloadedWorkers:
     timeout_s, is_alone = request.get(TIMEOUT), request.get(ALONE)
     if (group := context.worker_group()) is None:
         raise NoWorkers(
-            "this node was started without a program, so it has no workers to reload. For `perdure "
-            "run --connect`, run `perdure reload` in its directory, as the same user"
+            "this node has no workers to reload. `perdure dev` reloads when you save a file. For "
+            "`perdure run --connect`, run `perdure reload` in its directory, as the same user"
         )
     from perdure.core.worker_group import WorkerFailed
 
