@@ -62,6 +62,7 @@ class App:
         self.inspection = _choose_inspection_policy(inspection)
         self.loaded_at_ms = SystemClock().now_ms()
         self.project = ""  # the Django project, to distinguish programs with the same name
+        self.service_groups: dict[str, set[str]] = {}  # names that --only expands to services
         self.has_blocking_requests = False  # its async steps may block until the server responds
         self.payloads = payloads_for(codec)
         self._has_warned_of_codec = False

@@ -26,7 +26,8 @@ def select_services(app: App, options: Iterable[str]) -> tuple[str, ...]:
     Raises:
         UnusableProgram: the program has no service with one of these names.
     """
-    names = {name.strip() for option in options for name in option.split(",")}
+    given = {name.strip() for option in options for name in option.split(",")}
+    names = {name for each in given for name in app.service_groups.get(each, [each])}
     if unknown := sorted(names - app.services.keys()):
         raise UnusableProgram(
             f"--only: the program has no service {unknown[0]!r}. Its services are "

@@ -17,7 +17,7 @@ from tests.ports import free_port
 from tests.rooms import ROOT
 from tests.sdk.connected_processes import server
 
-from perdure.django.queues import services_for
+from perdure.django.queues import SHARED_GROUP, find_shared_services, services_for
 
 SERVICES = ["DjangoTask", "DjangoTask.mail", "Shop"]
 SETTINGS = """
@@ -41,12 +41,13 @@ def three_queues() -> Iterator[None]:
 
 @pytest.mark.usefixtures("three_queues")
 def test_queues_select_services() -> None:
-    assert services_for(["mail"], SERVICES) == ["DjangoTask.mail"]
-    assert services_for(["default", "low"], SERVICES) == ["DjangoTask", "Shop"]
+    assert services_for(["mail"]) == ["DjangoTask.mail"]
+    assert services_for(["default", "low"]) == [SHARED_GROUP]
+    assert find_shared_services(SERVICES) == {"DjangoTask", "Shop"}
     with pytest.raises(ValueError, match="'low' shares its workers with 'default'"):
-        services_for(["low"], SERVICES)
+        services_for(["low"])
     with pytest.raises(ValueError, match="no queue 'gpu'"):
-        services_for(["gpu"], SERVICES)
+        services_for(["gpu"])
 
 
 @pytest.mark.slow

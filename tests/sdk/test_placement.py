@@ -41,6 +41,8 @@ def program(tmp_path: Path) -> Path:
 def test_names_are_checked_and_sorted() -> None:
     app = App(*(Service(name, elsewhere=True) for name in "ABC"))
     assert select_services(app, ["C", "A, C"]) == ("A", "C")
+    app.service_groups["@first"] = {"A", "B"}
+    assert select_services(app, ["@first"]) == ("A", "B")
     assert select_services(app, []) == select_services(app, ["A,B,C"]) == ()
     with pytest.raises(UnusableProgram, match=r"no service 'D'\. Its services are A, B, C"):
         select_services(app, ["A,D"])

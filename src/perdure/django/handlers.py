@@ -23,6 +23,7 @@ from perdure.django.message_outbox import DjangoMessage  # noqa: E402
 from perdure.django.outbox import DjangoOutbox  # noqa: E402
 from perdure.django.payloads import find_payloads  # noqa: E402
 from perdure.django.program import load_task_services  # noqa: E402
+from perdure.django.queues import SHARED_GROUP, find_shared_services  # noqa: E402
 from perdure.sdk.api.handlers import declared  # noqa: E402
 from perdure.sdk.serving.app import App  # noqa: E402
 
@@ -30,6 +31,7 @@ _outbox = [DjangoOutbox, DjangoMessage] if find_outboxes() else []
 app = App(*load_task_services(), *_outbox, *declared, codec=find_payloads())
 # The top-level package, so that mysite.settings.web and mysite.settings.worker are one project.
 app.project = (settings.SETTINGS_MODULE or "").partition(".")[0]
+app.service_groups[SHARED_GROUP] = find_shared_services(app.services)
 app.has_blocking_requests = True  # `enqueue` and `get_result`
 if app.slots.total.size is None:
     app.slots.total.size = DJANGO_CONCURRENCY_MAX // 4  # `perdure up` starts up to four processes

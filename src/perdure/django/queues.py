@@ -7,9 +7,17 @@ from django.conf import settings
 from perdure.django.execution import find_separate_queues, service_of
 from perdure.django.tasks_api import task_backends
 
+SHARED_GROUP = "@shared"
+"""Stands for the shared services. Workers expand it, so that a reload picks up new services."""
 
-def services_for(queues: Iterable[str], services: Iterable[str]) -> list[str]:
-    """Returns those of a project's services that run these queues.
+
+def find_shared_services(services: Iterable[str]) -> set[str]:
+    """Returns the services that don't belong to a separate queue."""
+    return set(services) - {service_of(queue).service_name for queue in find_separate_queues()}
+
+
+def services_for(queues: Iterable[str]) -> list[str]:
+    """Returns the values of ``--only`` that select these queues.
 
     Queues that aren't separate share one service, so they must be named together or not at all.
     They also bring the outbox and the project's handlers.
@@ -30,5 +38,5 @@ def services_for(queues: Iterable[str], services: Iterable[str]) -> list[str]:
                 f"the queue {min(others)!r} shares its workers with {min(missing)!r}: name both, "
                 "or list one of them in the backend's option 'separate_queues'"
             )
-        found |= set(services) - {service_of(queue).service_name for queue in separate}
+        found.add(SHARED_GROUP)
     return sorted(found)

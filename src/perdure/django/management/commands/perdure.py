@@ -133,10 +133,8 @@ def _select_queues(queues: str, command: str) -> str:
     """Returns the option ``--only`` that corresponds to a value of ``--queues``."""
     if command == "dev":
         raise CommandError("--queues needs --connect, or DEBUG = False")
-    from perdure.django.handlers import app  # imports all tasks
-
     try:
-        services = services_for(map(str.strip, queues.split(",")), app.services)
+        services = services_for(map(str.strip, queues.split(",")))
     except ValueError as error:
         raise CommandError(f"--queues: {error}") from error
     return f"--only={','.join(services)}"
