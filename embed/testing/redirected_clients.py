@@ -1,6 +1,7 @@
 """Connects the clients of ``perdure.django`` to the engine of the ``durable`` fixture."""
 
 import asyncio
+import sys
 from collections.abc import Callable, Mapping
 from contextvars import Context, copy_context
 from datetime import datetime
@@ -24,7 +25,9 @@ _ASGIREF_VARIABLES = (
 
 
 def redirect_clients(durable: "Durable") -> None:
-    """Redirects the clients until the test ends."""
+    """Redirects the clients until the test ends, and empties ``client.sent``."""
+    if delivery := sys.modules.get("perdure.django.delivery"):
+        delivery.sent.clear()
     durable.patch.setattr(redirection, "engine", _Engine(durable))
 
 

@@ -17,6 +17,7 @@ from tests.frameworks.django_handlers import Deploy, Log, Review, collect, echo,
 from perdure import OutsideStep, Service, TerminalError, Unreachable, create_step_table, step
 from perdure.django import aclient, client, delivery
 from perdure.django.tasks_api import task_backends
+from perdure.testing import Durable
 
 steps = Service("ClientSteps", elsewhere=True)
 
@@ -231,3 +232,11 @@ def test_once_step_retries_its_messages_in_order(engine, monkeypatch):
     monkeypatch.setattr(delivery, "post", fail_second)
     assert client.invocation(collect, client.call(run_step, "book")).result() == [1, 2]
     assert attempts == ["send", "resolve", "resolve", "resolve"]
+
+
+def test_fixture_starts_without_the_messages_of_earlier_tests():
+    client.send(echo, "earlier")
+    with Durable() as durable:
+        durable.serve(shop)
+        client.send(echo, "own")
+        assert [message.args for message in client.sent] == [("own",)]

@@ -199,7 +199,10 @@ class SyncDjangoClient(SyncClient):
 
     @property
     def sent(self) -> list[SentMessage]:
-        """The sends, signals and cancellations that tests have committed, in order."""
+        """The sends, signals and cancellations that tests have committed, in order.
+
+        The ``durable`` fixture starts with an empty list. Otherwise, call ``sent.clear()``.
+        """
         return self._django_client.sent
 
     if not TYPE_CHECKING:  # the signature is unchanged
