@@ -76,13 +76,17 @@ class _StepConnection:
     """A mixin for a backend's ``DatabaseWrapper``. Forbidden access fails without a retry."""
 
     def ensure_connection(self: Any) -> None:
-        attempt = _find_attempt()
-        if attempt is not None and attempt.is_abandoned:  # the test database may be gone
-            refuse("a step that has been abandoned can't use the test's database")
+        _check_attempt()
         try:
             super().ensure_connection()  # type: ignore[misc]
         except (RuntimeError, AssertionError) as error:  # from pytest-django and from Django
             refuse(str(error))
+
+    def close_if_unusable_or_obsolete(self: Any) -> None:
+        if _is_left_running():
+            self.release()
+        else:
+            super().close_if_unusable_or_obsolete()  # type: ignore[misc]
 
     def release(self: Any) -> None:
         """Closes the connection from any thread, even one with an event loop."""
@@ -95,6 +99,7 @@ class _BorrowingConnection(_StepConnection):
 
     is_borrowing = True
     lender: Any
+    savepoint_lock: Any  # `release_connections` may roll back while the step's thread is running
     has_savepoint = False
 
     def connect(self: Any) -> None:
@@ -110,15 +115,23 @@ class _BorrowingConnection(_StepConnection):
     def run_statement(self: Any, execute: Callable[..., Any], *arguments: Any) -> Any:
         if not self.has_savepoint:
             self._begin()
-        if not self.autocommit:
-            return execute(*arguments)
-        try:
-            result = execute(*arguments)
-        except BaseException:
-            self._rollback()  # otherwise PostgreSQL would abort the test's transaction
-            raise
-        self._commit()
-        return result
+        with self.savepoint_lock:
+            self._check_savepoint()
+            if not self.autocommit:
+                return execute(*arguments)
+            try:
+                result = execute(*arguments)
+            except BaseException:
+                self._rollback()  # otherwise PostgreSQL would abort the test's transaction
+                raise
+            self._commit()
+            return result
+
+    def _check_savepoint(self) -> None:
+        """Keeps a step that was left running from committing the rest of its transaction."""
+        if _is_left_running():
+            self._rollback()
+            _check_attempt()
 
     def _begin(self: Any) -> None:
         _wait_for_turn(self.lender)
@@ -132,22 +145,26 @@ class _BorrowingConnection(_StepConnection):
         self.has_savepoint = True
 
     def _commit(self: Any) -> None:
-        if self.has_savepoint:
-            try:
-                self._control("release savepoint")
-            except Error:
-                self._rollback()
-                raise
-            self.has_savepoint = False
-            self.lender.perdure_turn.release()
+        with self.savepoint_lock:
+            self._check_savepoint()
+            if self.has_savepoint:
+                try:
+                    self._control("release savepoint")
+                except Error:
+                    self._rollback()
+                    raise
+                self.has_savepoint = False
+                self.lender.perdure_turn.release()
 
     def _rollback(self: Any) -> None:
-        if vars(self).pop("has_savepoint", False):  # atomic, because `release` may call it too
-            try:
-                self._control("rollback to savepoint")
-                self._control("release savepoint")
-            finally:
-                self.lender.perdure_turn.release()
+        with self.savepoint_lock:
+            if self.has_savepoint:
+                self.has_savepoint = False
+                try:
+                    self._control("rollback to savepoint")
+                    self._control("release savepoint")
+                finally:
+                    self.lender.perdure_turn.release()
 
     def _control(self: Any, command: str) -> None:
         with self.wrap_database_errors, closing(self.connection.cursor()) as cursor:
@@ -200,7 +217,17 @@ def _find_attempt() -> "StepAttempt | None":
     attempt: Any = running_step.get() or find_starter()
     if getattr(attempt, "on_close", None) is not release_connections:
         return None
-    return attempt if attempt.is_abandoned or not attempt.is_over else None
+    return attempt if attempt.is_left_running or not attempt.is_over else None
+
+
+def _is_left_running() -> bool:
+    attempt = _find_attempt()
+    return attempt is not None and attempt.is_left_running
+
+
+def _check_attempt() -> None:
+    if _is_left_running():  # the test database may be gone
+        refuse("a step that has crashed or been abandoned can't use the test's database")
 
 
 def _connections_of(attempt: "StepAttempt") -> dict[tuple[int, str], Any]:
@@ -211,7 +238,7 @@ def release_connections(attempt: "StepAttempt") -> None:
     """Closes an attempt's connections, which would prevent dropping the test database."""
     for connection in [*_by_attempt.get(attempt, {}).values()]:
         with suppress(Error):
-            if attempt.is_abandoned:  # its thread may be using them
+            if attempt.is_left_running:  # its thread may be using them
                 if isinstance(connection, _BorrowingConnection):
                     connection._rollback()
             elif isinstance(connection, _StepConnection):
@@ -232,6 +259,7 @@ def _create_connection(alias: str) -> Any:
     if lender is not None:
         _prepare_lender(lender)
         connection.lender, connection.test_blocks = lender, _find_test_blocks(lender)
+        connection.savepoint_lock = threading.RLock()
         connection.execute_wrappers.append(connection.run_statement)
     return connection
 

@@ -72,6 +72,7 @@ class StepAttempt(CurrentStep):
     _is_over = False
     _is_in_process = False
     _is_abandoned = False
+    _is_interrupted = False  # by a shutdown or a simulated crash, which don't wait for the function
     _loop: asyncio.AbstractEventLoop
 
     def __init__(self, execution: Execution, attempt: int, is_last: bool) -> None:
@@ -115,8 +116,9 @@ class StepAttempt(CurrentStep):
         return self._is_over
 
     @property
-    def is_abandoned(self) -> bool:
-        return self._is_abandoned
+    def is_left_running(self) -> bool:
+        """Whether the attempt has ended without waiting for its function."""
+        return self._is_abandoned or self._is_interrupted
 
     @property
     def stop_error(self) -> BaseException | None:
@@ -212,6 +214,7 @@ class StepAttempt(CurrentStep):
             return await self._outcome
         except asyncio.CancelledError:
             if self._outcome.cancelled():  # the event loop is shutting down, and can't wait
+                self._is_interrupted = True
                 self._cancel()
                 if self._interrupt is not None:
                     self._interrupt()

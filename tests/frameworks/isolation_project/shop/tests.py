@@ -4,17 +4,20 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
 from contextlib import closing
+from unittest import mock
 
 from django.core import mail
 from django.core.cache import cache
 from django.core.management import CommandError, call_command
+from django.db import transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, override_settings
 
-from perdure import Embedded, InvocationPaused, SyncClient
+from perdure import Embedded, InvocationPaused, SyncClient, step
 from perdure.testing import AsyncDurable, Durable, Stuck
 from shop.models import Order
-from shop.tasks import add_many, notify, run
+from shop.tasks import ONCE, add_many, notify, run
 
 
 class DatabaseTests:
@@ -55,6 +58,28 @@ class DatabaseTests:
     def test_once_step_commits_and_enqueues(self):
         assert self.durable.run(run, "add_once", []).result == 2
         assert len(notify.get_backend().results) == 1
+
+    def test_crash_rolls_back_a_step_whose_thread_continues(self):
+        has_crashed, may_continue, has_ended = (threading.Event() for _ in range(3))
+
+        def add_two(name):
+            if has_crashed.is_set():
+                may_continue.set()
+                assert has_ended.wait(30)
+                return
+            has_crashed.set()
+            try:
+                with transaction.atomic():
+                    Order.objects.create(name="before")
+                    self.durable.loop.call_soon_threadsafe(self.durable._crash)
+                    may_continue.wait(30)
+                    Order.objects.create(name="after")
+            finally:
+                has_ended.set()
+
+        with mock.patch("shop.tasks.add", step(add_two, retry=ONCE)):
+            assert self.durable.run(add_many, 1).result is None
+        assert Order.objects.count() == 1
 
     def test_embedded_runs_alongside_the_test(self):
         with Embedded(None) as client:
