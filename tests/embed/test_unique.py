@@ -135,7 +135,7 @@ def test_client_chooses_keys_and_repeats_requests(
                 await client.send(sync, None, 1)
 
     asyncio.run(main())
-    assert events == ["new"]
+    assert [each for each in events if each != "sweep"] == ["new"]  # its schedule uses real time
     assert "ignores" not in caplog.text
 
 
