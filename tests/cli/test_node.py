@@ -21,6 +21,7 @@ from tests.cli.terminal import Done, Terminal
 from perdure.admin.invocation_status import ALIASES, STATUSES
 from perdure.cli import exit_codes, invocation_selection
 from perdure.cli.admin_client import AdminClient, Document
+from perdure.core.status_words import SYNONYMS
 
 pytestmark = pytest.mark.slow
 
@@ -407,7 +408,7 @@ def test_destructive_commands_ask_for_confirmation(shop: Shop) -> None:
 
 
 def test_statuses_match_admin_api() -> None:
-    assert set(invocation_selection.STATUSES) == {*STATUSES, *ALIASES}
+    assert set(invocation_selection.STATUSES) == {*STATUSES, *ALIASES, *SYNONYMS}
 
 
 # --- State ----------------------------------------------------------------------------------------
