@@ -151,6 +151,7 @@ def test_callers_learn_their_rights(closed_node: RunningNode) -> None:
         "complete",
         "look",
         "read",
+        "inspect",
         "act",
         "edit",
         "deploy",
