@@ -550,10 +550,7 @@ def _may_be_refused(history: History, workflow: Site) -> bool:
 )
 def retries_repeat_every_failure(history: History) -> Verdicts:
     for record, site in _failed_calls(history, history.ledger.before_retry):
-        has_newer_use = history.is_reusable(site) and any(
-            other.handler == record.handler and other.created > record.created
-            for other in history.records.values()
-        )
+        has_newer_use = history.is_reusable(site) and _has_newer_use(history, site, record)
         is_superseded = site.call.unique == "replace" or has_newer_use or history.is_erased(site)
         is_excused = is_superseded or any(
             history.is_rerun(each)
@@ -563,6 +560,15 @@ def retries_repeat_every_failure(history: History) -> Verdicts:
         )
         if not is_excused and not _caller_fell_short(history, site):
             yield bool(_since_retry(history, Kind.ENTERED, site)), (site.token, record)
+
+
+def _has_newer_use(history: History, site: Site, record: Record) -> bool:
+    # A use that is cancelled before it starts has no record, but still replaces the earlier one.
+    starts = [each for each in history.find(Kind.ACCEPTED, token=site.token) if each.invocation]
+    return any(each.invocation != record.id and each.at > record.created for each in starts) or any(
+        other.handler == record.handler and other.created > record.created
+        for other in history.records.values()
+    )
 
 
 def _since_retry(history: History, kind: Kind, site: Site) -> list[Event]:
