@@ -382,7 +382,10 @@ class Journal:
         if recorded == describe(commands.run(0, _MIX_UP_MARKER)):
             lines.append(_RERUN_ADVICE)
         else:
-            lines.append('Restore the old steps, or branch with perdure.changed("...").')
+            lines.append(
+                'Restore the old steps, or branch with perdure.changed("..."). If the code is '
+                "unchanged, move whatever differs between replays into a step."
+            )
         self.mismatch = JournalMismatch("\n".join(lines))
         return self.mismatch
 
