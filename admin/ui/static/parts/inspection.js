@@ -32,7 +32,7 @@ export function Report({ inspector }) {
     ${suspects.slice(0, SUSPECTS_MAX).map((command) => html`<p class="call-line"><${Mark} of=${command} /><${Call} of=${command} isNamed=${true} /></p>`)}
     ${findings?.stacks.map((stack) => html`<${Stack} of=${stack} />`)}
     ${findings && html`<p class="muted" role="status">
-      ${findings.commands.size > 0 ? "The steps below show the arguments that the replay has recomputed." : "The replay reported no recorded steps or calls."}
+      ${findings.commands.size > 0 && "The steps below show the arguments that the replay has recomputed."}
       ${worker && ` Replayed on ${worker.machine ?? `deployment ${worker.deployment}`}${worker.version ? `, version ${worker.version}` : ""}.`}
       ${encoded && html` <button type="button" class="link" onClick=${() => (isDecoding.value = false)}>Hide decoded values</button>`}
     </p>`}`;
