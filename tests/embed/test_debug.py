@@ -4,13 +4,13 @@ import asyncio
 import base64
 import json
 import os
-import runpy
 import sqlite3
 import subprocess
 import sys
 import urllib.request
 from collections.abc import Iterator
 from contextlib import closing
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -177,7 +177,9 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
         create_step_table(lambda: db)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("SHOP_DB", str(folder / "shop.db"))
-        program = runpy.run_path(str(folder / "shop.py"))
+        spec = spec_from_file_location("shop", folder / "shop.py")
+        spec.loader.exec_module(module := module_from_spec(spec))
+        program = vars(module)
         embedded = Embedded(folder / "data", program["shop"], admin="127.0.0.1:0")
         with embedded as engine:
             ids = {name: engine.send(program[name]).id for name in _READY}

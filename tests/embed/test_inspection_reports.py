@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib.util
+import inspect
 import logging
 import random
 import sqlite3
@@ -101,7 +102,7 @@ class Program:
 
     def start(self, body: Callable[[], Any], codec: Any = None, **options: Any) -> "Program":
         self.body = body
-        is_async = asyncio.iscoroutinefunction(body)
+        is_async = inspect.iscoroutinefunction(body)
         service = (Service if is_async else sync.Service)("Shop", elsewhere=True)
 
         @service.handler(name="buy", **options)
