@@ -285,8 +285,8 @@ def keys_are_exclusive(history: History) -> Verdicts:
         reruns = [event.detail for event in history.find(Kind.RERUN, token=site.token)]
         for first, second in combinations(history.steps_of(site), 2):
             is_rerun = any(first.began < at < second.began for at in reruns)
-            is_left_running = history.is_in_background(first) and first.is_complete
-            if (first.invocation != second.invocation or is_rerun) and not is_left_running:
+            is_across = first.invocation != second.invocation or is_rerun
+            if is_across and not history.was_left_running(first):
                 yield first.ended <= second.began, (first, second)
 
 
@@ -299,9 +299,9 @@ def reruns_do_not_overlap(history: History) -> Verdicts:
         requests = history.single(site, "rerun")
         original = [event.invocation for event in requests if event.at == rerun.detail][-1]
         for old, new in combinations(history.steps_of(site), 2):
-            is_left_running = history.is_in_background(old) and old.is_complete
-            is_across = old.began < rerun.detail and rerun.at <= new.began and not is_left_running
-            if is_across and (old.invocation, new.invocation) == (original, rerun.invocation):
+            is_across = old.began < rerun.detail and rerun.at <= new.began
+            is_pair = (old.invocation, new.invocation) == (original, rerun.invocation)
+            if is_across and is_pair and not history.was_left_running(old):
                 yield old.ended <= new.began, (old, new)
 
 
@@ -688,7 +688,9 @@ def pools_limit_rates(history: History) -> Verdicts:
             and site.call.host != "late"  # a missing host holds them up too
         ]
         starts = _first_entries(history, *sites)
-        invocations = {event.invocation for event in starts}
+        # Resuming a paused invocation retries its step without waiting for the rate limit.
+        unpaused = [site for site in sites if not history.requests(site, "pause")]
+        invocations = {event.invocation for event in _first_entries(history, *unpaused)}
         retries = [each for each in history.find(Kind.RETRIED) if each.invocation in invocations]
         starts = sorted([*starts, *retries], key=lambda event: event.at)
         for (first, earlier), (last, later) in combinations(enumerate(starts), 2):
