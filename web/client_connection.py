@@ -451,7 +451,12 @@ class ClientConnection(asyncio.Protocol):
             if self._delivery_deadline is not None:
                 self._delivery_deadline.on_close()
             self._flush()
+            is_tls = self._transport.get_extra_info("sslcontext") is not None
             self._transport.close()
+            if is_tls:
+                # asyncio would keep the socket until the peer confirms the TLS shutdown, which
+                # leaks it if the event loop ends first.
+                self._transport.abort()
 
     def _on_delivery_timeout(self) -> None:
         self.close_reason = "the peer didn't acknowledge sent data in time"

@@ -1,6 +1,7 @@
 """Clients present a certificate to a TLS listener that requires one."""
 
 import asyncio
+import gc
 import ssl
 import threading
 from contextlib import contextmanager
@@ -83,6 +84,16 @@ def test_new_connections_use_a_renewed_certificate(connect, files, authority, tm
         assert get_name() == b"checkout"
         authority.issue(tmp_path / "client", "renewed checkout")
         assert get_name() == b"renewed checkout"
+
+
+def test_closing_does_not_wait_for_the_server(connect, files, monkeypatch):
+    is_closed = threading.Event()
+    monkeypatch.setattr(_NameOfCaller, "finish", lambda _: is_closed.wait())
+    with connect(**files) as get_name:
+        assert get_name() == b"checkout"
+    del get_name
+    gc.collect()  # a socket that is still open would warn
+    is_closed.set()
 
 
 @pytest.mark.slow
