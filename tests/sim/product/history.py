@@ -60,17 +60,9 @@ class History:
     def is_in_background(self, step: Execution) -> bool:
         return getattr(self.tree.operations[step.token], "in_background", False)
 
-    def was_left_running(self, step: Execution) -> bool:
-        """Returns whether the step outlived its handler, until it finished or was erased."""
-        site = self.site_of(step.token)
-        erasures = self.find(Kind.ERASING, token=site.story.call.token)
-        returns = [each for each in self.find(Kind.RETURNED) if each.invocation == step.invocation]
-        is_erased = any(
-            step.began <= returned.at <= erasure.at <= step.ended
-            for returned in returns
-            for erasure in erasures
-        )
-        return self.is_in_background(step) and (step.is_complete or is_erased)
+    def was_left_running(self, step: Execution, at: float) -> bool:
+        """Returns whether this is a background step that hadn't been asked to stop by then."""
+        return self.is_in_background(step) and step.interrupted > at
 
     # --- What the operator did --------------------------------------------------------------------
 

@@ -286,7 +286,7 @@ def keys_are_exclusive(history: History) -> Verdicts:
         for first, second in combinations(history.steps_of(site), 2):
             is_rerun = any(first.began < at < second.began for at in reruns)
             is_across = first.invocation != second.invocation or is_rerun
-            if is_across and not history.was_left_running(first):
+            if is_across and not history.was_left_running(first, second.began):
                 yield first.ended <= second.began, (first, second)
 
 
@@ -301,7 +301,7 @@ def reruns_do_not_overlap(history: History) -> Verdicts:
         for old, new in combinations(history.steps_of(site), 2):
             is_across = old.began < rerun.detail and rerun.at <= new.began
             is_pair = (old.invocation, new.invocation) == (original, rerun.invocation)
-            if is_across and is_pair and not history.was_left_running(old):
+            if is_across and is_pair and not history.was_left_running(old, new.began):
                 yield old.ended <= new.began, (old, new)
 
 
