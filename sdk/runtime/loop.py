@@ -30,6 +30,7 @@ from perdure.sdk.own_log import log as _log
 from perdure.sdk.runtime.causes import drop_failure, drop_tracebacks
 from perdure.sdk.runtime.coroutines import pass_as_coroutine
 from perdure.sdk.runtime.pending import guard_gather
+from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.source_location import (
     describe_function,
     find_raising_line,
@@ -220,12 +221,12 @@ class DurableLoop(asyncio.AbstractEventLoop):
         events._set_running_loop(self)
         sys.set_asyncgen_hooks(firstiter=None, finalizer=self.close_generator)
         if is_watched:
-            sys.setprofile(self.watch)
+            set_profile(self.watch)
 
     def __exit__(self, *_: object) -> None:
         outer, task, hooks, is_watched = self._replaced.pop()
         if is_watched:
-            sys.setprofile(None)
+            set_profile(None)
         sys.set_asyncgen_hooks(*hooks)
         events._set_running_loop(outer)
         if task is not None:
@@ -237,14 +238,14 @@ class DurableLoop(asyncio.AbstractEventLoop):
         running = events._get_running_loop()
         is_watched = self.watch is not None and sys.getprofile() is self.watch
         if is_watched:
-            sys.setprofile(None)
+            set_profile(None)
         events._set_running_loop(self.outer if running is self else running)
         try:
             yield
         finally:
             events._set_running_loop(running)
             if is_watched:
-                sys.setprofile(self.watch)
+                set_profile(self.watch)
 
     def run_until_idle(self) -> None:
         """Runs until all tasks are waiting, the handler's thread takes over, or ``hold`` is called.

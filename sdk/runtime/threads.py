@@ -21,6 +21,7 @@ from typing import Any, NamedTuple, TypeVar
 from perdure.core.limits import HANDLER_THREADS_MAX
 from perdure.sdk.errors import AttemptOver, OutsideHandler
 from perdure.sdk.runtime.invocation import Invocation, is_in_handler
+from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.source_location import find_user_code
 
 T = TypeVar("T")
@@ -112,7 +113,7 @@ class HandlerThread:
         _current.thread = self
         is_watched = self._invocation.loop.watch is not None and sys.getprofile() is None
         if is_watched:  # each thread has a profile function of its own
-            sys.setprofile(self._invocation.loop.watch)
+            set_profile(self._invocation.loop.watch)
         try:
             self._invocation.check_open()
             outcome = _Outcome(self._function())
@@ -120,7 +121,7 @@ class HandlerThread:
             outcome = _Outcome(error=error)
         finally:
             if is_watched:
-                sys.setprofile(None)
+                set_profile(None)
             _current.thread = None
             events._set_running_loop(None)
         self._hand_back(outcome)

@@ -15,6 +15,7 @@ from perdure.proto.inspection import (
 )
 from perdure.sdk.runtime import guard
 from perdure.sdk.runtime.invocation import Invocation
+from perdure.sdk.runtime.profile_function import set_profile
 from perdure.sdk.serving.inspection.discrepancies import find_discrepancies
 from perdure.sdk.serving.inspection.halting import CannotReplay, Halted, replay_and_halt
 from perdure.sdk.serving.inspection.parameters import name_arguments
@@ -86,7 +87,7 @@ class _Reporter:
         loop = self._invocation.loop
         if loop.watch is not None and command.number > WATCHED_COMMANDS_MAX:
             if sys.getprofile() is loop.watch:
-                sys.setprofile(None)
+                set_profile(None)
             loop.watch = None
         index = self._invocation.start.known_entries if command.index is None else command.index
         if index < self._first or self._next_from is not None:
