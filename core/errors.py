@@ -207,6 +207,11 @@ class NodeReplaced(PerdureError):
     code = "MEMB0002"
     title = "this node has been replaced or removed"
 
+    def __init__(self, message: str, *, is_planned: bool = False) -> None:
+        """``is_planned``: the node was drained first, so it can stop gracefully."""
+        super().__init__(message)
+        self.is_planned = is_planned
+
 
 # --- Between the nodes of a cluster ---------------------------------------------------------------
 

@@ -14,7 +14,7 @@ import uvloop
 
 from perdure.core import structured_logging
 from perdure.core.clock import SystemClock
-from perdure.core.errors import PerdureError
+from perdure.core.errors import NodeReplaced, PerdureError
 from perdure.core.limits import REPEATED_SIGNAL_MS
 from perdure.core.output_queue import queue_stderr
 from perdure.core.task_supervisor import Supervisor
@@ -98,12 +98,16 @@ async def _run_until_stopped(
         if workers is not None:
             start_local_workers(node, workers, clock)
         await asyncio.wait((failed, signalled), return_when=asyncio.FIRST_COMPLETED)
-    if failed.done():
+    failure = failed.result() if failed.done() else None
+    if isinstance(failure, NodeReplaced) and failure.is_planned:
+        log.info("node.removed", reason=failure.message)
+    elif failure is not None:
         signalled.cancel()
-        log.error("node.failed", cause=failed.result())
+        log.error("node.failed", cause=failure)
         await node.stop(is_clean=False)
         return 1
     failed.cancel()
+    signalled.cancel()
     if info is not None:
         for number in stopping:  # a second signal skips the wait for callers
             loop.add_signal_handler(number, node.end_drain)

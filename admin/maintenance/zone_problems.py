@@ -64,7 +64,7 @@ def outage_problems(status: ClusterStatus) -> Iterator[Problem]:
         advice = "start its nodes, or check the network to it"
         if left is not None and domain.level == "zone":
             what += ". Writes are blocked, because each record must be stored in both zones"
-            yield Problem(Severity.CRITICAL, what, f"{advice}. {_continue_in(left)}")
+            yield Problem(Severity.CRITICAL, what, f"{advice}. {_continue_in(status, left)}")
         elif left is None or domain.nodes <= left.nodes:
             if domain.level == "host":
                 advice += (
@@ -137,11 +137,16 @@ def _of_cut_off(status: ClusterStatus, own: Domain) -> Problem:
         f"{own}: either {own} is cut off, or {others} down",
         f"run `perdure cluster status` on a node outside {own}. If that works, repair the network "
         "and change nothing here. Otherwise start the nodes that are down"
-        + (f". {_continue_in(left)}" if left is not None else ""),
+        + (f". {_continue_in(status, left)}" if left is not None else ""),
     )
 
 
-def _continue_in(zone: Domain) -> str:
+def _continue_in(status: ClusterStatus, zone: Domain) -> str:
+    if refusing := {each.node for each in status.refusals if each.node} - zone.nodes:
+        return (
+            f"Connections to {_names(status, refusing)} are refused, so that zone is running and "
+            "may have continued without this one: run `perdure cluster status` there"
+        )
     return (
         "If the other zone is permanently lost, or you can't wait for it, give up its nodes: "
         f"perdure cluster continue-in-zone {zone.name}"

@@ -36,7 +36,7 @@ from perdure.cluster.protocol.failure_detector import (
 )
 from perdure.cluster.protocol.leadership import HandOver
 from perdure.cluster.protocol.log_types import NodeId, Writer
-from perdure.cluster.protocol.membership import NodeRole, StorageState
+from perdure.cluster.protocol.membership import NodeMeta, NodeRole, StorageState
 from perdure.cluster.protocol.message_codec import Peer
 from perdure.cluster.protocol.nodeset_renewal import nodeset_request
 from perdure.cluster.protocol.nodesets import choose_nodeset, log_candidates
@@ -118,6 +118,7 @@ class ControlPlane:
         self._partition_changed = asyncio.Event()
         self._node_changed = asyncio.Event()
         self._wrong_clocks: frozenset[NodeId] = frozenset()
+        self._leaving: list[NodeId] = []
 
     def nodeset(self, partition: int) -> QuorumRule:
         """Chooses the replicas and the quorum rule of the next segment that this node opens.
@@ -310,12 +311,29 @@ class ControlPlane:
         mine = self.membership.nodes.get(self.membership.me.node)
         if mine is not None:
             latest = mine.writer(self.membership.me.node)
-            if mine.is_removed or latest.generation > self.detector.me.generation:
+            if latest.generation > self.detector.me.generation:
                 self._on_replaced(latest)
+            elif mine.is_removed:
+                self._on_removed(mine)
         self._node_changed.set()
-        self.gossiper.set_members(self.membership.members())
-        self._ports.transport.set_directory(self.membership.directory())
+        self._update_peers()
         self.controller.wake()
+
+    def _update_peers(self) -> None:
+        """Sets the nodes to talk to: the members, and drained nodes that haven't stopped yet.
+
+        A drained node needs its sessions to learn of its removal, and to finish its requests.
+        """
+        self._leaving = [
+            node
+            for node, value in sorted(self.membership.nodes.items())
+            if value.is_removed and not value.is_disk_lost and self._is_present(node)
+        ]
+        self.gossiper.set_members([*self.membership.members(), *self._leaving])
+        self._ports.transport.set_directory(self.membership.directory(self._leaving))
+
+    def _is_present(self, node: NodeId) -> bool:
+        return node == self.detector.me.node or self.detector.state(node) is not NodeState.DEAD
 
     def _on_partition(self, partition: int, meta: PartitionMeta) -> None:
         self.leaderships.on_partition(partition, meta)
@@ -325,6 +343,8 @@ class ControlPlane:
     def _on_finding(self, finding: NodeChanged | Replaced | UnknownNode) -> None:
         match finding:
             case NodeChanged():
+                if finding.node in self._leaving and not self._is_present(finding.node):
+                    self._update_peers()
                 self.controller.wake()
             case Replaced(by):
                 self._on_replaced(by)
@@ -334,10 +354,17 @@ class ControlPlane:
     def _on_replaced(self, by: Writer) -> None:
         me = self.detector.me
         failure = NodeReplaced(
-            f"a later process (generation {by.generation}) runs as node {me.node}, or the node was "
-            f"removed: this process (generation {me.generation}) stops"
+            f"a later process (generation {by.generation}) runs as node {me.node}: this process "
+            f"(generation {me.generation}) stops"
         )
         self._ports.supervisor.fail(failure)
+
+    def _on_removed(self, mine: NodeMeta) -> None:
+        reason = (
+            f"{mine.name} was removed from the cluster, so it stops serving. To rejoin as a new "
+            "node, empty its data directory and start it again"
+        )
+        self._ports.supervisor.fail(NodeReplaced(reason, is_planned=not mine.is_disk_lost))
 
     def _on_tick(self) -> None:
         ports = self._ports

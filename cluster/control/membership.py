@@ -1,7 +1,7 @@
 """Joins a node to its cluster at the start, then follows and edits the cluster's registers."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 
 import msgspec
 
@@ -248,14 +248,14 @@ class Membership(RegisterCache):
         """Returns the nodes that were not removed."""
         return [node for node, value in sorted(self.nodes.items()) if not value.is_removed]
 
-    def directory(self) -> Directory:
-        """Returns the addresses and identities of all members, for the transport."""
+    def directory(self, leaving: Container[NodeId] = ()) -> Directory:
+        """Returns the addresses and identities of all members and the ``leaving`` nodes."""
         return {
             node: PeerAddress(
                 address=value.addresses.fabric, identity=value.peer(node), zone=value.zone
             )
             for node, value in self.nodes.items()
-            if not value.is_removed and value.addresses.fabric
+            if (not value.is_removed or node in leaving) and value.addresses.fabric
         }
 
     def notify_nodes_changed(self) -> None:

@@ -133,6 +133,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
     A single node writes the value without the later fields. Nodes with the same ``host`` run on
     one machine and fail together. If ``host`` is empty, the node is its own host.
     ``may_be_outdated``: the register was restored from a copy that may lack the node's last starts.
+    ``removed_at_ms``: when the node was removed by force; 0 after a planned removal.
     """
 
     name: str
@@ -151,6 +152,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
     host: str = ""
     may_be_outdated: bool = False
     leader_zones: tuple[str, ...] = ()
+    removed_at_ms: int = 0
 
     def peer(self, node: NodeId) -> Peer:
         """Returns the identity that the node's latest published run shows to other nodes."""

@@ -145,7 +145,9 @@ def check_drain(cluster: ClusterMeta, nodes: Nodes, node: NodeId) -> None:
         )
 
 
-def continue_in_zone(cluster: ClusterMeta, nodes: Nodes, zone: str) -> Continuation:
+def continue_in_zone(
+    cluster: ClusterMeta, nodes: Nodes, zone: str, now_ms: int = 0
+) -> Continuation:
     """Removes all nodes outside a zone, and lets the zone commit alone. May be repeated.
 
     The nodes are removed rather than marked lost, so that the others refuse their connections. The
@@ -177,7 +179,8 @@ def continue_in_zone(cluster: ClusterMeta, nodes: Nodes, zone: str) -> Continuat
     continued = replace(cluster, zone_quorum=ZoneQuorum.AUTO, continued_in=zone)
     if storing < cluster.replication:
         continued = replace(continued, replication=storing, full_replication=cluster.replication)
-    return Continuation({node: give_up(value) for node, value in outside.items()}, continued)
+    removed = {node: give_up(value, now_ms) for node, value in outside.items()}
+    return Continuation(removed, continued)
 
 
 def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
@@ -199,7 +202,7 @@ def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
             )
 
 
-def give_up(value: NodeMeta) -> NodeMeta:
+def give_up(value: NodeMeta, now_ms: int = 0) -> NodeMeta:
     """Returns the register of a node that is removed with its disk, although it is in use."""
     return replace(
         lose_storage(value, value.storage_uuid),
@@ -207,6 +210,7 @@ def give_up(value: NodeMeta) -> NodeMeta:
         worker=WorkerState.DISABLED,
         metadata=MemberState.STANDBY,
         is_removed=True,
+        removed_at_ms=value.removed_at_ms or now_ms,
     )
 
 

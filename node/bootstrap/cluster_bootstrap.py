@@ -58,6 +58,7 @@ from perdure.core.task_supervisor import Supervisor
 from perdure.node.access.store import create_access
 from perdure.node.bootstrap.advertised_address import advertised_addresses, check_ports
 from perdure.node.bootstrap.bootstrap_messages import CreateStorage, StorageCreated
+from perdure.node.bootstrap.fencing import Fencing, check_not_removed
 from perdure.node.bootstrap.metadata_member_config import (
     listen_address,
     member_listen_address,
@@ -114,6 +115,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
     registers: OpenRegisters
     joined: Joined
     fabric: Fabric
+    fencing: Fencing
 
     @property
     def identity(self) -> Identity:
@@ -127,6 +129,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
             transport=self.fabric,
             listen=self.fabric.listen,
             supervisor=supervisor,
+            on_nodes=self.fencing.on_nodes,
         )
 
 
@@ -163,6 +166,7 @@ class ClusterBootstrap:
         )
         self._wait_reasons = WaitReasons(config, security.tls, clock)
         self._fabric: Fabric
+        self._fencing = Fencing(disk, clock, supervisor)
         self._metadata_member = MetadataMember(
             config.node_name,
             disk,
@@ -187,6 +191,7 @@ class ClusterBootstrap:
         marker = read_marker(self._disk)
         if marker is not None:
             check_owner(marker, self._config.cluster_name, self._config.node_name)
+        check_not_removed(self._disk)
         check_ports(self._config)
         guest = self._fabric = self.make_guest_fabric()
         try:
@@ -212,7 +217,9 @@ class ClusterBootstrap:
         if not self._config.etcd.endpoints:
             self._metadata_member.serve(fabric)
             self._metadata_member.check_published_state(joined.value.metadata)
-        return BootstrapResult(registers, joined, fabric)
+        self._fencing.serve(fabric)
+        self._supervisor.start("fencing", self._fencing.run(fabric, self.make_guest_fabric))
+        return BootstrapResult(registers, joined, fabric, self._fencing)
 
     async def _open_registers(self, guest: Fabric) -> OpenRegisters:
         if self._config.etcd.endpoints:
@@ -222,8 +229,9 @@ class ClusterBootstrap:
         member = self._metadata_member
         # Starting nodes need answers from each other, so all of them listen before they wait.
         member.serve(guest)
+        self._fencing.serve(guest)
         await guest.listen()
-        await member.adopt_restored_quorum()
+        await member.adopt_restored_quorum(partial(self._fencing.ask, guest))
         if self._member_number is not None and member.quorums.current is None:
             await self._obtain_storage(guest, self._member_number)
         member.start_member()

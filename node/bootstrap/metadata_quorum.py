@@ -17,7 +17,7 @@ starting node first asks the running ones which quorum they use.
 import asyncio
 import contextlib
 import shutil
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from pathlib import Path
 from typing import TypeVar
 
@@ -72,6 +72,8 @@ _PROBE_TIMEOUT_S = 2.0  # includes a new connection: five round trips, possibly 
 R = TypeVar("R", bound=Message)
 MakeSettings = Callable[[str, Mapping[int, str]], MemberSettings]
 """Makes the settings of a member process from its folder and the addresses of all members."""
+FindFenced = Callable[[Iterable[str]], Awaitable[Container[str]]]
+"""Asks the nodes at some addresses, and returns the names of those that the cluster has removed."""
 
 
 class _OwnMember:
@@ -207,13 +209,14 @@ class MetadataMember:
         write_quorums(self._disk, quorums)
         self.quorums = quorums
 
-    async def adopt_restored_quorum(self) -> None:
+    async def adopt_restored_quorum(self, find_fenced: FindFenced) -> None:
         """Asks running nodes for their quorum, and uses it if it was restored from a backup.
 
         Call this before the member votes: nothing has stopped the quorum from before the restore.
 
         Raises:
             MetadataForked: the running nodes use different quorums, or one older than this node's.
+            NodeReplaced: they have removed this node.
         """
         marker = read_marker(self._disk)
         if marker is None:
@@ -223,7 +226,10 @@ class MetadataMember:
             others |= quorum.members if quorum is not None else {}
         others.pop(self._me, None)
         requests = (self._request_quorum(name, address) for name, address in others.items())
-        responses = dict(zip(others, await asyncio.gather(*requests), strict=True))
+        answers, fenced = await asyncio.gather(
+            asyncio.gather(*requests), find_fenced(others.values())
+        )
+        responses = {n: each for n, each in zip(others, answers, strict=True) if n not in fenced}
         restored = find_restored_quorum(
             self.quorums,
             {

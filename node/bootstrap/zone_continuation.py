@@ -29,6 +29,7 @@ from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import InvalidConfiguration, MembershipRefused
 from perdure.node.bootstrap import metadata_restore
+from perdure.node.bootstrap.fencing import check_not_removed
 from perdure.node.bootstrap.metadata_restore import Backup
 from perdure.node.bootstrap.promotion import find_data_directory
 from perdure.node.bootstrap.quorum_file import read_quorums
@@ -62,7 +63,7 @@ def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) 
         )
     stored = _read_own_copy(config, entropy)
     metadata_restore.check_metadata_location(config)
-    continued = continue_registers(stored.registers, zone)
+    continued = continue_registers(stored.registers, zone, clock.now_ms())
     if config.node_name in continued.removed:
         raise MembershipRefused(
             f"{config.node_name} is not in zone {zone!r}: run this command on a node in that zone"
@@ -77,7 +78,7 @@ def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) 
     return continued
 
 
-def continue_registers(registers: dict[str, Versioned], zone: str) -> Continued:
+def continue_registers(registers: dict[str, Versioned], zone: str, now_ms: int = 0) -> Continued:
     """Returns the registers with which ``zone`` continues, from a copy that may be outdated.
 
     Raises:
@@ -85,7 +86,7 @@ def continue_registers(registers: dict[str, Versioned], zone: str) -> Continued:
     """
     cluster = msgspec.msgpack.decode(registers[CLUSTER_KEY].value, type=ClusterMeta)
     nodes = _nodes(registers)
-    plan = continue_in_zone(cluster, nodes, zone)
+    plan = continue_in_zone(cluster, nodes, zone, now_ms)
     partitions = {
         partition: decode_meta(registers.get(partition_key(partition)))
         for partition in range(cluster.partition_count)
@@ -120,6 +121,7 @@ def _read_own_copy(config: Config, entropy: Entropy) -> Backup:
     folder = find_data_directory(config)
     lock = lock_folder(folder)
     try:
+        check_not_removed(open_disk(folder))
         storage = folder / folder_of(read_quorums(open_disk(folder)).number)
         metadata_restore.check_member(storage, is_replacing=True)
         identity = read_identity(OsDisk(storage)) if storage.is_dir() else None

@@ -26,6 +26,7 @@ from perdure.cluster.protocol.failure_detector import NodeState, Report
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.log_replica import ReplicaCore
 from perdure.cluster.protocol.log_types import Member, NodeId, Writer
+from perdure.cluster.protocol.membership import Nodes
 from perdure.cluster.protocol.message_codec import Peer
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.protocol.segment_recovery import Wait
@@ -70,7 +71,7 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     ``listen`` opens the transport; it is called after all handlers are registered. ``trim_policy``:
     when the log may be trimmed. ``archived_lsn``: up to where snapshots have a partition.
     ``snapshot_source``: provides tables from snapshots. ``snapshot_writer``: None without a
-    destination for snapshots.
+    destination for snapshots. ``on_nodes``: gets the nodes' registers after each change.
     """
 
     joined: Joined
@@ -82,6 +83,7 @@ class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
     archived_lsn: Callable[[int], int | None] = lambda _partition: None
     snapshot_source: SnapshotSource | None = None
     snapshot_writer: SnapshotWriter | None = None
+    on_nodes: Callable[[Nodes], None] = lambda _nodes: None
 
 
 class ClusterRuntime(Runtime):
@@ -170,13 +172,18 @@ class ClusterRuntime(Runtime):
             cluster.supervisor,
             self._options.comparison_ms,
         )
-        self.plane.membership.on_partition(self._on_chain)
+        self._watch_registers()
         await cluster.listen()
         await self.plane.start()
         self.plane.gossiper.on_tick(self._raise_apply_version)
         self.plane.gossiper.on_tick(self._measure_load)
         cluster.supervisor.start("trim", self._trimmer.run(self.recycle))
         cluster.supervisor.start("comparison", self.table_comparer.run())
+
+    def _watch_registers(self) -> None:
+        membership = self.plane.membership
+        membership.on_partition(self._on_chain)
+        membership.on_nodes(lambda: self._cluster.on_nodes(membership.nodes))
 
     def _make_replica_ports(self) -> ReplicaPorts:
         cluster = self._cluster

@@ -366,3 +366,28 @@ class Quorum(_message.Message):
     restored_at_ms: int
     fenced: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, number: _Optional[int] = ..., cluster: _Optional[str] = ..., members: _Optional[_Mapping[str, str]] = ..., storages: _Optional[_Mapping[int, str]] = ..., disks: _Optional[_Mapping[int, str]] = ..., restored_at_ms: _Optional[int] = ..., fenced: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CompareRemovals(_message.Message):
+    __slots__ = ("removals",)
+    REMOVALS_FIELD_NUMBER: _ClassVar[int]
+    removals: Removals
+    def __init__(self, removals: _Optional[_Union[Removals, _Mapping]] = ...) -> None: ...
+
+class Removals(_message.Message):
+    __slots__ = ("cluster", "node", "name", "removed")
+    class RemovedEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FIELD_NUMBER: _ClassVar[int]
+    cluster: str
+    node: int
+    name: str
+    removed: _containers.ScalarMap[int, int]
+    def __init__(self, cluster: _Optional[str] = ..., node: _Optional[int] = ..., name: _Optional[str] = ..., removed: _Optional[_Mapping[int, int]] = ...) -> None: ...

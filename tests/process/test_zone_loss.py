@@ -101,10 +101,8 @@ async def _play(cluster: TwoZones, service: ManagedProcess, lost_zone: str, zone
     await _add_to_all(lost[1], 2)
     for node in lost:
         node.signal(signal.SIGSTOP)
-    for node in lost:
-        node.kill()
     if lost_zone == "a":
-        for node in left:
+        for node in cluster.nodes:
             node.kill()
         code, output = await asyncio.to_thread(perdure_here, left[0], *command, "--offline")
         assert code == 0, output
@@ -126,7 +124,10 @@ async def _play(cluster: TwoZones, service: ManagedProcess, lost_zone: str, zone
     await cluster.wait_led(left, _SECONDS)
     await _add_to_all(left[1], 3)
 
-    for node in lost:
+    for node in lost:  # they are still running, and find out from the other zone
+        if lost_zone == "b":
+            node.signal(signal.SIGCONT)
+        await node.wait_logged("[MEMB0002]", _SECONDS)
         node.close()
     for node in lost:
         node.log_path.write_text("")

@@ -8,6 +8,7 @@ from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count
 from perdure.admin.api.http.requests import Request
+from perdure.cluster.control.presence import check_silent
 from perdure.cluster.protocol import zone_quorum
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.membership import ClusterMeta, MemberState
@@ -78,6 +79,7 @@ async def continue_in_zone(context: Context, request: Request) -> ZoneContinued:
     plan = zone_quorum.continue_in_zone(membership.cluster, membership.nodes, zone)
     zone_quorum.check_zone_has_log(membership.nodes, membership.partitions, zone)
     names = [value.name for value in plan.removed.values()]
+    await check_silent(plane.transport, plan.removed)
     for node, value in plan.removed.items():
         if plane.detector.state(node) is not NodeState.DEAD:
             raise MembershipRefused(
@@ -85,8 +87,9 @@ async def continue_in_zone(context: Context, request: Request) -> ZoneContinued:
             )
     if any(membership.nodes[node].metadata is MemberState.VOTER for node in plan.removed):
         await _move_metadata(context)
+    now_ms = context.clock.now_ms()
     for node in plan.removed:
-        await membership.edit_node(node, zone_quorum.give_up)
+        await membership.edit_node(node, lambda known: zone_quorum.give_up(known, now_ms))
     changed = await membership.edit_cluster(
         lambda known: zone_quorum.continue_in_zone(known, membership.nodes, zone).cluster
     )

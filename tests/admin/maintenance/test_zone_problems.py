@@ -23,6 +23,7 @@ from perdure.cluster.protocol.membership import (
 from perdure.cluster.protocol.segment_chain import Replicas
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.zone_quorum import ZoneQuorumState
+from perdure.cluster.transport.interface import Rejection
 
 SIX = "a1 b1 c1 a2 b2 c2"
 
@@ -206,6 +207,15 @@ def test_node_that_is_cut_off_with_its_domain_does_not_advise_mark_lost(
     assert found[0].severity is Severity.CRITICAL
     assert f"either {own} is cut off" in found[0].what
     assert not any("mark-lost" in each.advice or "is dead" in each.what for each in found)
+
+
+@pytest.mark.parametrize("voters", [(1, 2, 3), (1, 2, 4)])
+def test_zone_that_is_refused_is_not_told_to_continue(voters: tuple[int, ...]) -> None:
+    seen = spread("a1 b1 a2 b2", log=(1, 2, 3, 4), voters=voters, dead=(2, 4))
+    refusal = Rejection("node-2:5123", NodeId(2), "FAB0005", "not a member", 3)
+    found = problems(replace(seen, refusals=(refusal,)))
+    assert "Connections to node-2 are refused" in found[0].advice
+    assert not any("continue-in-zone" in problem.advice for problem in found)
 
 
 def test_zone_whose_disks_are_marked_lost_is_no_longer_reported_as_down() -> None:

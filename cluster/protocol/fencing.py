@@ -1,0 +1,72 @@
+"""Decides which of two nodes has to stop when one of them has removed the other.
+
+A removed node usually finds out from its own register. It can't if the others already reject its
+connections, or if it still has a majority of a metadata quorum that they have given up. Nodes that
+have no session therefore compare the removals that they know of. Node ids are never reused, so a
+removal stays true forever.
+"""
+
+from enum import Enum
+
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import Nodes
+from perdure.cluster.protocol.message_codec import Message, Request
+
+# How long a cluster keeps looking for nodes that it has removed by force.
+_SEARCH_MS = 30 * 86_400_000
+
+
+class Removals(Message, frozen=True, tag=0x0331):
+    """A node's identity, and the nodes that its cluster has removed, with ``removed_at_ms``."""
+
+    cluster: str
+    node: NodeId
+    name: str
+    removed: dict[NodeId, int]
+
+
+class CompareRemovals(Request[Removals], frozen=True, tag=0x0330):
+    """Sends a node's removals, and asks for those of the receiver."""
+
+    removals: Removals
+
+
+class Verdict(Enum):
+    """What a node learns from the removals of another one."""
+
+    NOTHING = "nothing"
+    FENCED = "fenced"  # this node was removed
+    OTHER_FENCED = "other_fenced"
+    LOST_FORK = "lost_fork"  # each has removed the other, and this node was removed first
+    WON_FORK = "won_fork"
+
+
+def judge(mine: Removals, theirs: Removals) -> Verdict:
+    """Compares two nodes' removals.
+
+    If both sides of a partition were recovered, the earlier recovery stands, because the later one
+    was run on nodes that had already been removed. Both sides compare the same two numbers, so they
+    agree even if their clocks don't. After a tie, both stop.
+    """
+    if mine.cluster != theirs.cluster or mine.node == theirs.node:
+        return Verdict.NOTHING
+    me_at, them_at = theirs.removed.get(mine.node), mine.removed.get(theirs.node)
+    if me_at is None:
+        return Verdict.NOTHING if them_at is None else Verdict.OTHER_FENCED
+    if them_at is None:
+        return Verdict.FENCED
+    return Verdict.WON_FORK if them_at < me_at else Verdict.LOST_FORK
+
+
+def addresses_to_ask(nodes: Nodes, connected: set[NodeId], now_ms: int) -> list[str]:
+    """Returns the addresses of members without a session, and of nodes recently removed by force.
+
+    ``connected`` includes the node that asks.
+    """
+    addresses = {
+        value.addresses.fabric
+        for value in nodes.values()
+        if not value.is_removed or now_ms - _SEARCH_MS < value.removed_at_ms > 0
+    }
+    taken = {nodes[node].addresses.fabric for node in connected if node in nodes}
+    return sorted(addresses - taken - {""})

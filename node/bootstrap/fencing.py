@@ -1,0 +1,162 @@
+"""Stops a node that was removed from its cluster, even if its own metadata doesn't say so.
+
+``cluster/protocol/fencing.py`` decides. The removals that a node knows of are stored in its data
+directory, so that it can answer before it has read the metadata, and so that a node that has
+learned of its own removal stays out after a restart.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from perdure.cluster.protocol.fencing import (
+    CompareRemovals,
+    Removals,
+    Verdict,
+    addresses_to_ask,
+    judge,
+)
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import Nodes
+from perdure.cluster.protocol.message_codec import GUEST, Peer
+from perdure.cluster.transport.fabric import Fabric
+from perdure.cluster.transport.interface import Respond, Transport
+from perdure.core.clock import Clock
+from perdure.core.errors import DataDirectoryForeign, NodeReplaced, PerdureError
+from perdure.core.structured_logging import logger
+from perdure.core.task_supervisor import Supervisor
+from perdure.storage.data_directory import read_marker
+from perdure.storage.disk import Disk
+
+log = logger("membership")
+
+REMOVALS_FILE = "removals"
+# How often a node asks the nodes with which it has no session.
+FENCING_CHECK_MS = 2_000
+
+_TIMEOUT_S = 2.0
+_REJOIN = "To rejoin as a new node, empty its data directory and start it again"
+
+
+def read_removals(disk: Disk) -> Removals:
+    """Returns the identity of a data directory, and the removals that its node knows of."""
+    marker = read_marker(disk)
+    if marker is None:
+        return Removals("", GUEST, "", {})
+    removed: dict[NodeId, int] = {}
+    if disk.exists(REMOVALS_FILE):
+        removed = msgspec.json.decode(disk.read_file(REMOVALS_FILE), type=dict[NodeId, int])
+    return Removals(marker.fingerprint, NodeId(marker.node_id), marker.node, removed)
+
+
+def check_not_removed(disk: Disk) -> None:
+    """Checks that the node of a data directory hasn't learned of its own removal.
+
+    Raises:
+        DataDirectoryForeign: it has.
+    """
+    known = read_removals(disk)
+    if known.node in known.removed:
+        raise DataDirectoryForeign(
+            f"the data directory belongs to {known.name}, which was removed from the cluster. "
+            f"{_REJOIN}"
+        )
+
+
+class Fencing:
+    """Exchanges removals with other nodes, and fails the process if this node was removed."""
+
+    def __init__(self, disk: Disk, clock: Clock, supervisor: Supervisor) -> None:
+        self._disk = disk
+        self._clock = clock
+        self._supervisor = supervisor
+        self._mine = read_removals(disk)
+        self._nodes: Nodes = {}
+        self._reported: set[NodeId] = set()
+
+    def serve(self, transport: Transport) -> None:
+        """Answers other nodes. They connect as guests, because removed nodes are rejected."""
+
+        def compare(_: Peer, request: CompareRemovals, respond: Respond) -> None:
+            respond(self._mine)
+            self._compare(request.removals)
+
+        self._mine = read_removals(self._disk)  # a new node has an identity only after joining
+        transport.serve(CompareRemovals, compare, guests=True)
+
+    def on_nodes(self, nodes: Nodes) -> None:
+        """Records the removals in the nodes' registers."""
+        self._nodes = nodes
+        me = self._mine.node
+        kept = {n: at for n, at in self._mine.removed.items() if n == me or n not in nodes}
+        self._record(kept | {n: each.removed_at_ms for n, each in nodes.items() if each.is_removed})
+
+    async def ask(self, guest: Transport, addresses: Iterable[str]) -> set[str]:
+        """Asks the nodes at these addresses. Returns the names of those that have to stop.
+
+        Raises:
+            NodeReplaced: this node was removed.
+        """
+
+        async def request(address: str) -> Removals | None:
+            try:
+                return await guest.request_at(address, CompareRemovals(self._mine), _TIMEOUT_S)
+            except PerdureError:
+                return None
+
+        answers = [each for each in await asyncio.gather(*map(request, addresses)) if each]
+        fenced = {each.name for each in answers if self._compare(each)}
+        if isinstance(self._supervisor.failure, NodeReplaced):
+            raise self._supervisor.failure
+        return fenced
+
+    async def run(self, transport: Transport, make_guest: Callable[[], Fabric]) -> None:
+        """Keeps asking the nodes with which ``transport`` has no session, until cancelled."""
+        guest: Fabric | None = None
+        try:
+            while self._supervisor.failure is None:
+                await asyncio.sleep(FENCING_CHECK_MS / 1000)
+                connected = {self._mine.node, *filter(transport.session, self._nodes)}
+                if addresses := addresses_to_ask(self._nodes, connected, self._clock.now_ms()):
+                    guest = guest or make_guest()
+                    await self.ask(guest, addresses)
+        except NodeReplaced:
+            return  # the supervisor has the failure already
+        finally:
+            if guest is not None:
+                await guest.aclose()
+
+    def _compare(self, theirs: Removals) -> bool:
+        """Acts on the removals of another node. Returns True if that node has to stop."""
+        mine = self._mine
+        verdict = judge(mine, theirs)
+        if verdict in (Verdict.FENCED, Verdict.LOST_FORK):
+            self._record({**mine.removed, mine.node: theirs.removed[mine.node]})
+            self._supervisor.fail(NodeReplaced(_explain(verdict, mine.name, theirs.name)))
+        elif verdict is Verdict.WON_FORK and theirs.node not in self._reported:
+            self._reported.add(theirs.node)
+            log.error("membership.fork.detected", other=theirs.name)
+        return verdict in (Verdict.OTHER_FENCED, Verdict.WON_FORK)
+
+    def _record(self, removed: dict[NodeId, int]) -> None:
+        if removed == self._mine.removed:
+            return
+        self._mine = msgspec.structs.replace(self._mine, removed=removed)
+        try:
+            self._disk.replace(REMOVALS_FILE, msgspec.json.encode(removed))
+        except OSError as error:  # a full disk must not stop the node: its peers will tell it again
+            log.warning("membership.removals.unsaved", reason=error)
+
+
+def _explain(verdict: Verdict, me: str, other: str) -> str:
+    if verdict is Verdict.FENCED:
+        return (
+            f"{me} was removed from the cluster, and {other} has continued without it, so it "
+            f"stops serving. {_REJOIN}"
+        )
+    return (
+        f"both sides of a network partition were recovered. {me} was removed from the cluster "
+        f"first, so it stops serving and {other} continues. Calls that this side has acknowledged "
+        f"since then exist only in its data directories: keep a copy of them. {_REJOIN}"
+    )
