@@ -34,6 +34,10 @@ class SealedStore:
         """Identifies the key that encrypts new objects. Empty without keys."""
         return next(iter(self._keys), b"").hex()
 
+    def over(self, store: ObjectStore) -> "SealedStore":
+        """Returns a store that seals the objects of ``store`` with the same keys."""
+        return SealedStore(store, list(self._keys.values()), self._entropy)
+
     def get(self, key: str) -> StoredObject | None:
         """Returns the object or None.
 

@@ -26,6 +26,7 @@ from perdure.node.partition.processor import Processor
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.identity import Identity
+from perdure.node.snapshots.generations import OwnGeneration
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.restored_cluster import RestoredFrom, read_origin
@@ -128,6 +129,15 @@ async def open_snapshots(
     return NodeSnapshots(config, context, origin)
 
 
+def _owner_of(identity: Identity) -> SnapshotOwner:
+    return SnapshotOwner(
+        fingerprint=identity.fingerprint.hex(),
+        cluster=identity.cluster,
+        partition_count=identity.partition_count,
+        software=perdure.__version__,
+    )
+
+
 class NodeSnapshots:
     """Takes snapshots in the background from ``start`` to ``stop``, and provides tables from them.
 
@@ -147,8 +157,11 @@ class NodeSnapshots:
         self._copy_thread = PoolExecutor("copies", 1)
         self._unpack_numbers = count(1)
         self._tasks = TaskSet()
-        self._store = open_store(config.snapshots)
-        self._writer = self._make_writer(self._store) if self._store is not None else None
+        self._store: OwnGeneration | None = None
+        self._writer: SnapshotWriter | None = None
+        if (destination := open_store(config.snapshots)) is not None:
+            self._store = OwnGeneration(destination, _owner_of(context.identity))
+            self._writer = self._make_writer(self._store, destination.key_id)
 
     def add_snapshot_ports(self, ports: "ClusterPorts") -> "ClusterPorts":
         """Adds the ports that trim the log by snapshots, and give new replicas their tables."""
@@ -207,17 +220,12 @@ class NodeSnapshots:
 
     # --- Parts ----------------------------------------------------------------------------------
 
-    def _make_writer(self, store: SealedStore) -> SnapshotWriter:
+    def _make_writer(self, store: OwnGeneration, key_id: str) -> SnapshotWriter:
         context, config = self._context, self._config
-        owner = SnapshotOwner(
-            fingerprint=context.identity.fingerprint.hex(),
-            cluster=context.identity.cluster,
-            partition_count=context.identity.partition_count,
-            software=perdure.__version__,
-        )
+        owner = _owner_of(context.identity)
         ports = RepositoryPorts(
             store=store,
-            key_id=store.key_id,
+            key_id=key_id,
             threads=self._transfer_threads,
             clock=context.clock,
             entropy=context.entropy,

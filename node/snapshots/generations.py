@@ -1,0 +1,224 @@
+"""The generations of a destination: one for each cluster that has taken snapshots there.
+
+```
+cluster.json, p/, sets/             generation 1 (``snapshot_format.py``)
+generations/<number>.json           starts generation 2, 3, …; written once and never deleted
+g/<fingerprint>-<partitions>/       the objects of that generation, in the same layout
+```
+
+Only the newest generation may be written to. Calls block.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+import msgspec
+
+from perdure.core.errors import ObjectStoreUnavailable, SnapshotForeign
+from perdure.core.failpoint import failpoint
+from perdure.node.snapshots.snapshot_files import SnapshotOwner, list_sets, read_owner
+from perdure.node.snapshots.snapshot_format import Document, SnapshotSet, decode, encode
+from perdure.storage.encrypted_store import SealedStore
+from perdure.storage.object_store import (
+    ABSENT,
+    Condition,
+    ConditionFailed,
+    Contended,
+    ListedObject,
+    ObjectStore,
+    StoredObject,
+)
+
+GENERATIONS_PREFIX = "generations/"
+FOLDERS_PREFIX = "g/"
+
+
+class Generation(Document, frozen=True, kw_only=True):
+    """One cluster's part of a destination. The first has only a number and a fingerprint.
+
+    ``folder``: the prefix of its objects. ``previous``: the fingerprint of the generation before.
+    ``source`` and ``source_lsns``: the fingerprint of the set that the cluster was restored from,
+    and the LSN of each partition in that set.
+    """
+
+    number: int
+    folder: str = ""
+    previous: str = ""
+    created_ms: int = 0
+    source: str = ""
+    source_lsns: tuple[int, ...] = ()
+
+
+def read_generations(destination: ObjectStore) -> list[Generation]:
+    """Returns all generations, newest first, including those whose objects have been deleted."""
+    # Listings may lack the latest writes, so the numbers are tried in turn.
+    later: list[Generation] = []
+    while (generation := _read_generation(destination, len(later) + 2)) is not None:
+        later.insert(0, generation)
+    if later:
+        return [*later, Generation(fingerprint=later[-1].previous, number=1)]
+    owner = read_owner(destination)
+    return [Generation(fingerprint=owner.fingerprint, number=1)] if owner is not None else []
+
+
+def folder_of(owner: SnapshotOwner) -> str:
+    """Returns the prefix of a cluster's objects, unless it owns the first generation."""
+    return f"{FOLDERS_PREFIX}{owner.fingerprint}-{owner.partition_count}/"
+
+
+def open_folder(destination: ObjectStore, folder: str) -> ObjectStore:
+    """Returns the objects of one generation, as if they had the destination to themselves."""
+    if isinstance(destination, SealedStore):
+        # Names are part of the seal. Leaving the folder out makes it a destination in its own
+        # right, which earlier releases can read.
+        return destination.over(_Folder(destination.inner, folder))
+    return _Folder(destination, folder)
+
+
+def list_all_sets(
+    destination: ObjectStore, generations: list[Generation]
+) -> Iterator[tuple[Generation, SnapshotSet]]:
+    """Yields the sets of these generations, newest first. Older ones are read only on demand."""
+    for generation in generations:
+        store = open_folder(destination, generation.folder)
+        for document in list_sets(store, generation.fingerprint):
+            yield generation, document
+
+
+def start_generation(
+    destination: ObjectStore,
+    owner: SnapshotOwner,
+    newest: Generation,
+    source: SnapshotSet | None,
+    now_ms: int,
+) -> Generation:
+    """Makes ``owner`` the successor of ``newest``, which can't write from then on.
+
+    All nodes of a cluster may call this concurrently, and repeat it.
+
+    Raises:
+        SnapshotForeign: another cluster was first.
+        ObjectStoreUnavailable: the outcome is unknown.
+    """
+    proposed = Generation(
+        fingerprint=owner.fingerprint,
+        number=newest.number + 1,
+        folder=folder_of(owner),
+        previous=newest.fingerprint,
+        created_ms=now_ms,
+        source=source.fingerprint if source is not None else "",
+        source_lsns=tuple(each.snapshot.lsn for each in source.members) if source else (),
+    )
+    # Not encrypted: it holds no data, and has to outlive every key.
+    plain = destination.inner if isinstance(destination, SealedStore) else destination
+    with suppress(ConditionFailed, Contended):
+        plain.put(_key_of(proposed.number), encode(proposed), ABSENT)
+    failpoint("generation.started")
+    stored = _read_generation(destination, proposed.number)
+    if stored is None:
+        raise ObjectStoreUnavailable(f"{_key_of(proposed.number)} couldn't be written yet")
+    if stored.folder != proposed.folder:
+        raise SnapshotForeign(
+            f"another cluster has just started generation {stored.number} of this destination: "
+            "stop this one, or give it a separate snapshots.destination"
+        )
+    return stored
+
+
+class OwnGeneration:
+    """Implements ``ObjectStore`` over a cluster's own generation, which it finds on first use.
+
+    Every call raises ``SnapshotForeign`` if the destination belongs to other clusters. Writes and
+    deletions also do once a later generation has started.
+    """
+
+    def __init__(self, destination: ObjectStore, owner: SnapshotOwner) -> None:
+        self.destination = destination
+        self._owner = owner
+        self._found: Generation | None = None
+
+    def find(self) -> Generation:
+        """Returns the cluster's generation. In an empty destination, that will be the first."""
+        if self._found is not None:
+            return self._found
+        generations, owner = read_generations(self.destination), self._owner
+        if not generations:
+            return Generation(fingerprint=owner.fingerprint, number=1)
+        self._found = find_own(generations, owner)
+        if self._found is None:
+            raise SnapshotForeign(
+                f"the destination belongs to the cluster with fingerprint "
+                f"{generations[0].fingerprint}, but this cluster has {owner.fingerprint}: use a "
+                "separate destination for each cluster. A restored cluster takes over its "
+                "destination when it first starts without read-only"
+            )
+        return self._found
+
+    def open(self) -> ObjectStore:
+        """Returns the generation's store, which doesn't check for a later generation."""
+        return open_folder(self.destination, self.find().folder)
+
+    def get(self, key: str) -> StoredObject | None:
+        return self.open().get(key)
+
+    def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
+        self.check_newest()
+        return self.open().put(key, content, condition)
+
+    def delete(self, key: str) -> None:
+        self.check_newest()
+        self.open().delete(key)
+
+    def list(self, prefix: str) -> Iterator[ListedObject]:
+        return self.open().list(prefix)
+
+    def check_newest(self) -> None:
+        """Raises ``SnapshotForeign`` if a later generation has started."""
+        successor = _read_generation(self.destination, self.find().number + 1)
+        if successor is not None:
+            raise SnapshotForeign(
+                f"a restored cluster has taken over this destination as generation "
+                f"{successor.number}, so this cluster takes no more snapshots. If both are "
+                "running, they repeat each other's work: stop one of them. To keep this one, "
+                "give it a new snapshots.destination"
+            )
+
+
+def find_own(generations: list[Generation], owner: SnapshotOwner) -> Generation | None:
+    """Returns the generation that belongs to a cluster, if any."""
+    folders = (folder_of(owner), "")
+    own = (g for g in generations if g.fingerprint == owner.fingerprint and g.folder in folders)
+    return next(own, None)
+
+
+class _Folder:
+    """Implements ``ObjectStore`` over the objects below a prefix."""
+
+    def __init__(self, store: ObjectStore, prefix: str) -> None:
+        self._store = store
+        self._prefix = prefix
+
+    def get(self, key: str) -> StoredObject | None:
+        return self._store.get(self._prefix + key)
+
+    def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
+        return self._store.put(self._prefix + key, content, condition)
+
+    def delete(self, key: str) -> None:
+        self._store.delete(self._prefix + key)
+
+    def list(self, prefix: str) -> Iterator[ListedObject]:
+        for item in self._store.list(self._prefix + prefix):
+            key = item.key.removeprefix(self._prefix)
+            # The first generation shares its prefix with the later ones.
+            if not key.startswith((GENERATIONS_PREFIX, FOLDERS_PREFIX)):
+                yield msgspec.structs.replace(item, key=key)
+
+
+def _key_of(number: int) -> str:
+    return f"{GENERATIONS_PREFIX}{number:06d}.json"
+
+
+def _read_generation(destination: ObjectStore, number: int) -> Generation | None:
+    stored = destination.get(key := _key_of(number))
+    return decode(stored.content, Generation, key) if stored is not None else None
