@@ -7,7 +7,7 @@ complete or an incomplete snapshot. Both are deleted later, unless the complete 
 
 import asyncio
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import partial
 from typing import TypeVar
@@ -29,6 +29,8 @@ from perdure.core.structured_logging import logger
 from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
 from perdure.engine.tables.scrubs import SCRUB_KEY, Scrub
 from perdure.engine.tables.table_rows import TableId
+from perdure.node.snapshots.generation_pruning import prune_erased, prune_expired
+from perdure.node.snapshots.generations import OwnGeneration
 from perdure.node.snapshots.pack_pruning import find_unused_packs
 from perdure.node.snapshots.policy import (
     GaveUp,
@@ -49,6 +51,7 @@ from perdure.node.snapshots.snapshot_files import (
     decode_latest,
     delete_snapshot,
     delete_upload,
+    has_objects_before,
     list_sets,
     list_snapshot_objects,
     make_manifest,
@@ -70,13 +73,11 @@ from perdure.node.snapshots.snapshot_format import (
     chunk_key,
     encode,
     latest_key,
+    lsn_of,
     pack_key,
     pack_name,
     packs_prefix,
-    parse_pack_key,
-    parse_snapshot_key,
     set_key,
-    snapshots_prefix,
 )
 from perdure.node.snapshots.store_self_test import StoreSelfTest
 from perdure.node.snapshots.table_backup import TableImage
@@ -226,11 +227,7 @@ class SnapshotRepository:
         kept, because another node may be about to save a set that names them.
         """
         store = self._ports.store
-
-        def has_older() -> bool:
-            prefixes = (snapshots_prefix(partition), packs_prefix(partition))
-            return any(_lsn_of(item.key) < lsn for each in prefixes for item in store.list(each))
-
+        has_older = partial(has_objects_before, store, partition, lsn)
         if not await self._retry(has_older):
             return True
         listed = await self._retry(partial(list_snapshot_objects, store, partition))
@@ -243,6 +240,22 @@ class SnapshotRepository:
                 await self._retry(partial(delete_snapshot, store, partition, orphan_lsn, id))
         await self.prune_packs(partition)
         return not await self._retry(has_older)
+
+    async def delete_erased_generations(self, lsns: Mapping[int, int]) -> bool:
+        """Deletes older generations. Returns True once none holds data erased before ``lsns``."""
+        store = self._ports.store
+        if not isinstance(store, OwnGeneration):
+            return True
+        return await self._retry(partial(prune_erased, store, lsns))
+
+    async def delete_expired_generations(self) -> None:
+        """Deletes the generations that were replaced long ago. A failure postpones that."""
+        store = self._ports.store
+        if isinstance(store, OwnGeneration):
+            try:
+                await self._retry(partial(prune_expired, store, self._ports.clock.now_ms()))
+            except PerdureError as error:  # new snapshots matter more
+                log.warning("snapshots.generation.retained", reason=str(error))
 
     async def prune_packs(self, partition: int) -> None:
         """Deletes the packs that no snapshot needs. An unreadable manifest postpones that.
@@ -310,7 +323,7 @@ class SnapshotRepository:
         reusable = await self._find_reusable(base) if base is not None else []
         if reusable and (erased_lsn := await self._run(partial(_read_erased_lsn, image))):
             # Older packs may hold erased rows next to those that are still in use.
-            reusable = [p for p in reusable if _lsn_of(pack_key(partition, p.name)) >= erased_lsn]
+            reusable = [p for p in reusable if lsn_of(pack_key(partition, p.name)) >= erased_lsn]
         chunk_bytes = ports.sizes.chunk_bytes(image.size, base.row_chunk_bytes if base else 0)
         packer = Packer(reusable, chunk_bytes, ports.sizes.pack_bytes)
         written = 0
@@ -425,9 +438,3 @@ def _read_erased_lsn(image: TableImage) -> int:
     if key != scrub_key:
         return 0
     return msgspec.msgpack.decode(value, type=Scrub).due_lsn(image.meta.time_ms)
-
-
-def _lsn_of(key: str) -> int:
-    """Returns the LSN that an object was uploaded for. Unknown objects sort last."""
-    parsed = parse_snapshot_key(key) or parse_pack_key(key)
-    return parsed[0] if parsed is not None else sys.maxsize

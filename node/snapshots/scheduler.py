@@ -181,7 +181,9 @@ class SnapshotScheduler:
         Raises:
             PerdureError: the object store can't be used.
         """
-        return all([await self._repository.delete_before(*each) for each in lsns.items()])
+        is_gone = [await self._repository.delete_before(*each) for each in lsns.items()]
+        # Older generations go last, once a set without the erased data can take their place.
+        return all(is_gone) and await self._repository.delete_erased_generations(lsns)
 
     def _on_created(self, task: "asyncio.Task[SnapshotSet]") -> None:
         self._requests.discard(task)
@@ -334,6 +336,7 @@ class SnapshotScheduler:
             log.info("snapshots.store.ready", destination=self.destination, sets=len(self.sets))
         for processor in self._ports.processors():
             await repository.collect(processor.partition, pinned_by(self.sets))
+        await repository.delete_expired_generations()
 
     async def _load_latest(self) -> None:
         """Reads the published snapshots of partitions that this node has begun to lead."""

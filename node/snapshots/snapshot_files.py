@@ -38,6 +38,7 @@ from perdure.node.snapshots.snapshot_format import (
     decode,
     encode,
     latest_key,
+    lsn_of,
     manifest_key,
     pack_key,
     packs_prefix,
@@ -384,3 +385,9 @@ def list_sets(store: ObjectStore, fingerprint: str) -> Iterator[SnapshotSet]:
 def list_snapshot_objects(store: ObjectStore, partition: int) -> list[ListedObject]:
     """Returns all objects of a partition's snapshots, including those of failed uploads."""
     return list(store.list(snapshots_prefix(partition)))
+
+
+def has_objects_before(store: ObjectStore, partition: int, lsn: int) -> bool:
+    """Returns True if any snapshot or pack of a partition was uploaded for an earlier LSN."""
+    prefixes = (snapshots_prefix(partition), packs_prefix(partition))
+    return any(lsn_of(item.key) < lsn for each in prefixes for item in store.list(each))

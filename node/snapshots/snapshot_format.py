@@ -14,6 +14,7 @@ leading zeros, so keys sort by number.
 """
 
 import hashlib
+import sys
 from typing import TypeVar
 
 import msgspec
@@ -251,6 +252,12 @@ def parse_pack_key(key: str) -> tuple[int, str] | None:
     if len(parts) != 4 or parts[0] != "p" or parts[2] != "packs":
         return None
     return _parse_name(parts[3].rpartition(".")[0])
+
+
+def lsn_of(key: str) -> int:
+    """Returns the LSN that an object was uploaded for. Unknown objects sort last."""
+    parsed = parse_snapshot_key(key) or parse_pack_key(key)
+    return parsed[0] if parsed is not None else sys.maxsize
 
 
 def _parse_name(name: str) -> tuple[int, str] | None:

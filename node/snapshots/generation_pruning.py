@@ -1,0 +1,112 @@
+"""Deletes the generations that a cluster has replaced: after a week, or for an erasure.
+
+Nothing is deleted until the cluster has saved a set of its own. Calls block, and can be repeated.
+"""
+
+import re
+from collections.abc import Mapping
+from itertools import pairwise
+
+from perdure.core.failpoint import failpoint
+from perdure.core.structured_logging import logger
+from perdure.node.snapshots.generations import (
+    FOLDERS_PREFIX,
+    Generation,
+    OwnGeneration,
+    open_folder,
+    read_generations,
+)
+from perdure.node.snapshots.snapshot_files import has_objects_before, list_sets
+from perdure.node.snapshots.snapshot_format import SETS_PREFIX
+from perdure.storage.object_store import ObjectStore
+
+log = logger("snapshots")
+
+# How long a generation is retained after the next one has started.
+GENERATION_RETENTION_MS = 7 * 24 * 3_600_000
+
+
+# The first generation shares the destination with whatever else is stored there.
+_SNAPSHOT_KEY = re.compile(r"sets/[^/]+\.json|p/\d+/(latest\.json|s/.+|packs/.+)")
+_FOLDER = re.compile(FOLDERS_PREFIX + r"[0-9a-f]{32}-\d+/")
+
+
+def prune_expired(own: OwnGeneration, now_ms: int) -> None:
+    """Deletes the generations that were replaced at least ``GENERATION_RETENTION_MS`` ago."""
+    if own.find().number == 1 or not _has_set(own):
+        return
+    own.check_newest()
+    generations = _up_to(own)
+    for successor, generation in pairwise(generations):
+        if now_ms - successor.created_ms >= GENERATION_RETENTION_MS:
+            delete_generation(own.destination, generation.folder)
+
+
+def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
+    """Deletes the other generations, and returns True once none of them holds erased data.
+
+    ``lsns``: by partition, the record before which the data was erased.
+    """
+    own.check_newest()
+    current, destination = own.find(), own.destination
+    older = [g for g in _up_to(own)[1:] if not _is_clean(destination, g, current, lsns)]
+    # An abandoned split leaves a folder that never became a generation.
+    listed = (_FOLDER.match(item.key) for item in destination.list(FOLDERS_PREFIX))
+    unused = {match[0] for match in listed if match}
+    unused -= {generation.folder for generation in read_generations(destination)}
+    folders = [*sorted(unused), *(generation.folder for generation in older)]
+    folders = [each for each in folders if _snapshot_keys(open_folder(destination, each))]
+    if folders and not _has_set(own):
+        return False
+    is_gone = [delete_generation(destination, folder) for folder in folders]
+    return all(is_gone)
+
+
+def delete_generation(destination: ObjectStore, folder: str) -> bool:
+    """Deletes a generation's sets and snapshots. Returns True if none are left.
+
+    ``cluster.json`` remains, so that no cluster of an earlier release can claim the folder.
+    """
+    store = open_folder(destination, folder)
+    keys = _snapshot_keys(store)
+    for key in keys:
+        store.delete(key)
+        failpoint("generation.object.deleted")
+    if keys:
+        log.info("snapshots.generation.deleted", folder=folder or "/", objects=len(keys))
+    return not _snapshot_keys(store)
+
+
+def _snapshot_keys(store: ObjectStore) -> list[str]:
+    """Returns the sets first, so that none outlives its snapshots."""
+    listed = (item.key for prefix in (SETS_PREFIX, "p/") for item in store.list(prefix))
+    return [key for key in listed if _SNAPSHOT_KEY.fullmatch(key)]
+
+
+def _up_to(own: OwnGeneration) -> list[Generation]:
+    """Returns the cluster's generation and all earlier ones, newest first."""
+    number = own.find().number
+    return [each for each in read_generations(own.destination) if each.number <= number]
+
+
+def _has_set(own: OwnGeneration) -> bool:
+    return next(list_sets(own, own.find().fingerprint), None) is not None
+
+
+def _is_clean(
+    destination: ObjectStore, generation: Generation, current: Generation, lsns: Mapping[int, int]
+) -> bool:
+    """Returns True if the erasure was already complete in the generation that was restored.
+
+    Restored tables still record their last erasure, however long ago that was. LSNs are comparable
+    only up to the restored set, where the two histories part.
+    """
+    if generation.fingerprint != current.source:
+        return False
+    store, restored = open_folder(destination, generation.folder), current.source_lsns
+    return all(
+        partition < len(restored)
+        and lsn <= restored[partition]
+        and not has_objects_before(store, partition, lsn)
+        for partition, lsn in lsns.items()
+    )

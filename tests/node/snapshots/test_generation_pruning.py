@@ -1,0 +1,121 @@
+"""Older generations are deleted after a week or for an erasure, but never the only backup."""
+
+from pathlib import Path
+
+import pytest
+from tests.node.snapshots.test_generations import FIRST, SECOND, THIRD
+
+from perdure.core.errors import SnapshotForeign
+from perdure.node.snapshots.generation_pruning import (
+    GENERATION_RETENTION_MS,
+    prune_erased,
+    prune_expired,
+)
+from perdure.node.snapshots.generations import (
+    OwnGeneration,
+    folder_of,
+    list_all_sets,
+    open_folder,
+    read_generations,
+    start_generation,
+)
+from perdure.node.snapshots.snapshot_files import SnapshotOwner, claim_prefix, put_set
+from perdure.node.snapshots.snapshot_format import (
+    Retained,
+    SetMember,
+    SnapshotSet,
+    manifest_key,
+)
+from perdure.storage.object_store import DirectoryStore, ObjectStore
+
+
+def save_set(store: ObjectStore, owner: SnapshotOwner, lsn: int) -> SnapshotSet:
+    """Saves a set with one placeholder snapshot, whose time is its LSN."""
+    claim_prefix(store, owner)
+    store.put(manifest_key(0, lsn, "a"), b"rows")
+    document = SnapshotSet(
+        fingerprint=owner.fingerprint,
+        id=owner.fingerprint[:16],
+        cluster=owner.cluster,
+        created_ms=lsn,
+        software="1",
+        members=(SetMember(0, Retained("a", lsn, 1, lsn, 4, "")),),
+        registry=b"",
+        registers={},
+    )
+    put_set(store, document)
+    return document
+
+
+def restored(
+    destination: ObjectStore, owner: SnapshotOwner, source: SnapshotSet, now_ms: int = 0
+) -> OwnGeneration:
+    start_generation(destination, owner, read_generations(destination)[0], source, now_ms)
+    return OwnGeneration(destination, owner)
+
+
+def times(destination: ObjectStore) -> list[int]:
+    sets = list_all_sets(destination, read_generations(destination))
+    return [document.created_ms for _, document in sets]
+
+
+@pytest.fixture
+def destination(tmp_path: Path) -> ObjectStore:
+    return DirectoryStore(tmp_path)
+
+
+def test_each_generation_expires_a_week_after_it_was_replaced(destination: ObjectStore) -> None:
+    second = restored(destination, SECOND, save_set(destination, FIRST, 10), now_ms=100)
+    third = restored(destination, THIRD, save_set(second, SECOND, 20), now_ms=200)
+    save_set(third, THIRD, 30)
+    for age_ms, expected in ((99, [30, 20, 10]), (100, [30, 20]), (200, [30])):
+        prune_expired(third, GENERATION_RETENTION_MS + age_ms)
+        assert times(destination) == expected
+    assert [generation.number for generation in read_generations(destination)] == [3, 2, 1]
+
+
+def test_only_backup_is_never_deleted(destination: ObjectStore) -> None:
+    second = restored(destination, SECOND, save_set(destination, FIRST, 10))
+    prune_expired(second, 2 * GENERATION_RETENTION_MS)
+    assert not prune_erased(second, {0: 15})
+    assert times(destination) == [10]
+
+
+def test_erasure_deletes_snapshots_and_nothing_else(destination: ObjectStore) -> None:
+    unrelated = ["g/notes", "other/p/0/latest.json", "p/notes", "sets/other/sets/1.json"]
+    second = restored(destination, SECOND, save_set(destination, FIRST, 10))
+    save_set(second, SECOND, 20)
+    save_set(open_folder(destination, folder_of(THIRD)), THIRD, 20)  # never became a generation
+    for key in unrelated:
+        destination.put(key, b"")
+    assert prune_erased(second, {0: 15})
+    left = [item.key for item in destination.list("") if folder_of(SECOND) not in item.key]
+    bookkeeping = ["cluster.json", folder_of(THIRD) + "cluster.json", "generations/000002.json"]
+    assert left == sorted(unrelated + bookkeeping)
+
+
+@pytest.mark.parametrize(
+    ("erased_lsn", "expected"),
+    [(5, [40, 30, 20, 10]), (15, [40]), (25, [40])],
+    ids=["complete before the restore", "unfinished before the restore", "after the restore"],
+)
+def test_erasure_spares_a_generation_that_is_known_to_be_clean(
+    destination: ObjectStore, erased_lsn: int, expected: list[int]
+) -> None:
+    _, source, _ = (save_set(destination, FIRST, lsn) for lsn in (10, 20, 30))
+    second = restored(destination, SECOND, source)
+    save_set(second, SECOND, 40)
+    assert prune_erased(second, {0: erased_lsn})
+    assert times(destination) == expected
+
+
+def test_replaced_cluster_deletes_nothing(destination: ObjectStore) -> None:
+    source = save_set(destination, FIRST, 10)
+    second = restored(destination, SECOND, source)
+    save_set(second, SECOND, 20)
+    restored(destination, THIRD, source)
+    with pytest.raises(SnapshotForeign):
+        prune_erased(second, {0: 15})
+    with pytest.raises(SnapshotForeign):
+        prune_expired(second, 2 * GENERATION_RETENTION_MS)
+    assert times(destination) == [20, 10]
