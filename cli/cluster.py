@@ -9,6 +9,7 @@ from urllib.parse import quote
 import click
 
 from perdure.cli.admin_client import Document, rows_of
+from perdure.cli.cluster_wait import wait
 from perdure.cli.cluster_zones import continue_in_zone, zone_quorum
 from perdure.cli.config_options import settings_options
 from perdure.cli.disk import read_disk, summarize
@@ -31,9 +32,9 @@ def cluster() -> None:
 def status(context: CliContext) -> None:
     """Show the health of the cluster, its nodes and its partitions.
 
-    Problems are listed first, each with a suggested fix. The output is the view of a single node,
-    so if something looks wrong, use --admin-url to compare it with another node's. Exits with code
-    1 if any problem is critical.
+    Problems are listed first: each cause once, followed by its consequences and the next step.
+    All nodes that can reach each other report the same problems. Exits with code 1 if any problem
+    is critical.
     """
     document = context.client.get("/perdure/cluster")
 
@@ -207,6 +208,7 @@ def voters(context: CliContext, names: tuple[str, ...], auto: bool) -> None:
     context.emit(document, show)
 
 
+cluster.add_command(wait)
 cluster.add_command(zone_quorum)
 cluster.add_command(continue_in_zone)
 
@@ -219,6 +221,7 @@ def emit_nodes(rows: Iterable[Document]) -> None:
             "NODE": "name",
             "ID": lambda row: f"N{row.get('id')}:{row.get('generation')}",
             "STATE": "state",
+            "RELEASE": lambda row: row.get("software") or "-",
             "STORAGE": "storage",
             "WORKER": "worker",
             "METADATA": "metadata",
@@ -253,11 +256,13 @@ def _show_problems(rows: list[Document]) -> None:
     if not rows:
         click.echo("All is well.")
         return
-    width = max(len(str(row.get("severity"))) for row in rows)
+    width = max(len("next:"), *(len(str(row.get("severity"))) for row in rows))
     for row in rows:
         severity = str(row.get("severity"))
         label = style(f"{severity:<{width}}", _COLOURS.get(severity), bold=True)
         click.echo(f"{label}  {plain(row.get('what'))}")
+        for consequence in rows_of(row, "consequences"):
+            click.echo(f"{'':<{width}}  - {plain(consequence.get('what'))}")
         click.echo(f"{'next:':>{width}}  {plain(row.get('advice'))}")
 
 
@@ -272,7 +277,7 @@ def _notes(row: Document) -> Iterable[str]:
 
 
 def _leader(row: Document) -> str:
-    leader = str(row.get("leader") or "none")
+    leader = str(row.get("leader") or ("moving" if row.get("is_moving") else "none"))
     if row.get("pinned"):
         leader += f" (pinned to {row['pinned']})"
     return f"{leader} (frozen)" if row.get("is_frozen") else leader

@@ -27,6 +27,7 @@ PERMISSIONS = {
     "cluster continue-in-zone": "`own` (none with --offline)",
     "cluster status": "`look`",
     "cluster voters": "`look` to show the voters, `own` to change them",
+    "cluster wait": "`look`",
     "cluster zone-quorum disable": "`own`",
     "cluster zone-quorum enable": "`run`",
     "databases list": "`look`",

@@ -5,7 +5,7 @@ what the node knows itself. A dead node has its last known values. No decision u
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -36,6 +36,7 @@ from perdure.cluster.protocol.table_digests import TablesComparison, compare_rep
 from perdure.cluster.protocol.zone_quorum import ZoneQuorumState, zone_quorum_state
 from perdure.cluster.transport.interface import Rejection, TransportStatistics
 from perdure.core.invariant import invariant
+from perdure.core.limits import HAND_OVER_MS
 from perdure.node.runtime.base import PartitionStatistics, Runtime, partition_statistics
 from perdure.node.runtime.identity import Identity
 
@@ -59,6 +60,11 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
     lag_records: int | None
     is_coming: bool = False
 
+    @property
+    def has_tables(self) -> bool:
+        """True if the replica is running, and could lead once it has caught up."""
+        return self.role in ("leader", "candidate", "follower")
+
 
 class PartitionStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A partition, with some facts that only its leader or this node knows.
@@ -66,6 +72,7 @@ class PartitionStatus(msgspec.Struct, frozen=True, kw_only=True):
     ``committed_lsn`` is known if this node leads the partition. ``state`` and ``broken_because``
     describe the replica on this node, if it has one. ``waiting`` names the nodes that a takeover by
     this node waits for. ``tables`` has the latest comparison of the replicas' tables.
+    ``is_moving`` is True while a planned change of leader is under way, and not yet overdue.
     """
 
     partition: int
@@ -78,12 +85,24 @@ class PartitionStatus(msgspec.Struct, frozen=True, kw_only=True):
     broken_because: str | None = None
     waiting: Wait | None = None
     tables: TablesComparison | None = None
+    is_moving: bool = False
+
+
+class Silence(msgspec.Struct, frozen=True, order=True):
+    """How long a dead node has not been heard from.
+
+    Unless ``is_exact``, the node was already down when the observer started.
+    """
+
+    duration_ms: int = 0
+    is_exact: bool = True
 
 
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """A node that leads ``led_count`` partitions, and has the tables of ``held_count``.
 
     ``clock_error_ms``: how far its clock is ahead of the others', or None if that is unknown.
+    ``silence`` is meaningful only for a dead node.
     """
 
     node: NodeId
@@ -95,6 +114,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     held_count: int
     clock_error_ms: int | None = None
     is_clock_wrong: bool = False
+    silence: Silence = Silence()
 
 
 class MaintenanceResults(msgspec.Struct, frozen=True):
@@ -135,7 +155,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     connections of this one, or are rejected. ``clocks_apart_ms``: how far the nodes' clocks differ
     while no majority of them agrees, otherwise 0. ``tables_replaced`` counts the partitions whose
     tables differed from those of other nodes, and were replaced here. ``held_back`` has the
-    features that wait for the upgrade of other nodes.
+    features that wait for the upgrade of other nodes. ``removed`` has the names of former members.
     """
 
     cluster: ClusterMeta
@@ -152,6 +172,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     clocks_apart_ms: int = 0
     tables_replaced: int = 0
     held_back: tuple[HeldBack, ...] = ()
+    removed: Mapping[NodeId, str] = {}
     zone_quorum: ZoneQuorumState = ZoneQuorumState.SINGLE_ZONE
     findings: MaintenanceResults = msgspec.field(default_factory=MaintenanceResults)
 
@@ -169,7 +190,11 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
         for known in self.nodes:
             if known.node == node:
                 return known.value.name
-        return f"node {node}"
+        return self.removed.get(node, f"node {node}")
+
+    def names_of(self, nodes: Iterable[NodeId]) -> tuple[str, ...]:
+        """Returns the names of the nodes, in alphabetical order."""
+        return tuple(sorted(set(map(self.name_of, nodes))))
 
 
 def read_cluster_status(
@@ -224,6 +249,7 @@ def clustered_status(
         replace(
             _partition(seen, partition, plane.leaderships.core(partition), own.get(partition)),
             waiting=(waiting or {}).get(partition),
+            is_moving=_is_moving(seen, partition, plane.outages.leaderless_ms(partition)),
         )
         for partition in sorted(seen.partitions)
     )
@@ -242,6 +268,7 @@ def clustered_status(
             held_count=held[node],
             clock_error_ms=clocks.error_ms(node),
             is_clock_wrong=clocks.is_wrong(node),
+            silence=Silence(plane.outages.silent_ms(node), plane.outages.has_heard(node)),
         )
         for node, report in reports.items()
     )
@@ -256,6 +283,7 @@ def clustered_status(
         refusals=plane.transport.statistics().refusals,
         claims_lost=plane.leaderships.claims_lost,
         clocks_apart_ms=clocks.apart_ms,
+        removed={node: value.name for node, value in seen.nodes.items() if value.is_removed},
         zone_quorum=zone_quorum_state(seen.cluster, seen.nodes, detector),
     )
 
@@ -334,6 +362,16 @@ def _partition(
         broken_because=leadership.broken_reason if leadership is not None else None,
         tables=compare_replicas(seen.detector, partition, meta),
     )
+
+
+def _is_moving(seen: View, partition: int, leaderless_ms: int) -> bool:
+    """True if the partition is between two leaders, and the previous one has not failed."""
+    report = acting_leader(seen, partition)
+    opened = segment_chain.open_segment(seen.partitions[partition])
+    if opened is None or (report is not None and report.role is Role.LEADER):
+        return False
+    has_failed = seen.detector.is_gone(opened.writer) and not seen.detector.has_left(opened.writer)
+    return not has_failed and leaderless_ms < HAND_OVER_MS
 
 
 def _replica(

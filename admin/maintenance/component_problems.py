@@ -224,14 +224,14 @@ def _scrubs(node: NodeComponents, _: RuntimeStatistics) -> Failing:
 
 
 def _read_only(node: NodeComponents, running: RuntimeStatistics) -> Failing:
-    reason = "its partitions reject calls and run nothing"
+    reason = "partitions reject calls and run nothing"
     return {node.config.node_name: reason} if node.config.read_only else {}
 
 
 PARTS = {
     "read-only": Component(
         _read_only,
-        "{} is in read-only mode",
+        "read-only mode is enabled on {}",
         "once you have inspected the data or taken the final snapshot, restart the node without "
         "the `read-only` setting",
     ),

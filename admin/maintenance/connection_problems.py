@@ -32,9 +32,9 @@ def connection_problems(status: ClusterStatus) -> Iterator[Problem]:
             )
             yield Problem(
                 Severity.WARNING,
-                f"{name} and {peer} reject each other's connections, {rejection.times} times so "
-                f"far: {rejection.reason}",
+                f"the connections of {name} with {peer} are rejected: {rejection.reason}",
                 certificate_advice(rejection.reason, peer) or _REJECTED_ADVICE[rejection.code],
+                nodes=(peer,) if rejection.node is not None else (),
             )
 
 

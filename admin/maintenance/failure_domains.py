@@ -88,6 +88,12 @@ def up_nodes(status: ClusterStatus) -> frozenset[NodeId]:
     return frozenset(node.node for node in nodes_in_use(status) if status.is_up(node))
 
 
+def down_domains(status: ClusterStatus) -> list[Domain]:
+    """Returns the zones and hosts in which no node is up."""
+    up = up_nodes(status)
+    return [domain for domain in find_domains(status) if not domain.nodes & up]
+
+
 def cut_off_domain(status: ClusterStatus) -> Domain | None:
     """Returns this node's zone or host if it reaches nothing beyond that, and is in a minority.
 
@@ -100,7 +106,7 @@ def cut_off_domain(status: ClusterStatus) -> Domain | None:
     if own is None:
         return None
     is_one_of_many = count_domains(nodes, own.level) > 2
-    is_minority = is_one_of_many or 2 * len(up) < len(nodes) or not _has_majority(status, up)
+    is_minority = is_one_of_many or 2 * len(up) < len(nodes) or not has_majority(status, up)
     return own if is_minority else None
 
 
@@ -122,7 +128,7 @@ def risks_of(status: ClusterStatus, domain: Domain, up: frozenset[NodeId]) -> Ri
     for part in status.partitions:
         for impact in {*loss.of_tables(part), *loss.of_log(part)}:
             risks.setdefault(impact, []).append(part.partition)
-    if _has_majority(status, up) and not _has_majority(status, up - domain.nodes):
+    if has_majority(status, up) and not has_majority(status, up - domain.nodes):
         risks[Impact.METADATA_STOPS] = []
     return {impact: risks[impact] for impact in Impact if impact in risks}
 
@@ -172,7 +178,7 @@ class _Loss(msgspec.Struct, frozen=True):
                 yield replica
 
 
-def _has_majority(status: ClusterStatus, up: frozenset[NodeId]) -> bool:
+def has_majority(status: ClusterStatus, up: frozenset[NodeId]) -> bool:
     """True if these nodes include a majority of the voters, or the metadata is in etcd."""
     voters = {node.node for node in status.nodes if _is_voter(node)}
     return not voters or 2 * len(voters & up) > len(voters)

@@ -1,8 +1,71 @@
 """Says how a cluster gets enough nodes again for its logs and tables. Pure."""
 
-from perdure.admin.maintenance.cluster_status import ClusterStatus
+from perdure.admin.maintenance.cluster_status import ClusterStatus, PartitionStatus
+from perdure.admin.maintenance.failure_domains import has_majority, up_nodes
 from perdure.admin.maintenance.problem_types import list_names
-from perdure.cluster.protocol.membership import WorkerState
+from perdure.cluster.protocol.log_types import Member
+from perdure.cluster.protocol.membership import StorageState, WorkerState
+from perdure.cluster.protocol.segment_chain import open_segment
+from perdure.cluster.protocol.unsafe_close import is_permanently_lost
+
+AUTO_VOTERS = (
+    "the cluster chooses better voters within minutes. If an operator has fixed them, run: "
+    "perdure cluster voters --auto"
+)
+
+
+def missing_disks(status: ClusterStatus, part: PartitionStatus) -> tuple[Member, ...]:
+    """Returns the disks of a partition's open segment that are lost, or whose node is down."""
+    opened = open_segment(part.meta)
+    known = {node.node: node.value for node in status.nodes}
+    usable = {
+        node.node
+        for node in status.nodes
+        if status.is_up(node) and node.value.storage is not StorageState.DATA_LOSS
+    }
+    return tuple(
+        member
+        for member in (opened.nodeset if opened is not None else ())
+        if member.node not in usable or is_permanently_lost(known, member)
+    )
+
+
+def is_log_unrecoverable(status: ClusterStatus, part: PartitionStatus) -> bool:
+    """True if too few disks are left to find the end of the log, as a new leader must.
+
+    This follows from the registers, so all nodes agree on it, whichever is trying to take over.
+    """
+    opened = open_segment(part.meta)
+    if opened is None or status.is_single_node:
+        return False
+    missing = missing_disks(status, part)
+    return not opened.rule.is_seal_quorum([m.node for m in opened.nodeset if m not in missing])
+
+
+def needs_recovery(status: ClusterStatus) -> bool:
+    """True if the missing nodes can't be replaced, because a majority is missing."""
+    has_lost_log = any(is_log_unrecoverable(status, part) for part in status.partitions)
+    return has_lost_log or not has_majority(status, up_nodes(status))
+
+
+def recover_command(status: ClusterStatus) -> str:
+    """Returns the command that continues without the nodes that are down or have lost a disk."""
+    lost = (
+        node.node
+        for node in status.nodes
+        if not status.is_up(node) or node.value.storage is StorageState.DATA_LOSS
+    )
+    names = ",".join(status.names_of(lost))
+    return f"perdure cluster recover{' --lost ' * bool(names)}{names}"
+
+
+def unavailable_nodes(status: ClusterStatus) -> tuple[str, ...]:
+    """Returns the names of the nodes that are down, or can't store records or tables."""
+    return status.names_of(
+        node.node
+        for node in status.nodes
+        if not (status.is_up(node) and node.value.may_store and node.value.may_work)
+    )
 
 
 def can_replace_tables(status: ClusterStatus) -> bool:

@@ -3,9 +3,16 @@
 from collections.abc import Iterator
 
 from perdure.admin.maintenance.cluster_status import ClusterStatus, PartitionStatus
-from perdure.admin.maintenance.failure_domains import cut_off_domain, last_zone
-from perdure.admin.maintenance.node_shortage import can_replace_tables, regain_nodes
+from perdure.admin.maintenance.node_shortage import (
+    can_replace_tables,
+    is_log_unrecoverable,
+    missing_disks,
+    recover_command,
+    regain_nodes,
+    unavailable_nodes,
+)
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names, list_partitions
+from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.segment_chain import open_segment
 from perdure.cluster.protocol.segment_recovery import Wait
@@ -20,48 +27,78 @@ CHAIN_SEGMENTS_WARNING = 200
 
 
 _WAITS = {
-    "seal_quorum": "too few replicas are responding to find the end of its log",
-    "repair_copies": "too few nodes are up to store copies of its last records",
-    "repair_source": "they may have the only copies of some of its last records",
+    "seal_quorum": "too few replicas are responding to find the end of the log",
+    "repair_copies": "too few nodes are up to store copies of the last records",
+    "repair_source": "they may have the only copies of some of the last records",
 }
 
 
 def partition_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Finds partitions without a leader or with broken tables, and logs with too few copies."""
-    leaderless = [part.partition for part in status.partitions if part.leader is None]
-    if leaderless:
-        yield Problem(
-            Severity.CRITICAL,
-            f"no leader is known for {list_partitions(leaderless)}: calls are delayed or rejected",
-            "restart the node"
-            if status.is_single_node
-            else (
-                "a failover takes a few seconds. If this persists, start the nodes that are down "
-                "and check the status on other nodes: the next leader reports what it is waiting "
-                "for"
-            ),
-        )
+    """Finds partitions without a leader, and logs and tables with too few copies."""
+    stuck = [part for part in status.partitions if is_log_unrecoverable(status, part)]
+    if stuck:
+        missing = tuple(disk for part in stuck for disk in missing_disks(status, part))
+        numbers = [part.partition for part in stuck]
+        yield _of_waiting(status, numbers, Wait("seal_quorum", missing))
+    yield from _of_leaders(status)
     for part in status.partitions:
-        if part.waiting is not None:
-            yield _of_waiting(status, part.partition, part.waiting)
-        if part.state is ReplicaState.BROKEN:
-            name, reason = status.name_of(status.seen_by), part.broken_because or ""
-            is_forsaken = reason.startswith(f"[{HistoryForsaken.code}]")
-            yield Problem(
-                Severity.CRITICAL,
-                f"partition {part.partition} is broken on {name}: {reason}",
-                (
-                    "wipe this node's data directory and start it again: it will copy its "
-                    "tables from the other nodes"
-                )
-                if is_forsaken
-                else "keep a copy of the data directory and report a bug, then restart the node",
-            )
         if part.tables is not None and part.tables.wrong:
             yield _of_tables(status, part.partition, part.tables)
-        yield from _of_unsafe(part)
+    yield from _of_unsafe(status)
     if not status.is_single_node:
-        yield from _of_copies(status)
+        yield from _of_segments(status)
+        yield from _of_replicas(status)
+
+
+def replica_problems(status: ClusterStatus) -> Iterator[Problem]:
+    """Finds what only this node knows about its replicas: blocked takeovers and broken tables."""
+    waits, broken = dict[Wait, list[int]](), dict[str, list[int]]()
+    for part in status.partitions:
+        if part.waiting is not None and not is_log_unrecoverable(status, part):
+            waits.setdefault(part.waiting, []).append(part.partition)
+        if part.state is ReplicaState.BROKEN:
+            broken.setdefault(part.broken_because or "", []).append(part.partition)
+    for waiting, partitions in waits.items():
+        yield _of_waiting(status, partitions, waiting)
+    name = status.name_of(status.seen_by)
+    for reason, partitions in broken.items():
+        is_forsaken = reason.startswith(f"[{HistoryForsaken.code}]")
+        yield Problem(
+            Severity.CRITICAL,
+            f"{list_partitions(partitions)} {_be(partitions)} broken on {name}: {reason}",
+            f"start {name} with an empty data directory, and run: perdure nodes replace {name}"
+            if is_forsaken
+            else "keep a copy of the data directory and report a bug, then restart the node",
+            nodes=(name,),
+        )
+
+
+def _of_leaders(status: ClusterStatus) -> Iterator[Problem]:
+    leaderless = [part for part in status.partitions if part.leader is None]
+    if moving := [part.partition for part in leaderless if part.is_moving]:
+        yield Problem(
+            Severity.NOTE,
+            f"{list_partitions(moving)} {_be(moving)} moving to a new leader: calls wait briefly",
+            "no action is needed. To wait for it: perdure cluster wait",
+        )
+    if failed := [part.partition for part in leaderless if not part.is_moving]:
+        yield Problem(
+            Severity.CRITICAL,
+            f"no leader is known for {list_partitions(failed)}: calls are delayed or rejected",
+            "restart the node"
+            if status.is_single_node
+            else "a failover takes a few seconds. If this persists, check the logs of the nodes "
+            f"that this lists: perdure partitions describe {failed[0]}",
+            caused_by=_without_tables(status, failed) + unavailable_nodes(status),
+        )
+    led = (part for part in status.partitions if part.leader is not None)
+    if blocked := [part.partition for part in led if _is_blocked(status, part)]:
+        yield Problem(
+            Severity.CRITICAL,
+            f"{list_partitions(blocked)} can't commit: too few of the log's nodes are up",
+            regain_nodes(status),
+            caused_by=unavailable_nodes(status),
+        )
 
 
 def _of_tables(status: ClusterStatus, partition: int, comparison: TablesComparison) -> Problem:
@@ -77,68 +114,62 @@ def _of_tables(status: ClusterStatus, partition: int, comparison: TablesComparis
     )
 
 
-def _of_waiting(status: ClusterStatus, partition: int, waiting: Wait) -> Problem:
-    """Reports a takeover that waits for disks.
-
-    An unsafe close is refused while a disk may return, and where the log can be recovered as soon
-    as lost disks are marked. So its command is shown only when nothing else is left.
-    """
+def _of_waiting(status: ClusterStatus, partitions: list[int], waiting: Wait) -> Problem:
+    """Reports logs that no new leader can continue without some disks."""
     known = {node.node: node.value for node in status.nodes}
-    awaited = [
-        status.name_of(member.node)
-        for member in waiting.members
-        if not is_permanently_lost(known, member)
-    ]
-    names = awaited or [status.name_of(member.node) for member in waiting.members]
+    names = status.names_of(member.node for member in waiting.members)
+    awaited = status.names_of(m.node for m in waiting.members if not is_permanently_lost(known, m))
     what = (
-        f"partition {partition} can't be recovered without {list_names(names)}: "
-        f"{_WAITS[waiting.reason]}"
+        f"{list_partitions(partitions)} can't be recovered without "
+        f"{list_names(awaited or names)}: {_WAITS[waiting.reason]}"
     )
-    if awaited and (cut_off_domain(status) or last_zone(status)):
-        advice = (
-            "see the advice about the unreachable nodes. No acknowledged data is lost in the "
-            "meantime"
-        )
-    elif awaited:
+    if awaited:
         advice = (
             f"start {list_names(awaited)} with the original disks; some of them may be enough, "
-            "and no acknowledged data is lost in the meantime. If a disk is permanently lost, "
-            "stop its node, then run: "
-            f"{'; '.join(f'perdure nodes mark-lost {name}' for name in awaited)}"
+            "and no acknowledged data is lost in the meantime. If the disks are permanently lost, "
+            f"run: {recover_command(status)}"
         )
     elif waiting.reason == "repair_copies":
         advice = "wait a moment: the log will continue with the remaining copies"
     else:
+        command = recover_command(status)
+        if not unavailable_nodes(status):  # they have been replaced, so there are none to name
+            command = f"perdure log unsafe-close {partitions[0]}"
         advice = (
             "all these disks are permanently lost. To continue without the records that were "
-            f"stored only there, run: perdure log unsafe-close {partition}"
+            f"stored only there, run: {command}"
         )
-    return Problem(Severity.CRITICAL, what, advice)
+    return Problem(Severity.CRITICAL, what, advice, caused_by=names)
 
 
-def _of_unsafe(part: PartitionStatus) -> Iterator[Problem]:
+def _of_unsafe(status: ClusterStatus) -> Iterator[Problem]:
     """Reports segments that are closed without a quorum, until the log is trimmed after them."""
-    opened = open_segment(part.meta)
-    allowed = part.meta.allowed
-    if allowed is not None and opened is not None and allowed.segment == opened.index:
+    pending, closed = dict[str, list[int]](), list[Problem]()
+    advice = "take snapshots: perdure snapshots create. This is shown until the log is trimmed"
+    for part in status.partitions:
+        opened, allowed = open_segment(part.meta), part.meta.allowed
+        if allowed is not None and opened is not None and allowed.segment == opened.index:
+            pending.setdefault(allowed.by, []).append(part.partition)
+        for done in part.meta.unsafe:
+            if part.meta.chain and done.segment >= part.meta.chain[0].index:
+                what = (
+                    f"partition {part.partition}: {done.by} closed log segment {done.segment} "
+                    f"unsafely before record {done.tail_lsn}"
+                )
+                closed.append(Problem(Severity.WARNING, what, advice))
+    for by, partitions in pending.items():
         yield Problem(
             Severity.WARNING,
-            f"partition {part.partition}: log segment {allowed.segment} will be closed unsafely, "
-            f"as authorized by {allowed.by}",
+            f"{list_partitions(partitions)}: the open log segment will be closed unsafely, as "
+            f"authorized by {by}",
             "wait for the next leader to close it; if this takes too long, start more nodes",
         )
-    for done in part.meta.unsafe:
-        if part.meta.chain and done.segment >= part.meta.chain[0].index:
-            yield Problem(
-                Severity.WARNING,
-                f"partition {part.partition}: {done.by} closed log segment {done.segment} unsafely "
-                f"before record {done.tail_lsn}: later acknowledged records are lost",
-                "take snapshots: perdure snapshots create. If a node that was down reports a "
-                "broken partition, wipe its data directory. This is shown until the log is trimmed",
-            )
+    if closed:
+        what = "the log was closed without a quorum: the last acknowledged records may be lost"
+        yield Problem(Severity.WARNING, what, advice, consequences=tuple(closed))
 
 
-def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
+def _of_segments(status: ClusterStatus) -> Iterator[Problem]:
     long = [part.partition for part in status.partitions if _is_long(part)]
     if long:
         yield Problem(
@@ -152,21 +183,26 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
         yield Problem(
             Severity.WARNING,
             f"{list_partitions(short)}: some log records have fewer copies than configured",
-            "keep all nodes up until the next trim has removed these records. With snapshots "
-            "enabled, that happens worker.trim-delay after the next snapshot",
+            "keep all nodes up until these records have been copied or trimmed: perdure cluster "
+            "wait",
+            caused_by=unavailable_nodes(status),
         )
     narrow: dict[int, list[int]] = {}
     for part in status.partitions:
-        if _has_no_spare(status, part):
+        if _has_no_spare(status, part) and not _is_blocked(status, part):
             narrow.setdefault(part.meta.chain[-1].replication, []).append(part.partition)
     for copies, partitions in narrow.items():
         yield Problem(
             Severity.WARNING,
             f"{list_partitions(partitions)}: new records are stored on only {copies} nodes: if "
             "one of them fails, writes will stop",
-            "wait until the log uses more nodes before you stop or replace a node. A node that is "
-            f"down is replaced after {format_duration(REPLICA_REPAIR_MS)}",
+            "before you stop another node, wait until the log uses more nodes: perdure cluster "
+            "wait",
+            caused_by=unavailable_nodes(status) + _starting_nodes(status),
         )
+
+
+def _of_replicas(status: ClusterStatus) -> Iterator[Problem]:
     replica_count = status.cluster.partition_replicas
     few = [part.partition for part in status.partitions if _usable_replicas(part) < replica_count]
     if few:
@@ -179,18 +215,51 @@ def _of_copies(status: ClusterStatus) -> Iterator[Problem]:
             )
             if can_replace_tables(status)
             else regain_nodes(status),
+            caused_by=_without_tables(status, few) or unavailable_nodes(status),
         )
-    down = {node.node for node in status.nodes if not status.is_up(node)}  # reported already
+    behind: dict[str, list[int]] = {}
     for part in status.partitions:
         for replica in part.replicas:
-            is_following = not replica.is_coming and replica.node not in down
-            if (replica.lag_records or 0) >= REPLICA_LAG_RECORDS_MAX and is_following:
-                yield Problem(
-                    Severity.WARNING,
-                    f"{status.name_of(replica.node)} is {replica.lag_records} records behind in "
-                    f"partition {part.partition}",
-                    "wait for it to catch up; if the lag grows, the node or its disk is too slow",
-                )
+            is_following = replica.role == "follower" and not replica.is_coming
+            if is_following and (replica.lag_records or 0) >= REPLICA_LAG_RECORDS_MAX:
+                behind.setdefault(status.name_of(replica.node), []).append(part.partition)
+    for name, partitions in sorted(behind.items()):
+        yield Problem(
+            Severity.WARNING,
+            f"{name} is {REPLICA_LAG_RECORDS_MAX:,} or more records behind in "
+            f"{list_partitions(partitions)}",
+            "wait for it to catch up; if the lag grows, the node or its disk is too slow. See "
+            "`perdure partitions replicas`",
+            caused_by=(name,),
+        )
+
+
+def _be(partitions: list[int]) -> str:
+    return "is" if len(partitions) == 1 else "are"
+
+
+def _without_tables(status: ClusterStatus, partitions: list[int]) -> tuple[str, ...]:
+    """Returns the names of the replicas of these partitions that have no usable tables."""
+    return status.names_of(
+        replica.node
+        for part in status.partitions
+        if part.partition in partitions
+        for replica in part.replicas
+        if not replica.has_tables and not replica.is_coming
+    )
+
+
+def _starting_nodes(status: ClusterStatus) -> tuple[str, ...]:
+    return status.names_of(node.node for node in status.nodes if node.state is NodeState.SUSPECT)
+
+
+def _is_blocked(status: ClusterStatus, part: PartitionStatus) -> bool:
+    """True if too few nodes of the open segment are up to commit a record."""
+    opened = open_segment(part.meta)
+    if opened is None or status.is_single_node:
+        return False
+    up = {node.node for node in status.nodes if status.is_up(node)}
+    return not opened.rule.is_write_quorum(up.intersection(opened.rule.nodes))
 
 
 def _is_under_replicated(status: ClusterStatus, part: PartitionStatus) -> bool:
@@ -215,7 +284,4 @@ def _is_long(part: PartitionStatus) -> bool:
 
 
 def _usable_replicas(part: PartitionStatus) -> int:
-    return sum(
-        replica.role in ("leader", "candidate", "follower") and not replica.is_coming
-        for replica in part.replicas
-    )
+    return sum(replica.has_tables and not replica.is_coming for replica in part.replicas)

@@ -24,13 +24,21 @@ class Severity(IntEnum):
 class Problem(msgspec.Struct, frozen=True):
     """A problem with its next step: ``advice`` says what an operator should do.
 
-    ``is_of_node``: only the node that reports it can know of it.
+    Attributes:
+        is_of_node: Only the node that reports the problem can know of it.
+        nodes: The names of the nodes that the problem takes out of service, wholly or in part.
+        caused_by: The names of the nodes whose absence leads to the problem. It is listed below
+            the problem that has one of them in ``nodes``, or on its own if there is none.
+        consequences: The problems that are listed below this one.
     """
 
     severity: Severity
     what: str
     advice: str
     is_of_node: bool = False
+    nodes: tuple[str, ...] = ()
+    caused_by: tuple[str, ...] = ()
+    consequences: tuple["Problem", ...] = ()
 
 
 def list_partitions(numbers: list[int]) -> str:

@@ -1,7 +1,7 @@
 """Finds the problems of a cluster, as ``perdure cluster status`` lists them. Pure.
 
-Each problem has a severity, a description and the next step for an operator. Metrics count the same
-list.
+Each problem has a severity, a description and the next step for an operator. Consequences are
+listed below their cause (``problem_groups``). Metrics count the causes.
 """
 
 from collections.abc import Iterator
@@ -13,48 +13,67 @@ from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
 from perdure.admin.maintenance.component_problems import part_problems
 from perdure.admin.maintenance.connection_problems import certificate_problems, connection_problems
 from perdure.admin.maintenance.handler_problems import handler_problems
-from perdure.admin.maintenance.node_shortage import regain_nodes
-from perdure.admin.maintenance.partition_problems import partition_problems
+from perdure.admin.maintenance.node_problems import CLOCK_ADVICE, format_seconds, node_problems
+from perdure.admin.maintenance.node_shortage import (
+    AUTO_VOTERS,
+    recover_command,
+    regain_nodes,
+    unavailable_nodes,
+)
+from perdure.admin.maintenance.partition_problems import partition_problems, replica_problems
 from perdure.admin.maintenance.pending_features import held_back_problems
+from perdure.admin.maintenance.problem_groups import group_problems
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
-from perdure.admin.maintenance.zone_problems import (
-    nodes_without_own_advice,
-    outage_problems,
-    zone_problems,
-)
-from perdure.cluster.protocol import membership
-from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.admin.maintenance.zone_problems import outage_problems, zone_problems
 from perdure.cluster.protocol.leader_zones import leader_zones
-from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import MemberState, NodeRole, StorageState, WorkerState
-from perdure.cluster.protocol.voter_placement import choose_voters
-from perdure.core.durations import format_duration
+from perdure.cluster.protocol.membership import MemberState
+from perdure.cluster.protocol.voter_placement import can_vote
 
-_SLOW_LOOP_MS = 1000
-_CLOCK_ADVICE = (
-    "synchronize the clocks, for example with chrony or systemd-timesyncd. No restart is needed"
-)
 _VOTERS_MIN = 3  # the fewest that can lose one and still have a majority
-
 _DAY_MS = 86_400_000
+_LOG_FINDINGS = {
+    "diverging": (
+        Severity.CRITICAL,
+        "some log records differ between replicas",
+        "a disk is damaged, or perdure has a bug: keep all data directories, and report the output "
+        "of `perdure log verify`",
+    ),
+    "missing": (
+        Severity.CRITICAL,
+        "some log records are missing on all replicas that responded",
+        "start all nodes, then verify again: perdure log verify",
+    ),
+    "under_replicated": (
+        Severity.WARNING,
+        "some log records are on too few replicas",
+        "keep all nodes up until these records have been copied or trimmed, then verify again: "
+        "perdure log verify",
+    ),
+}
 
 
 def problems(status: ClusterStatus) -> list[Problem]:
-    """Returns all problems that this node knows of, the most severe first."""
-    own = [*certificate_problems(status), *_of_snapshots(status)]
-    own += handler_problems(status.findings.handlers, status.name_of(status.seen_by))
-    own += part_problems(status.findings.failing)
-    detected = [*_of_this_node(status), *outage_problems(status), *connection_problems(status)]
-    detected += [replace(each, is_of_node=True) for each in own]
-    covered = nodes_without_own_advice(status)
-    for node in status.nodes:  # a dead node comes before the problems that it causes
-        if node.node not in covered:
-            detected += _of_node(status, node)
+    """Returns the causes that this node knows of, with their consequences, most severe first."""
+    return group_problems(detect_problems(status))
+
+
+def detect_problems(status: ClusterStatus) -> list[Problem]:
+    """Returns all problems that this node knows of, before they are grouped by cause."""
+    # These follow from the registers and from gossip, so all nodes find the same.
+    detected = [*outage_problems(status), *node_problems(status), *_of_view(status)]
+    detected += partition_problems(status)
     if not status.is_single_node:
-        detected += [*_of_quorums(status), *zone_problems(status), *_of_idle_nodes(status)]
-    detected += [*partition_problems(status), *_of_metadata(status), *_of_comparisons(status)]
+        detected += [*_of_voters(status), *_of_log_servers(status)]
+        detected += [*zone_problems(status), *_of_idle_nodes(status)]
     detected += held_back_problems(status.held_back, _of_this_release(status))
-    return sorted(detected, key=lambda problem: problem.severity)
+    # Other nodes have to ask for these.
+    name = status.name_of(status.seen_by)
+    own = [*_of_this_node(status, name), *_of_access(status, name), *connection_problems(status)]
+    own += [*replica_problems(status), *_of_metadata(status), *_of_comparisons(status)]
+    own += [*_of_access_files(status), *certificate_problems(status), *_of_snapshots(status)]
+    own += handler_problems(status.findings.handlers, name)
+    own += part_problems(status.findings.failing)
+    return detected + [replace(each, is_of_node=True) for each in own]
 
 
 def _of_this_release(status: ClusterStatus) -> frozenset[str]:
@@ -63,29 +82,31 @@ def _of_this_release(status: ClusterStatus) -> frozenset[str]:
     return frozenset(value.name for value in alike if value.software == perdure.__version__)
 
 
-def removal_blockers(status: ClusterStatus, node: NodeStatus) -> list[str]:
-    """Returns the reasons why the node can't be removed yet."""
-    nodes = {known.node: known.value for known in status.nodes}
-    metas = {part.partition: part.meta for part in status.partitions}
-    return membership.removal_blockers(nodes, node.node, metas)
-
-
-def _of_this_node(status: ClusterStatus) -> Iterator[Problem]:
-    name = status.name_of(status.seen_by)
+def _of_view(status: ClusterStatus) -> Iterator[Problem]:
     if status.is_isolated:
         yield Problem(
             Severity.CRITICAL,
-            f"{name}, which reports this, is isolated: it can't reach the other nodes, or they "
-            "can't reach it",
+            f"{status.name_of(status.seen_by)}, which reports this, is isolated: it can't reach "
+            "the other nodes, or they can't reach it",
             "start the nodes that are down; if they are running, check the network between them",
+            caused_by=status.names_of(n.node for n in status.nodes if not status.is_up(n)),
         )
     if status.clocks_apart_ms:
         yield Problem(
             Severity.CRITICAL,
-            f"the nodes' clocks differ by {_seconds(status.clocks_apart_ms)}, and no majority "
-            "agrees: delays and retention periods may end too early or too late",
-            _CLOCK_ADVICE,
+            f"the nodes' clocks differ by {format_seconds(status.clocks_apart_ms)}, and no "
+            "majority agrees: delays and retention periods may end too early or too late",
+            CLOCK_ADVICE,
         )
+    for key, left_ms in status.findings.expiring_keys.items():
+        yield Problem(
+            Severity.WARNING,
+            f"the API key {key} expires in {left_ms // _DAY_MS} days",
+            f"rotate it with `perdure auth roll {key}`, and give the new key to its clients",
+        )
+
+
+def _of_this_node(status: ClusterStatus, name: str) -> Iterator[Problem]:
     if status.conflicts:
         yield Problem(
             Severity.CRITICAL,
@@ -93,7 +114,6 @@ def _of_this_node(status: ClusterStatus) -> Iterator[Problem]:
             "a data directory was copied: stop the copy, and start it with its own name and an "
             "empty data directory",
         )
-    yield from _of_access(status, name)
     if status.pin_conflicts:
         yield Problem(
             Severity.CRITICAL,
@@ -106,12 +126,6 @@ def _of_this_node(status: ClusterStatus) -> Iterator[Problem]:
 
 def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:
     """Yields the problems that a node knows of. ``name`` is the node's name."""
-    for key, left_ms in status.findings.expiring_keys.items():
-        yield Problem(
-            Severity.WARNING,
-            f"the API key {key} expires in {left_ms // _DAY_MS} days",
-            f"rotate it with `perdure auth roll {key}`, and give the new key to its clients",
-        )
     for address, times in status.findings.refused.items():
         yield Problem(
             Severity.NOTE,
@@ -122,68 +136,65 @@ def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:
     if names := status.findings.recorded_credentials:
         yield Problem(
             Severity.NOTE,
-            f"{name} has recorded request headers that may contain credentials: "
+            f"request headers that may contain credentials were recorded on {name}: "
             f"{list_names(names)}",
             "if no handler needs them, add them to ingress.headers-not-recorded",
-        )
-    if others := _with_other_access_files(status, name):
-        yield Problem(
-            Severity.WARNING,
-            f"the access file of {name} differs from the one on {list_names(others)}: a caller's "
-            "permissions depend on which node it reaches",
-            "copy the auth.access-file to all nodes. They reload it within ten seconds",
         )
     for port in status.findings.exposed_ports:
         yield Problem(
             Severity.NOTE,
             f"the {port} port of {name} accepts remote requests without an API key",
-            "see `perdure auth status`, then require authentication with `perdure auth close "
-            f'{port}`. If the port is meant to be open, set {port}.access = "open"',
+            f"require authentication with `perdure auth close {port}`. If the port is meant to be "
+            f'open, set {port}.access = "open"',
         )
 
 
-def _with_other_access_files(status: ClusterStatus, name: str) -> list[str]:
-    """Returns the other nodes whose access file differs from this node's, or is missing."""
-    files = status.findings.access_files
-    if name not in files:
-        return []
-    return [
-        node.value.name
-        for node in status.nodes
-        if status.is_up(node) and files.get(node.value.name) != files[name]
-    ]
+def _of_access_files(status: ClusterStatus) -> Iterator[Problem]:
+    """Reports nodes whose access files differ, or of which only some have one."""
+    files, by_digest = status.findings.access_files, dict[bytes | None, list[str]]()
+    for name in status.names_of(node.node for node in status.nodes if status.is_up(node)):
+        by_digest.setdefault(files.get(name), []).append(name)
+    if status.name_of(status.seen_by) in files and len(by_digest) > 1:
+        first, *others = by_digest.values()
+        yield Problem(
+            Severity.WARNING,
+            f"the access file on {list_names(first)} differs from the one on "
+            f"{list_names(sorted(name for names in others for name in names))}: a caller's "
+            "permissions depend on which node it reaches",
+            "copy the auth.access-file to all nodes. They reload it within ten seconds",
+        )
 
 
-def _of_quorums(status: ClusterStatus) -> Iterator[Problem]:
-    voters = _voters(status)
-    reached = sum(status.is_up(node) for node in voters)
-    needed = len(voters) // 2 + 1
-    down = [node for node in voters if not status.is_up(node)]
+def _of_voters(status: ClusterStatus) -> Iterator[Problem]:
+    voters, missing = _voters(status), _missing_voters(status)
+    reached, needed = len(voters) - len(missing), len(voters) // 2 + 1
+    fit = [node for node in status.nodes if status.is_up(node) and can_vote(node.value)]
     if voters and reached < needed:
         yield Problem(
             Severity.CRITICAL,
             f"{reached} of {len(voters)} metadata voters are up, but {needed} are needed: "
             "existing leaders keep working, but failover is not possible",
-            _regain_metadata(status),
+            f"start the voters, or if their disks are lost: {recover_command(status)}",
+            caused_by=missing,
         )
     elif len(voters) > 1 and reached == needed:
         yield Problem(
             Severity.WARNING,
             f"{reached} of {len(voters)} metadata voters are up: if one more fails, failover is "
             "not possible",
-            "use three metadata voters instead of two"
-            if not down
-            else f"move the metadata to other nodes: {_move_metadata(status)}"
-            if any(node.value.is_disk_lost for node in down)
-            else f"start {list_names(node.value.name for node in down)}",
+            f"start {list_names(missing)}" if missing else f"add a third machine; {AUTO_VOTERS}",
+            caused_by=missing,
         )
-    elif len(voters) == 1 and len(_fit_to_vote(status)) >= _VOTERS_MIN:
+    elif len(voters) == 1 and len(fit) >= _VOTERS_MIN:
         yield Problem(
             Severity.WARNING,
             f"{voters[0].value.name} is the only metadata voter: without it, failover is not "
             "possible",
-            f"add more voters: {_move_metadata(status, _VOTERS_MIN)}",
+            AUTO_VOTERS,
         )
+
+
+def _of_log_servers(status: ClusterStatus) -> Iterator[Problem]:
     storing = [node for node in status.nodes if node.value.may_store and status.is_up(node)]
     copies = status.cluster.replication
     if len(storing) < copies:
@@ -192,6 +203,7 @@ def _of_quorums(status: ClusterStatus) -> Iterator[Problem]:
             f"too few nodes can store log records ({len(storing)}, but each record needs "
             f"{copies}): no log segment can be opened, so failover is not possible",
             regain_nodes(status),
+            caused_by=unavailable_nodes(status),
         )
     elif len(storing) == copies and copies > 1:
         yield Problem(
@@ -199,6 +211,7 @@ def _of_quorums(status: ClusterStatus) -> Iterator[Problem]:
             f"only {len(storing)} nodes can store log records, and each record needs all of them: "
             "if one more fails, failover is not possible",
             regain_nodes(status),
+            caused_by=unavailable_nodes(status),
         )
 
 
@@ -220,24 +233,16 @@ def _of_idle_nodes(status: ClusterStatus) -> Iterator[Problem]:
         )
 
 
-def _regain_metadata(status: ClusterStatus) -> str:
-    """Returns the next step while too few nodes that hold the metadata are up."""
-    voters = _voters(status)
-    left = [node for node in voters if not node.value.is_disk_lost]
-    if len(left) <= len(voters) // 2:
-        return "restore the metadata from its newest backup: see `perdure metadata restore --help`"
-    return f"start {list_names(node.value.name for node in left if not status.is_up(node))}"
-
-
 def _of_metadata(status: ClusterStatus) -> Iterator[Problem]:
-    metadata = status.findings.metadata
+    metadata, name = status.findings.metadata, status.name_of(status.seen_by)
     alarm = next((member.alarm for member in metadata.members if member.alarm is not None), None)
     if metadata.failure is not None:
         yield Problem(
             Severity.CRITICAL,
-            f"the metadata can't be read: {metadata.failure}",
+            f"the metadata can't be read on {name}: {metadata.failure}",
             "existing leaders keep working, but failover is not possible: start the members that "
             "`perdure metadata status` shows as down",
+            caused_by=_missing_voters(status),
         )
     elif alarm is not None:
         yield Problem(
@@ -248,16 +253,16 @@ def _of_metadata(status: ClusterStatus) -> Iterator[Problem]:
             if alarm == "NOSPACE"
             else "see etcd's log and `etcdctl alarm list`",
         )
-    elif not any(node.state.is_gone for node in status.nodes):
+    elif not _missing_voters(status):
         for member in metadata.members:
             if member.failure is not None:
                 yield Problem(
                     Severity.WARNING,
                     f"{member.name}, one of {len(metadata.members)} metadata members, is not "
-                    f"responding: {member.failure}",
-                    "start it; if its disk is lost, move the metadata to other nodes with "
-                    "`perdure cluster voters`. Without a majority of the members, failover is not "
-                    "possible",
+                    f"responding to {name}: {member.failure}",
+                    "start it: without a majority of the members, failover is not possible. See "
+                    "`perdure metadata status`",
+                    caused_by=(member.name,),
                 )
 
 
@@ -266,188 +271,28 @@ def _of_snapshots(status: ClusterStatus) -> Iterator[Problem]:
         name = status.name_of(status.seen_by)
         yield Problem(
             Severity.WARNING,
-            f"{name} has a problem with snapshots: {status.findings.snapshot_failure}",
+            f"there is a problem with snapshots on {name}: {status.findings.snapshot_failure}",
             "check the destination with `perdure doctor`. The node retries automatically; until "
             "it succeeds, the logs are not trimmed and keep growing",
         )
 
 
 def _of_comparisons(status: ClusterStatus) -> Iterator[Problem]:
+    """Each leader verifies its own logs. Equal descriptions let their findings be merged."""
     for check in status.findings.verified:
-        log = f"the log of partition {check.partition}"
-        verify = f"perdure log verify {check.partition}"
-        if check.count("diverging"):
-            yield Problem(
-                Severity.CRITICAL,
-                f"{log} has {check.count('diverging')} records that differ between replicas",
-                "a disk is damaged, or perdure has a bug: keep all data directories, and report "
-                f"the output of `{verify}`",
-            )
-        if check.count("missing"):
-            yield Problem(
-                Severity.CRITICAL,
-                f"{log} is missing {check.count('missing')} records on all replicas that responded",
-                f"start all nodes, then verify again: {verify}",
-            )
-        elif check.count("under_replicated"):
-            yield Problem(
-                Severity.WARNING,
-                f"{log} has {check.count('under_replicated')} records on too few replicas",
-                "keep all nodes up until the next trim has removed these records, then verify "
-                f"again: {verify}",
-            )
+        for kind, (severity, what, advice) in _LOG_FINDINGS.items():
+            is_covered = kind == "under_replicated" and check.count("missing")
+            if check.count(kind) and not is_covered:
+                where = f"{check.count(kind)} records of partition {check.partition}"
+                detail = Problem(severity, where, advice)
+                yield Problem(severity, what, advice, consequences=(detail,))
 
 
 def _voters(status: ClusterStatus) -> list[NodeStatus]:
     return [node for node in status.nodes if node.value.metadata is MemberState.VOTER]
 
 
-def _fit_to_vote(status: ClusterStatus) -> list[NodeId]:
-    """Returns the nodes that may hold the metadata."""
-    return [
-        node.node
-        for node in status.nodes
-        if status.is_up(node)
-        and NodeRole.METADATA in node.value.roles
-        and not node.value.is_disk_lost
-        and node.value.worker is WorkerState.ACTIVE
-    ]
-
-
-def _move_metadata(status: ClusterStatus, voter_count: int | None = None) -> str:
-    """Returns the command that moves the metadata to nodes that are up.
-
-    Without ``voter_count`` they are as many as now, or else fewer for the time being.
-    """
-    fit = _fit_to_vote(status)
-    voter_count = len(_voters(status)) if voter_count is None else voter_count
-    count = max((size for size in (1, 3, 5) if size <= min(len(fit), voter_count)), default=0)
-    chosen = choose_voters({node.node: node.value for node in status.nodes}, fit, count)
-    names = " ".join(sorted(map(status.name_of, chosen))) or "NODE"
-    return f"perdure cluster voters {'--auto ' * (count > 1)}{names}"
-
-
-def _of_node(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
-    name, value = node.value.name, node.value
-    if node.state is NodeState.DEAD:
-        yield _of_dead(status, node)
-        return
-    is_reported = node.node == status.seen_by and status.is_isolated
-    if node.state in (NodeState.SUSPECT, NodeState.FAILING_OVER) and not is_reported:
-        yield Problem(
-            Severity.WARNING,
-            f"{name} is {node.state.value.replace('_', ' ')}",
-            "it has just started, or was briefly frozen or disconnected: check again in a few "
-            "seconds",
-        )
-    if node.is_disk_unfit:
-        yield Problem(
-            Severity.WARNING if len(status.nodes) > 1 else Severity.CRITICAL,
-            f"the disk of {name} is full or not responding",
-            "purge completed invocations, free some space, or check the disk: the node resumes "
-            "automatically. `perdure disk status` shows what is using the space",
-        )
-    if node.is_clock_wrong and node.clock_error_ms is not None:
-        side = "ahead of" if node.clock_error_ms > 0 else "behind"
-        yield Problem(
-            Severity.WARNING,
-            f"the clock of {name} is {_seconds(abs(node.clock_error_ms))} {side} the other nodes: "
-            "it leads only partitions that no other node can lead",
-            _CLOCK_ADVICE,
-        )
-    if node.loop_lag_ms > _SLOW_LOOP_MS:
-        yield Problem(
-            Severity.WARNING,
-            f"{name} is overloaded: its event loop was blocked for {node.loop_lag_ms} ms",
-            "give the node more CPU, or reduce its load",
-        )
-    yield from _of_states(status, node)
-    if NodeRole.LOG_SERVER in value.roles and value.storage is StorageState.PROVISIONING:
-        yield Problem(
-            Severity.NOTE,
-            f"{name} doesn't store log records yet",
-            "wait a moment; if this persists, check its log and restart it",
-        )
-
-
-def _of_dead(status: ClusterStatus, node: NodeStatus) -> Problem:
-    name, value = node.value.name, node.value
-    if value.worker is WorkerState.DISABLED and not removal_blockers(status, node):
-        what = f"{name} is drained and stopped"
-        return Problem(Severity.NOTE, what, f"remove it: perdure nodes remove {name}")
-    what = f"{name} is dead: no node has heard from it for several seconds"
-    if value.is_disk_lost and value.worker is not WorkerState.ACTIVE:
-        what = f"{name} is dead, its disk was marked as lost, and it is being drained"
-        advice = (
-            f"{_move_metadata_first(status, node)}wait: `perdure nodes describe {name}` lists what "
-            "is left"
-        )
-    elif value.is_disk_lost:
-        what = f"{name} is dead, and its disk was marked as lost"
-        advice = (
-            f"{_move_metadata_first(status, node)}start it with an empty data directory; or drain "
-            f"and remove it: perdure nodes drain {name}"
-        )
-    else:
-        advice = (
-            f"start it again; if its disk is permanently lost, run: perdure nodes mark-lost {name}"
-        )
-    return Problem(Severity.WARNING, what, advice)
-
-
-def _move_metadata_first(status: ClusterStatus, node: NodeStatus) -> str:
-    """Returns the step before a start with an empty disk, if the node holds metadata.
-
-    With the disk it has lost its votes, so it must not vote again.
-    """
-    if node.value.metadata is not MemberState.VOTER:
-        return ""
+def _missing_voters(status: ClusterStatus) -> tuple[str, ...]:
+    """Returns the names of the voters that are down, or have lost their votes with their disk."""
     voters = _voters(status)
-    if sum(map(status.is_up, voters)) <= len(voters) // 2:
-        return f"{_regain_metadata(status)}; then move the metadata to other nodes; then "
-    return f"move the metadata to other nodes: {_move_metadata(status)}; then "
-
-
-def _of_states(status: ClusterStatus, node: NodeStatus) -> Iterator[Problem]:
-    name, value = node.value.name, node.value
-    if value.storage is StorageState.DATA_LOSS:
-        yield Problem(
-            Severity.WARNING,
-            f"{name} has lost its log: its copies of records no longer count",
-            f"{_move_metadata_first(status, node)}stop it, wipe its data directory, and start it "
-            "again"
-            if value.is_disk_lost
-            else f"repair or replace its disk, then run: perdure nodes resume {name}, and restart "
-            "the node",
-        )
-    if value.worker is WorkerState.ACTIVE and value.storage is StorageState.DISABLED:
-        yield Problem(
-            Severity.WARNING,
-            f"{name} accepts partitions, but its storage is disabled: it stores no log records",
-            f"enable it: perdure nodes undrain {name}",
-        )
-    if value.worker is WorkerState.ACTIVE or status.is_single_node:
-        return
-    if not removal_blockers(status, node):
-        yield Problem(
-            Severity.NOTE, f"{name} is drained", f"stop it, then run: perdure nodes remove {name}"
-        )
-    elif value.metadata is MemberState.VOTER:
-        yield Problem(
-            Severity.NOTE,
-            f"{name} is being drained, but is still a metadata voter",
-            f"move the metadata to other nodes: {_move_metadata(status)}. Everything else moves "
-            f"automatically. To cancel: perdure nodes undrain {name}",
-        )
-    else:
-        yield Problem(
-            Severity.NOTE,
-            f"{name} is being drained",
-            f"wait: `perdure nodes describe {name}` lists what is left. To cancel: perdure nodes "
-            f"undrain {name}",
-        )
-
-
-def _seconds(milliseconds: int) -> str:
-    """Returns a duration in whole seconds, such as ``2d 3s``."""
-    return format_duration(round(milliseconds, -3))
+    return status.names_of(n.node for n in voters if not status.is_up(n) or n.value.is_disk_lost)

@@ -9,6 +9,7 @@ from perdure.admin.maintenance.failure_domains import (
     Risks,
     count_domains,
     cut_off_domain,
+    down_domains,
     find_domains,
     find_zones,
     last_zone,
@@ -16,7 +17,13 @@ from perdure.admin.maintenance.failure_domains import (
     risks_of,
     up_nodes,
 )
-from perdure.admin.maintenance.node_shortage import regain_nodes
+from perdure.admin.maintenance.node_shortage import (
+    AUTO_VOTERS,
+    needs_recovery,
+    recover_command,
+    regain_nodes,
+    unavailable_nodes,
+)
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names, list_partitions
 from perdure.cluster.protocol.leader_zones import leader_zones
 from perdure.cluster.protocol.log_types import NodeId
@@ -57,32 +64,21 @@ def outage_problems(status: ClusterStatus) -> Iterator[Problem]:
         yield _of_cut_off(status, own)
         return
     left = last_zone(status)
-    for domain in _down_domains(status):
-        what = (
-            f"{domain} is down or unreachable, with all its nodes: {_names(status, domain.nodes)}"
-        )
-        advice = "start its nodes, or check the network to it"
+    for domain in down_domains(status):
+        names = status.names_of(domain.nodes)
+        what = f"{domain} is down or unreachable, with all its nodes: {list_names(names)}"
+        severity, advice = Severity.WARNING, "start its nodes, or check the network to it"
         if left is not None and domain.level == "zone":
             what += ". Writes are blocked, because each record must be stored in both zones"
-            yield Problem(Severity.CRITICAL, what, f"{advice}. {_continue_in(status, left)}")
-        elif left is None or domain.nodes <= left.nodes:
-            if domain.level == "host":
-                advice += (
-                    f". If its disk is permanently lost: perdure nodes mark-lost {domain.name}"
-                )
-            yield Problem(Severity.WARNING, what, advice)
-
-
-def nodes_without_own_advice(status: ClusterStatus) -> frozenset[NodeId]:
-    """Returns the nodes that are down and for which the advice of ``outage_problems`` applies."""
-    down = frozenset(node.node for node in nodes_in_use(status)) - up_nodes(status)
-    if cut_off_domain(status) is not None:
-        return down
-    if (left := last_zone(status)) is not None:
-        down -= left.nodes
-    else:
-        down = frozenset()
-    return down.union(*(each.nodes for each in _down_domains(status) if each.level == "host"))
+            severity, advice = Severity.CRITICAL, f"{advice}. {_continue_in(status, left)}"
+        elif needs_recovery(status):
+            advice += f". If its disks are permanently lost, run: {recover_command(status)}"
+        elif domain.level == "host":
+            advice += (
+                ". If its disk is lost, start it with an empty data directory and run: perdure "
+                f"nodes replace {domain.name}"
+            )
+        yield Problem(severity, what, advice, nodes=names, caused_by=names)
 
 
 def zone_problems(status: ClusterStatus) -> Iterator[Problem]:
@@ -99,7 +95,9 @@ def zone_problems(status: ClusterStatus) -> Iterator[Problem]:
         if risks and domain not in unavoidable:
             impacts = (_IMPACTS[each].format(list_partitions(risks[each])) for each in risks)
             what = f"losing {domain} {'; it '.join(impacts)}"
-            yield Problem(Severity.WARNING, what, _reduce_risks(status, domain, risks))
+            advice = _reduce_risks(status, domain, risks)
+            caused_by = unavailable_nodes(status)  # copies move to other zones while nodes are away
+            yield Problem(Severity.WARNING, what, advice, caused_by=caused_by)
     up = up_nodes(status)
     if unavoidable and last_zone(status) is None:
         yield Problem(
@@ -117,12 +115,8 @@ def zone_problems(status: ClusterStatus) -> Iterator[Problem]:
                 f"while nodes are down, losing {_either(exposed)} as well would stop partitions or "
                 "prevent failover",
                 f"start {_names(status, everyone - up)}",
+                caused_by=status.names_of(everyone - up),
             )
-
-
-def _down_domains(status: ClusterStatus) -> list[Domain]:
-    up = up_nodes(status)
-    return [domain for domain in find_domains(status) if not domain.nodes & up]
 
 
 def _of_cut_off(status: ClusterStatus, own: Domain) -> Problem:
@@ -138,6 +132,7 @@ def _of_cut_off(status: ClusterStatus, own: Domain) -> Problem:
         f"run `perdure cluster status` on a node outside {own}. If that works, repair the network "
         "and change nothing here. Otherwise start the nodes that are down"
         + (f". {_continue_in(status, left)}" if left is not None else ""),
+        nodes=status.names_of(node.node for node in status.nodes if not status.is_up(node)),
     )
 
 
@@ -170,6 +165,7 @@ def _of_zone_quorum(status: ClusterStatus, risks: dict[Domain, Risks]) -> Iterat
             "fewer than two zones have a running node that stores the log. Writes are blocked, "
             "because each record must be stored in two zones",
             regain_nodes(status),
+            caused_by=unavailable_nodes(status),
         )
     elif not zones and status.cluster.continued_in:
         yield Problem(
@@ -245,17 +241,12 @@ def _reduce_risks(status: ClusterStatus, domain: Domain, risks: Risks) -> str:
     """Returns the next steps for a zone or host that is a single point of failure."""
     nodes = nodes_in_use(status)
     count = count_domains(nodes, domain.level)
-    down = [each for each in _down_domains(status) if each.level == domain.level]
+    down = [each for each in down_domains(status) if each.level == domain.level]
     if down and count - len(down) <= 2 < count:
         return f"start the nodes of {list_names(map(str, down))}: copies then move back to them"
     steps = list(_spread_copies(status, domain, risks))
-    if Impact.METADATA_STOPS in risks and (better := _better_voters(status)):
-        steps.append(
-            "the cluster moves the metadata within minutes, unless an operator chose the voters. "
-            f"To move it now: perdure cluster voters --auto {better}"
-        )
-    elif Impact.METADATA_STOPS in risks and count > 2:
-        steps.append(f"choose voters in three {domain.level}s with `perdure cluster voters`")
+    if Impact.METADATA_STOPS in risks and (count > 2 or _has_better_voters(status)):
+        steps.append(AUTO_VOTERS)
     if count_domains((node for node in nodes if node.value.may_work), domain.level) <= 2:
         steps.append(f"add nodes {'in' if domain.level == 'zone' else 'on'} a third {domain.level}")
     return "; ".join(steps)
@@ -285,16 +276,11 @@ def _spread_copies(status: ClusterStatus, domain: Domain, risks: Risks) -> Itera
         )
 
 
-def _better_voters(status: ClusterStatus) -> str:
-    """Returns the names of running nodes that would spread the metadata better, or nothing."""
-    nodes, up = {node.node: node.value for node in status.nodes}, up_nodes(status)
-    spare = [node for node in up if can_vote(nodes[node])]
-    voters = _voters(status)
-    while (better := spread_voters(nodes, voters, spare)) is not None:
-        voters = better
-    if voters == _voters(status) or not voters <= up:
-        return ""
-    return " ".join(sorted(nodes[node].name for node in voters))
+def _has_better_voters(status: ClusterStatus) -> bool:
+    """True if running nodes could spread the metadata better."""
+    nodes = {node.node: node.value for node in status.nodes}
+    spare = [node for node in up_nodes(status) if can_vote(nodes[node])]
+    return spread_voters(nodes, _voters(status), spare) is not None
 
 
 def _voters(status: ClusterStatus) -> frozenset[NodeId]:

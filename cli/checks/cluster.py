@@ -30,7 +30,7 @@ def check_cluster(document: Document) -> Iterator[Finding]:
         yield Finding(
             _LEVELS.get(str(row.get("severity")), Level.WARNING),
             "cluster",
-            str(row.get("what")),
+            "; ".join(str(each.get("what")) for each in (row, *_rows(row, "consequences"))),
             where,
             str(row.get("advice")),
         )

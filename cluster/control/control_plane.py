@@ -18,6 +18,7 @@ import msgspec
 from perdure.cluster.control.controller import Controller, view
 from perdure.cluster.control.gossip import Gossiper
 from perdure.cluster.control.membership import Identify, Joined, Membership
+from perdure.cluster.control.outage_times import OutageTimes
 from perdure.cluster.control.partition_leadership import PartitionLeaderships, Replica
 from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.control.voter_moves import VoterMover
@@ -91,6 +92,7 @@ class ControlPlane:
         self.membership = Membership(ports.store, me, ports.entropy)
         self.detector = FailureDetector(me.writer, [me.node])
         self.gossiper = Gossiper(self.detector, ports.transport, ports.clock, ports.entropy)
+        self.outages = OutageTimes(ports.clock)
         self.leaderships = PartitionLeaderships(
             self.detector,
             self.membership.nodes,
@@ -198,17 +200,19 @@ class ControlPlane:
             raise MembershipRefused(
                 f"partition {partition} has no known leader now: wait until one is elected"
             )
+        nodes = self.membership.nodes
+        name = nodes[to].name
         if to not in meta.replicas.current:
-            replicas = ", ".join(map(str, meta.replicas.current)) or "none yet"
+            replicas = ", ".join(nodes[node].name for node in meta.replicas.current) or "none yet"
             raise MembershipRefused(
-                f"node {to} is not a replica of partition {partition}: the replicas are {replicas}"
+                f"{name} is not a replica of partition {partition}: the replicas are {replicas}"
             )
         if self.detector.state(to) is not NodeState.ALIVE:
             raise MembershipRefused(
-                f"node {to} is {self.detector.state(to).value}: choose a replica that is alive"
+                f"{name} is {self.detector.state(to).value}: choose a replica that is alive"
             )
         if self.detector.clocks.is_wrong(to):
-            raise MembershipRefused(f"the clock of node {to} is wrong: fix it first")
+            raise MembershipRefused(f"the clock of {name} is wrong: fix it first")
         self.transport.send(opened.writer.node, HandOver(partition, to, opened.epoch))
 
     async def start(self) -> None:
@@ -370,6 +374,8 @@ class ControlPlane:
         ports = self._ports
         ports.set_time_base(self.detector.clocks.time_base_ms)
         self._log_clocks()
+        if (cluster_view := view(self.membership, self.detector)) is not None:
+            self.outages.observe(cluster_view)
         self.leaderships.tick(
             Report(
                 loop_lag_ms=self.gossiper.loop_lag_ms,

@@ -236,6 +236,16 @@ class FailureDetector:
             return True
         return self.state(writer.node).is_gone
 
+    def has_fresh_heartbeat(self, node: NodeId) -> bool:
+        """True if the node's count has grown since the last tick."""
+        peer = self._find(node)
+        return peer.has_heartbeat and peer.silent_ticks == 0
+
+    def has_left(self, writer: Writer) -> bool:
+        """True if this run of a process has announced that it ended cleanly."""
+        peer = self._find(writer.node)
+        return peer.writer == writer and peer.intention is AnnouncedState.GONE
+
     def alive(self) -> list[NodeId]:
         """Returns the nodes that may get work, by id. This node is included if it is well."""
         nodes = [node for node, peer in self._peers.items() if peer.state is NodeState.ALIVE]

@@ -2,11 +2,13 @@
 
 from pathlib import Path
 
+import pytest
 from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node, partition
 from tests.cli.terminal import Terminal
 
-from perdure.admin.api.cluster.cluster_json import cluster_json, node_detail, partition_json
+from perdure.admin.api.cluster.cluster_json import node_detail, partition_json
+from perdure.admin.api.cluster.status_merge import merged_status
 from perdure.admin.api.http.json_types import to_document
 from perdure.cli import exit_codes
 from perdure.cluster.protocol.failure_detector import NodeState
@@ -14,28 +16,29 @@ from perdure.cluster.protocol.failure_detector import NodeState
 
 def test_status_shows_problems_first(terminal: Terminal, admin: FakeAdminServer) -> None:
     seen = cluster(node(ONE), node(TWO), node(THREE, NodeState.DEAD), part=partition(None))
-    document = to_document(cluster_json(seen))
+    document = to_document(merged_status(seen, {}))
     admin.documents["GET", "/perdure/cluster"] = (200, document)
     admin.documents["GET", "/perdure/disk"] = (404, {"message": "no such route"})
     done = terminal.type("cluster", "status", "--admin-url", admin.url)
     assert done.code == exit_codes.FAILED  # there is a critical problem
     out = done.out
     assert (
-        out.index("no leader is known")
-        < out.index("node-3 is dead")
+        out.index("critical  node-3 is dead")
+        < out.index("- no leader is known")
+        < out.index("next:")
         < out.index("STORAGE")
         < out.index("REPLICAS")
     )
-    assert "perdure nodes mark-lost node-3" in out
+    assert "perdure nodes replace node-3" in out
     rows = {row[0]: row for row in done.table}
-    assert rows["node-3"][1:4] == ["N3:4", "dead", "read_write"]
+    assert rows["node-3"][1:5] == ["N3:4", "dead", "-", "read_write"]
     assert rows["0"][1:3] == ["none", "5"]
     as_json = terminal.type("cluster", "status", "--json", "--admin-url", admin.url)
     assert as_json.json == document
 
 
 def test_status_of_healthy_cluster(terminal: Terminal, admin: FakeAdminServer) -> None:
-    admin.documents["GET", "/perdure/cluster"] = (200, to_document(cluster_json(cluster())))
+    admin.documents["GET", "/perdure/cluster"] = (200, to_document(merged_status(cluster(), {})))
     disk = {"free_bytes": 900 << 20, "reserve_bytes": 70 << 20, "is_full": False}
     admin.documents["GET", "/perdure/disk"] = (200, disk)
     done = terminal.type("cluster", "status", "--admin-url", admin.url)
@@ -49,7 +52,7 @@ def test_node_commands(terminal: Terminal, admin: FakeAdminServer) -> None:
     detail = to_document(node_detail(seen.nodes[2], seen))
     admin.documents["GET", "/perdure/nodes"] = (
         200,
-        {"nodes": to_document(cluster_json(seen))["nodes"]},
+        {"nodes": to_document(merged_status(seen, {}))["nodes"]},
     )
     address = ("--admin-url", admin.url)
     assert [row[0] for row in terminal.type("nodes", "list", *address).table[1:]] == [
@@ -149,3 +152,17 @@ def test_partition_commands(terminal: Terminal, admin: FakeAdminServer) -> None:
         admin.documents["PATCH", f"/perdure/partitions/0/{verb}"] = (200, row)
         assert terminal.type("partitions", verb, "0", "--json", *address).json == row
     assert terminal.type("partitions", "lead", "0", *address).code == exit_codes.USAGE
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_wait_fails_while_a_node_is_down(
+    terminal: Terminal, admin: FakeAdminServer, is_old: bool
+) -> None:
+    seen = cluster(node(ONE), node(TWO), node(THREE, NodeState.DEAD))
+    document = to_document(merged_status(seen, {}))
+    if is_old:
+        del document["restart_blockers"]
+    admin.documents["GET", "/perdure/cluster"] = (200, document)
+    done = terminal.type("cluster", "wait", "--timeout", "0", "--json", "--admin-url", admin.url)
+    assert done.code == exit_codes.FAILED
+    assert done.json == {"is_safe": False, "restart_blockers": ["node-3 is dead"]}

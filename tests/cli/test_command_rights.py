@@ -105,6 +105,7 @@ USES = {
     "state clear": ("A k --yes",),
     "snapshots create": ("",),
     "cluster status": ("",),
+    "cluster wait": ("--timeout 0",),
     "cluster voters": ("", "n1"),
     "cluster zone-quorum enable": ("",),
     "cluster zone-quorum disable": ("--yes",),

@@ -15,7 +15,7 @@ from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node
 from tests.cli.terminal import Terminal
 
-from perdure.admin.api.cluster.cluster_json import cluster_json
+from perdure.admin.api.cluster.status_merge import merged_status
 from perdure.admin.api.http.json_types import to_document
 from perdure.cli import exit_codes
 from perdure.cli.checks import machine
@@ -327,15 +327,15 @@ def test_certificate_must_be_signed_by_authority(tmp_path: Path) -> None:
 
 def test_cluster_problems_become_findings() -> None:
     seen = cluster(node(ONE), node(TWO), node(THREE, NodeState.DEAD))
-    found = list(check_cluster(to_document(cluster_json(seen))))
+    found = list(check_cluster(to_document(merged_status(seen, {}))))
     assert any(what.startswith("node-3 is dead") for what in only(found, Level.WARNING))
     assert all(finding.advice for finding in found)
-    (well,) = check_cluster(to_document(cluster_json(cluster())))
+    (well,) = check_cluster(to_document(merged_status(cluster(), {})))
     assert (well.level, "no problems" in well.what) == (Level.OK, True)
 
 
 def test_different_releases_are_reported() -> None:
-    document: Any = to_document(cluster_json(cluster()))
+    document: Any = to_document(merged_status(cluster(), {}))
     for row, software in zip(document["nodes"], ("1.0", "1.1", "1.1"), strict=True):
         row["software"] = software
     (_, note) = check_cluster(document)
@@ -345,7 +345,7 @@ def test_different_releases_are_reported() -> None:
 @pytest.mark.parametrize(("apart_ms", "level"), [(0, Level.OK), (-900, Level.OK),
     (4_000, Level.WARNING), (-4_000, Level.WARNING)])  # fmt: skip
 def test_clock_differences_are_reported(apart_ms: int, level: Level) -> None:
-    document: Any = to_document(cluster_json(cluster()))
+    document: Any = to_document(merged_status(cluster(), {}))
     document["nodes"][0]["addresses"]["admin"] = "http://h1:9070/"
     clock = SystemClock()
     (found,) = check_clocks(document, clock, lambda url: clock.now_ms() + apart_ms)
@@ -365,7 +365,7 @@ def arguments(folder: Path) -> tuple[str, ...]:
 def test_machine_without_problems(
     terminal: Terminal, tmp_path: Path, admin: FakeAdminServer
 ) -> None:
-    admin.documents["GET", "/perdure/cluster"] = (200, to_document(cluster_json(cluster())))
+    admin.documents["GET", "/perdure/cluster"] = (200, to_document(merged_status(cluster(), {})))
     admin.documents["GET", "/perdure/disk"] = (404, {"message": "no such route"})
     admin.documents["GET", "/perdure/keys"] = (404, {"message": "an earlier release"})
     store = f"snapshots.destination=file://{tmp_path}/snapshots"
@@ -388,7 +388,7 @@ def test_node_with_an_address_of_its_own_may_have_other_ports(
         found = terminal.type(*command, "--admin-url", url, "--json").json["findings"]
         return {each["check"] for each in found if each["level"] == "critical"}
 
-    admin.documents["GET", "/perdure/cluster"] = (200, to_document(cluster_json(cluster())))
+    admin.documents["GET", "/perdure/cluster"] = (200, to_document(merged_status(cluster(), {})))
     admin.documents["GET", "/perdure/disk"] = (404, {"message": "no such route"})
     admin.documents["GET", "/perdure/keys"] = (404, {"message": "an earlier release"})
     with socket.create_server(("127.0.0.1", 0)) as closed:

@@ -26,7 +26,7 @@ from perdure.admin.api.http.json_types import to_document
 from perdure.admin.maintenance.cluster_status import PartitionStatus
 from perdure.admin.maintenance.log_maintenance import SealResult, Verification
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus, Register
-from perdure.admin.maintenance.problems import problems
+from perdure.admin.maintenance.problems import detect_problems
 from perdure.cli import exit_codes
 from perdure.cluster.log.consistency_check import LsnRange, SegmentReport
 from perdure.cluster.metadata.member_status import MemberStatus
@@ -187,9 +187,9 @@ def test_unsafe_close_needs_segment_number(terminal: Terminal, admin: FakeAdminS
     admin.documents["PATCH", asked] = (202, _remains(waiting))
     done = terminal.type("log", "unsafe-close", "0", "--segment", "0", "--yes", *address)
     assert (done.code, "isn't closed yet" in done.err) == (0, True)
-    found = [problem.what for problem in problems(cluster(part=waiting))]
+    found = [problem.what for problem in detect_problems(cluster(part=waiting))]
     assert any("will be closed unsafely, as authorized by root@h" in what for what in found)
-    found = [problem.what for problem in problems(cluster(part=part))]
+    found = [each.what for each in detect_problems(cluster(part=part))[0].consequences]
     assert any("root@h closed log segment 0 unsafely before record 10" in what for what in found)
 
 

@@ -17,7 +17,7 @@ from tests.sim.simulated_node import KEYS, PARTITIONS
 
 from perdure.admin.maintenance.cluster_status import ClusterStatus, clustered_status
 from perdure.admin.maintenance.problem_types import Problem
-from perdure.admin.maintenance.problems import problems
+from perdure.admin.maintenance.problems import detect_problems
 from perdure.admin.maintenance.unsafe_close import UnsafeCloser
 from perdure.cluster.log.partition_register import partition_key
 from perdure.cluster.protocol import segment_chain
@@ -191,7 +191,7 @@ def status_of(life: ClusterLife) -> ClusterStatus:
 
 
 def problems_with(life: ClusterLife, words: str) -> list[Problem]:
-    return [problem for problem in problems(status_of(life)) if words in problem.what]
+    return [problem for problem in detect_problems(status_of(life)) if words in problem.what]
 
 
 async def examine(

@@ -71,9 +71,8 @@ def test_partitions_wait_for_an_unsafe_close(missed: int, returns: bool) -> None
         life = world.lives()[0]
         assert not any(each.host.plane.leaderships.led() for each in world.lives())
         for partition in range(PARTITIONS):
-            advice = f"perdure log unsafe-close {partition}"
             waits = (p for each in world.lives() for p in problems_with(each, "can't be recovered"))
-            assert any(advice in problem.advice for problem in waits)
+            assert any("To continue without the records" in problem.advice for problem in waits)
             await allow(world, life, partition, await examine(world, life, partition))
         await world.write(200)
         await world.until(world.is_led, "no partition is broken")

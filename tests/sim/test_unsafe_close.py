@@ -93,7 +93,7 @@ def test_unsafe_close_after_losing_two_disks(seed: int) -> None:
         await world.eventually(world.is_led)
         (done,) = world.meta().unsafe
         assert done.by == "root@sim" and done.tail_lsn <= had
-        assert problems_with(left, "closed log segment") != []
+        assert problems_with(left, "closed without a quorum") != []
         for number in range(3, 12):
             await world.add_until_accepted(number)
         await _restart_lost(world, lost[0], done.tail_lsn)
@@ -113,7 +113,7 @@ async def _restart_lost(world: SimulatedDataLoss, machine: Machine, tail_lsn: in
     reason = core(PARTITION).broken_reason
     assert reason is not None and reason.startswith(f"[{HistoryForsaken.code}]")
     assert f"before record {tail_lsn}" in reason
-    assert next(iter(problems_with(returned, "is broken"))).advice.startswith("wipe")
+    assert "perdure nodes replace" in problems_with(returned, "is broken")[0].advice
     await machine.end("power")
     machine.get_disk()
     await machine.start()

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import UNSET
 
 import perdure
-from perdure.admin.api.cluster.cluster_json import Problem
+from perdure.admin.api.cluster.cluster_json import Problem, problem_json
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time, given
 from perdure.admin.api.http.request_recorder import REJECTIONS
@@ -125,7 +125,7 @@ def _critical_problem(context: Context) -> Problem | None:
     """Returns the worst problem if it is critical."""
     for problem in problems(context.cluster.status())[:1]:
         if problem.severity is Severity.CRITICAL:
-            return Problem(problem.severity.name.lower(), problem.what, problem.advice)
+            return problem_json(problem)
     return None
 
 

@@ -3,13 +3,13 @@
 Nodes are named as people name them.
 """
 
-from collections.abc import Iterable
 from typing import Annotated
 
 import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, given
+from perdure.admin.maintenance import problem_types
 from perdure.admin.maintenance.cluster_status import (
     ClusterStatus,
     NodeStatus,
@@ -17,8 +17,8 @@ from perdure.admin.maintenance.cluster_status import (
     ReplicaStatus,
 )
 from perdure.admin.maintenance.failure_domains import find_zones
+from perdure.admin.maintenance.node_problems import removal_blockers
 from perdure.admin.maintenance.problem_types import Severity
-from perdure.admin.maintenance.problems import problems, removal_blockers
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leader_zones import leader_zones
 
@@ -32,7 +32,8 @@ class Node(msgspec.Struct, kw_only=True):
     """A cluster node.
 
     `leads` and `holds` count the partitions that it leads and stores. `clock_error_ms` is how far
-    its clock is ahead of the other nodes' clocks.
+    its clock is ahead of the other nodes' clocks. `silent_ms` is how long a dead node has not been
+    heard from. It is a lower bound unless `is_silence_exact` is true.
     """
 
     name: str
@@ -53,6 +54,8 @@ class Node(msgspec.Struct, kw_only=True):
     host: Given[str] = UNSET
     software: Given[str] = UNSET
     clock_error_ms: Given[int] = UNSET
+    silent_ms: Given[Count] = UNSET
+    is_silence_exact: Given[bool] = UNSET
 
 
 class NodeDetail(Node, kw_only=True):
@@ -82,7 +85,7 @@ class Partition(msgspec.Struct, kw_only=True):
     """A partition, with its replicas and the nodes that store its log.
 
     `pinned` is the preferred leader. `waits_for` and `waits_because` describe what is blocking a
-    takeover.
+    takeover. `is_moving` is true during a planned change of leader.
     """
 
     partition: Count
@@ -99,6 +102,7 @@ class Partition(msgspec.Struct, kw_only=True):
     waits_for: Given[list[str]] = UNSET
     waits_because: Given[str] = UNSET
     broken_because: Given[str] = UNSET
+    is_moving: Given[bool] = UNSET
 
 
 class Partitions(msgspec.Struct):
@@ -107,20 +111,35 @@ class Partitions(msgspec.Struct):
     partitions: list[Partition]
 
 
+class Consequence(msgspec.Struct):
+    """A problem that results from another one, and ends when that is fixed."""
+
+    severity: Severities
+    what: str
+
+
 class Problem(msgspec.Struct):
-    """A problem and its remedy. `node` is set if only that node can detect it."""
+    """A cause and its next step. Its severity is that of its worst consequence.
+
+    `node` is set if only that node can detect the problem. `nodes` are the nodes that it takes out
+    of service. `caused_by` appears only before grouping, and refers to another problem's `nodes`.
+    """
 
     severity: Severities
     what: str
     advice: str
     node: Given[str] = UNSET
+    consequences: Given[list[Consequence]] = UNSET
+    nodes: Given[list[str]] = UNSET
+    caused_by: Given[list[str]] = UNSET
 
 
 class Cluster(msgspec.Struct, kw_only=True):
     """The cluster's status as seen by the node in `seen_by`, most severe problem first.
 
     `zone_quorum` is `on` if records are committed in two zones, and otherwise gives the reason.
-    `leader_zones` lists the zones that are currently preferred for leaders.
+    `leader_zones` lists the zones that are currently preferred for leaders. `restart_blockers`
+    is empty when it is safe to restart a node.
     """
 
     name: str
@@ -135,10 +154,11 @@ class Cluster(msgspec.Struct, kw_only=True):
     controller: Given[str] = UNSET
     zone_quorum: Given[str] = UNSET
     leader_zones: Given[list[str]] = UNSET
+    restart_blockers: Given[list[str]] = UNSET
 
 
 def cluster_json(status: ClusterStatus) -> Cluster:
-    """Returns the whole status."""
+    """Returns the status of nodes and partitions. ``status_merge`` adds the problems."""
     cluster, controller = status.cluster, status.controller
     seen_by = status.name_of(status.seen_by)
     return Cluster(
@@ -151,32 +171,29 @@ def cluster_json(status: ClusterStatus) -> Cluster:
         controller=status.name_of(controller) if controller is not None else UNSET,
         zone_quorum=status.zone_quorum.value if find_zones(status) else UNSET,
         leader_zones=[*leader_zones({node.node: node.value for node in status.nodes})] or UNSET,
-        problems=[
-            Problem(
-                problem.severity.name.lower(),
-                problem.what,
-                problem.advice,
-                seen_by if problem.is_of_node else UNSET,
-            )
-            for problem in problems(status)
-        ],
+        problems=[],
         nodes=[node_json(node, status) for node in status.nodes],
         partitions=[partition_json(part, status) for part in status.partitions],
     )
 
 
-def merge_problems(own: list[Problem], others: Iterable[Problem]) -> list[Problem]:
-    """Returns the problems of a node with those that only others can know, the worst first."""
-    by_subject = {problem.what: problem for problem in own}
-    for problem in others:
-        if problem.node is not UNSET:
-            by_subject.setdefault(problem.what, problem)
-    return sorted(by_subject.values(), key=lambda problem: Severity[problem.severity.upper()])
+def problem_json(problem: problem_types.Problem, node: str | None = None) -> Problem:
+    """Returns a problem with its consequences. ``node`` is the node that has detected it."""
+    below = [Consequence(each.severity.name.lower(), each.what) for each in problem.consequences]
+    return Problem(
+        problem.severity.name.lower(),
+        problem.what,
+        problem.advice,
+        given(node if problem.is_of_node else None),
+        below or UNSET,
+        [*problem.nodes] or UNSET,
+        [*problem.caused_by] or UNSET,
+    )
 
 
 def node_json(node: NodeStatus, status: ClusterStatus) -> Node:
     """Returns a node as lists show it."""
-    value = node.value
+    value, is_dead = node.value, node.state is NodeState.DEAD
     addresses = {
         "fabric": value.addresses.fabric,
         "ingress": value.addresses.ingress,
@@ -201,6 +218,8 @@ def node_json(node: NodeStatus, status: ClusterStatus) -> Node:
         host=value.host or UNSET,
         software=value.software or UNSET,
         clock_error_ms=node.clock_error_ms if node.clock_error_ms is not None else UNSET,
+        silent_ms=node.silence.duration_ms if is_dead else UNSET,
+        is_silence_exact=node.silence.is_exact if is_dead else UNSET,
     )
 
 
@@ -230,6 +249,7 @@ def partition_json(part: PartitionStatus, status: ClusterStatus) -> Partition:
         waits_for=[name_of(member.node) for member in waiting.members] if waiting else UNSET,
         waits_because=waiting.reason if waiting else UNSET,
         broken_because=given(part.broken_because),
+        is_moving=part.is_moving or UNSET,
     )
 
 

@@ -6,11 +6,9 @@ A single node has a status and refuses changes.
 
 import asyncio
 from collections.abc import Callable
-from itertools import chain
 from typing import TYPE_CHECKING
 
 import msgspec
-from msgspec import UNSET
 
 from perdure.admin.api.cluster.cluster_json import (
     Cluster,
@@ -18,13 +16,11 @@ from perdure.admin.api.cluster.cluster_json import (
     Nodes,
     Partition,
     Partitions,
-    Problem,
-    cluster_json,
-    merge_problems,
     node_detail,
     node_json,
     partition_json,
 )
+from perdure.admin.api.cluster.status_merge import NodeReport, merged_status, own_report
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import ONE_PARTITION, by_partition_parameter
@@ -61,12 +57,6 @@ class NodeRemoved(msgspec.Struct):
     is_removed: bool
 
 
-class _NodeProblems(msgspec.Struct):
-    """The part of another node's `Cluster` response that is merged into this node's."""
-
-    problems: list[Problem]
-
-
 # --- Status -------------------------------------------------------------------------------------
 
 
@@ -74,19 +64,21 @@ class _NodeProblems(msgspec.Struct):
     "GET", _AT, permission=Permission.LOOK, is_filtered=True, routing=by_partition_parameter
 )
 async def get_cluster(context: Context, request: Request) -> Cluster:
-    """Get the cluster's status as this node sees it, including problems reported by other nodes.
+    """Get the cluster's status, with the problems of all nodes grouped by cause.
 
-    With `partition`, return only the view of that partition's leader.
+    With `partition`, return only the findings of that partition's leader, without grouping them.
     """
-    cluster = cluster_json(context.cluster.status())
-    if limited_viewer(request.caller) is not None:  # what parts of nodes do names services
-        cluster.problems = [each for each in cluster.problems if each.node is UNSET]
-    elif request.get(ONE_PARTITION) is None:
-        # A node that is down needs no handling here: it is already reported as a problem.
-        remote = await query_other_nodes(context, _AT, _NodeProblems, {})
-        problems = chain.from_iterable(each.problems for each in remote.results.values())
-        cluster.problems = merge_problems(cluster.problems, problems)
-    return cluster
+    is_limited = limited_viewer(request.caller) is not None
+    if request.get(ONE_PARTITION) is not None:
+        status = context.cluster.status()
+        return merged_status(status, {}, is_limited=True) if is_limited else own_report(status)
+    remote = await query_other_nodes(context, _AT, NodeReport, {})
+    status = context.cluster.status()
+    # A node that has been declared dead in the meantime is reported as such.
+    up = {node.node for node in status.nodes if status.is_up(node)}
+    unanswered = [other.node for other in remote.failed if other.node in up]
+    reports = {other.node: report for other, report in remote.results.items()}
+    return merged_status(status, reports, unanswered, is_limited=is_limited)
 
 
 @ROUTES.add("GET", "/perdure/nodes", permission=Permission.LOOK, is_filtered=True)

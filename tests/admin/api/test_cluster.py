@@ -20,11 +20,13 @@ from perdure.admin.api.cluster import hosts
 from perdure.admin.api.cluster.node_info import get_cluster_health
 from perdure.admin.api.cluster.nodes import ROUTES
 from perdure.admin.api.http.context import Context, respond
+from perdure.admin.api.http.forwarding import OtherNode
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.routes import Router
 from perdure.admin.maintenance.cluster_access import ClusterAccess
 from perdure.admin.maintenance.cluster_status import clustered_status
 from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.protocol.log_types import NodeId
 from perdure.core.errors import (
     BadRequest,
     MembershipRefused,
@@ -38,17 +40,17 @@ _DEADLINE_S = 120.0
 
 
 class OtherNodes:
-    """What nodes 1 and 2 answer. The second one is down."""
+    """What n2 and n3 answer. The second one doesn't respond."""
 
     def __init__(self, *problems: dict[str, str]) -> None:
         self._problems = problems
 
-    def other_nodes(self) -> list[int]:
-        return [1, 2] if self._problems else []
+    def other_nodes(self) -> list[OtherNode]:
+        return [OtherNode(NodeId(number), None) for number in (2, 3) if self._problems]
 
-    async def get_from(self, node: int, path: str, query: Any, viewer: None) -> Any:
+    async def get_from(self, node: OtherNode, path: str, query: Any, viewer: None) -> Any:
         assert path == "/perdure/cluster"
-        if node == 2:
+        if node.node == 3:
             raise PartitionUnavailable("it is down")
         return {"problems": self._problems}
 
@@ -151,7 +153,9 @@ def test_status_has_what_only_other_nodes_know() -> None:
     async def scenario(cluster: SimulatedLeadership) -> None:
         await wait_until_balanced(cluster)
         operator = Operator(cluster.nodes[0], OtherNodes(source, shared))
-        assert (await operator.get("/perdure/cluster"))["problems"] == [source]
+        merged, silent = (await operator.get("/perdure/cluster"))["problems"]
+        assert merged == source
+        assert silent["what"].startswith("n3 didn't respond")
         assert (await operator.get("/perdure/cluster?partition=1"))["problems"] == []
 
     play(scenario)
@@ -281,9 +285,13 @@ def test_dead_node_is_reported_and_can_be_marked_lost() -> None:
         seen = await operator.wait_for(
             "/perdure/cluster", lambda found: all(row["leader"] for row in found["partitions"])
         )
-        problems = {problem["what"]: problem for problem in seen["problems"]}
-        assert any(what.startswith("n2 is dead") for what in problems)
-        assert any("if one more fails, failover is not possible" in what for what in problems)
+        (problem,) = seen["problems"]
+        assert problem["what"] == "n2 is dead: down or unreachable for less than a minute"
+        assert any("if one more fails" in each["what"] for each in problem["consequences"])
+        assert seen["restart_blockers"] == ["n2 is dead"]
+        await asyncio.sleep(13 * 60)
+        (problem,) = (await operator.get("/perdure/cluster"))["problems"]
+        assert problem["what"].endswith("for 13m")
         replicas_of_n2 = [
             r for row in seen["partitions"] for r in row["replicas"] if r["node"] == "n2"
         ]

@@ -6,7 +6,7 @@ from tests.sim.loop import SimLoop, run
 from tests.sim.simulated_cluster import SimulatedCluster
 
 import perdure
-from perdure.admin.api.cluster.cluster_json import cluster_json
+from perdure.admin.api.cluster.status_merge import merged_status
 from perdure.admin.api.http.json_types import to_document
 from perdure.admin.maintenance.cluster_status import ClusterStatus, read_cluster_status
 from perdure.admin.maintenance.pending_features import FEATURES, HeldBack
@@ -18,7 +18,7 @@ from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS
 
 
 def findings(status: ClusterStatus) -> list[Finding]:
-    found = check_cluster(to_document(cluster_json(status)))
+    found = check_cluster(to_document(merged_status(status, {})))
     return [each for each in found if "can't be used until" in each.what]
 
 

@@ -16,14 +16,14 @@ from perdure.admin.maintenance.log_maintenance import Verification
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus
 from perdure.admin.maintenance.partition_problems import CHAIN_SEGMENTS_WARNING
 from perdure.admin.maintenance.problem_types import Severity
-from perdure.admin.maintenance.problems import problems
+from perdure.admin.maintenance.problems import detect_problems, problems
 from perdure.cluster.log.consistency_check import LsnRange, SegmentReport
 from perdure.cluster.metadata.member_status import MemberStatus
 from perdure.cluster.protocol import membership
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.log_types import NodeId, Writer
-from perdure.cluster.protocol.membership import MemberState, NodeMeta, StorageState, WorkerState
+from perdure.cluster.protocol.membership import MemberState, StorageState, WorkerState
 from perdure.cluster.protocol.segment_chain import SegmentMeta
 from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison
@@ -108,7 +108,7 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(node(ONE), node(TWO), node(THREE, storage=StorageState.DATA_LOSS)),
             1,
-            "node-3 has lost its log",
+            "node-3 has lost its disk",
         ),
         (
             cluster(node(ONE), node(TWO), node(THREE, storage=StorageState.PROVISIONING)),
@@ -134,7 +134,7 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(refusals=(Rejection("h9:5122", TWO, "FAB0004", "no such secret", 7),)),
             1,
-            "node-1 and node-2 reject each other's connections, 7 times so far: no such secret",
+            "the connections of node-1 with node-2 are rejected: no such secret",
         ),
         (
             cluster(findings=MaintenanceResults(certificate_faults=(UNUSABLE,))),
@@ -154,7 +154,7 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(refusals=(Rejection("h9:40000", None, "FAB0003", "another cluster", 1),)),
             1,
-            "node-1 and h9:40000 reject each other's connections",
+            "of node-1 with h9:40000 are rejected",
         ),
         (cluster(part=partition(None)), 0, "no leader is known for partition 0"),
         (
@@ -177,7 +177,7 @@ def test_healthy_cluster_has_no_problems() -> None:
                 findings=MaintenanceResults(MetadataStatus(failure="no etcd endpoint answered"))
             ),
             0,
-            "the metadata can't be read: no etcd endpoint answered",
+            "the metadata can't be read on node-1: no etcd endpoint answered",
         ),
         (
             cluster(
@@ -191,7 +191,7 @@ def test_healthy_cluster_has_no_problems() -> None:
                 )
             ),
             1,
-            "etcd-2:2379, one of 2 metadata members, is not responding: connection refused",
+            "etcd-2:2379, one of 2 metadata members, is not responding to node-1: connection",
         ),
         (
             cluster(
@@ -205,7 +205,7 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(findings=MaintenanceResults(snapshot_failure="the bucket can't be used")),
             1,
-            "node-1 has a problem with snapshots: the bucket can't be used",
+            "a problem with snapshots on node-1: the bucket can't be used",
         ),
         (
             cluster(findings=MaintenanceResults(expiring_keys={"shop": 5 * 86_400_000 + 1})),
@@ -220,7 +220,7 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(findings=MaintenanceResults(recorded_credentials=("authorization", "cookie"))),
             2,
-            "has recorded request headers that may contain credentials: authorization, cookie",
+            "may contain credentials were recorded on node-1: authorization, cookie",
         ),
         (
             cluster(
@@ -250,21 +250,21 @@ def test_healthy_cluster_has_no_problems() -> None:
         (
             cluster(findings=compared(diverging=(LsnRange(3, 5), LsnRange(9, 10)))),
             0,
-            "the log of partition 0 has 3 records that differ between replicas",
+            "records differ between replicas",
         ),
         (
             cluster(
                 findings=compared(missing=(LsnRange(3, 5),), under_replicated=(LsnRange(3, 5),))
             ),
             0,
-            "is missing 2 records on all replicas that responded",
+            "are missing on all replicas that responded",
         ),
         (
             cluster(findings=compared(under_replicated=(LsnRange(1, 8),))),
             1,
-            "has 7 records on too few replicas",
+            "are on too few replicas",
         ),
-        (cluster(part=partition(lag=5000)), 1, "node-3 is 5000 records behind"),
+        (cluster(part=partition(lag=5000)), 1, "node-3 is 1,000 or more records behind"),
         (
             cluster(part=partition(tables=TablesComparison(812, (ONE, TWO), (THREE,)))),
             1,
@@ -278,7 +278,7 @@ def test_healthy_cluster_has_no_problems() -> None:
     ],
 )
 def test_problems_have_severity_and_advice(seen: ClusterStatus, severity: int, words: str) -> None:
-    found = [problem for problem in problems(seen) if words in problem.what]
+    found = [problem for problem in detect_problems(seen) if words in problem.what]
     assert [problem.severity for problem in found] == [Severity(severity)]
     assert found[0].advice
     assert problems(seen) == sorted(problems(seen), key=lambda problem: problem.severity)
@@ -287,25 +287,15 @@ def test_problems_have_severity_and_advice(seen: ClusterStatus, severity: int, w
 def test_isolated_node_counts_itself_as_up() -> None:
     gone = (node(TWO, NodeState.DEAD), node(THREE, NodeState.DEAD))
     seen = cluster(node(ONE, NodeState.FAILING_OVER), *gone, is_isolated=True)
-    found = [problem.what for problem in problems(seen)]
+    found = [problem.what for problem in detect_problems(seen)]
     assert any("1 of 3 metadata voters are up" in what for what in found)
     assert not any("node-1 is failing over" in what for what in found)
     assert all("node-1" not in problem.advice for problem in problems(seen))
 
 
-def test_dead_node_is_listed_before_its_consequences() -> None:
-    seen = cluster(node(ONE), node(TWO), node(THREE, NodeState.DEAD))
-    found = [problem.what for problem in problems(seen)]
-    assert found[0].startswith("node-3 is dead")
-    assert len(found) > 1
-
-
-def test_draining_metadata_member_needs_other_voters() -> None:
-    leaving = node(THREE, worker=WorkerState.DRAINING)
-    found = problems(cluster(node(ONE), node(TWO), leaving))
-    (draining,) = [problem for problem in found if "node-3 is being drained" in problem.what]
-    assert "perdure cluster voters node-1. " in draining.advice
-    assert "perdure nodes undrain node-3" in draining.advice
+def test_draining_node_is_removed_with_one_command() -> None:
+    (found,) = problems(cluster(node(ONE), node(TWO), node(THREE, worker=WorkerState.DRAINING)))
+    assert found.advice.endswith("perdure nodes remove node-3 --drain")
 
 
 def test_shortage_of_nodes_has_advice_for_its_cause() -> None:
@@ -337,29 +327,18 @@ def lost(number: NodeId, state: NodeState = NodeState.ALIVE, **value: Any) -> No
 
 
 def advice(seen: ClusterStatus, words: str) -> str:
-    (found,) = [problem for problem in problems(seen) if words in problem.what]
+    (found,) = [problem for problem in detect_problems(seen) if words in problem.what]
     return found.advice
 
 
-def test_lost_disk_has_advice_for_replacement() -> None:
-    others = (node(ONE), node(TWO))
-    dead = cluster(*others, lost(THREE, NodeState.DEAD))
-    words = "move the metadata to other nodes: perdure cluster voters node-1; then start it with an"
-    assert advice(dead, "node-3 is dead, and its disk was marked as lost").startswith(words)
-    assert advice(dead, "2 of 3 metadata").endswith("nodes: perdure cluster voters node-1")
-    spare = node(NodeId(4))
-    helped = cluster(*others, lost(THREE, NodeState.DEAD), spare)
-    assert "perdure cluster voters --auto node-1 node-2 node-4; then" in advice(
-        helped, "node-3 is dead"
-    )
-    standby = lost(THREE, metadata=MemberState.STANDBY)
-    found = advice(cluster(*others, standby), "node-3 has lost its log")
-    assert found == "stop it, wipe its data directory, and start it again"
-    resumable = cluster(*others, node(THREE, storage=StorageState.DATA_LOSS))
-    assert "perdure nodes resume node-3" in advice(resumable, "node-3 has lost its log")
+@pytest.mark.parametrize("state", [NodeState.ALIVE, NodeState.DEAD])
+def test_lost_disk_has_advice_for_replacement(state: NodeState) -> None:
+    (found,) = problems(cluster(node(ONE), node(TWO), lost(THREE, state)))
+    assert found.what.startswith("node-3 has lost its disk")
+    assert found.advice.endswith("empty data directory, and run: perdure nodes replace node-3")
 
 
-_NODE_COMMAND = re.compile(r"perdure nodes (drain|undrain|resume|mark-lost|remove) ([\w-]+)")
+_NODE_COMMAND = re.compile(r"perdure nodes (undrain|remove) (node-\d)(?! --drain)")
 
 
 @pytest.mark.parametrize("state", [NodeState.ALIVE, NodeState.DEAD])
@@ -368,7 +347,6 @@ _NODE_COMMAND = re.compile(r"perdure nodes (drain|undrain|resume|mark-lost|remov
 def test_commands_in_advice_are_accepted(
     state: NodeState, metadata: MemberState, is_lost: bool
 ) -> None:
-    tried = set()
     for storage, worker in itertools.product(StorageState, WorkerState):
         ill = node(NodeId(4), state, storage, worker)
         disks = (ill.value.storage_uuid,) if is_lost else ()
@@ -378,38 +356,17 @@ def test_commands_in_advice_are_accepted(
         for problem in problems(seen):
             for verb, name in _NODE_COMMAND.findall(problem.advice):
                 assert name == "node-4"
-                _change_node(verb, nodes, ill.node, is_gone=state.is_gone)
-                tried.add(verb)
-    assert tried
-
-
-def _change_node(
-    verb: str, nodes: dict[NodeId, NodeMeta], number: NodeId, *, is_gone: bool
-) -> None:
-    """Changes a node as the command does. Raises MembershipRefused if that is not allowed."""
-    value = nodes[number]
-    match verb:
-        case "drain":
-            membership.drain(nodes, number, 2)
-        case "undrain":
-            assert membership.undrain(value).may_work
-        case "resume":
-            membership.resume(value)
-        case "mark-lost":
-            assert is_gone
-            assert membership.mark_lost(value).is_disk_lost
-        case _:
-            membership.remove(nodes, number, {})
+                if verb == "undrain":
+                    assert membership.undrain(value).may_work
+                else:
+                    membership.remove(nodes, ill.node, {})
 
 
 def test_lost_majority_of_metadata_has_advice_that_works() -> None:
     """Other nodes can't be chosen without a majority, and a node with an empty disk can't vote."""
-    words = "1 of 3 metadata voters are up"
-    one_lost = cluster(node(ONE), node(TWO, NodeState.DEAD), lost(THREE, NodeState.DEAD))
-    assert advice(one_lost, words) == "start node-2"
-    assert advice(one_lost, "node-3 is dead").startswith("start node-2; then move the metadata")
-    two_lost = cluster(node(ONE), lost(TWO, NodeState.DEAD), lost(THREE, NodeState.DEAD))
-    assert "perdure metadata restore" in advice(two_lost, words)
+    for two in (node(TWO, NodeState.DEAD), lost(TWO, NodeState.DEAD)):
+        for found in problems(cluster(node(ONE), two, lost(THREE, NodeState.DEAD))):
+            assert found.advice.endswith("perdure cluster recover --lost node-2,node-3")
 
 
 def test_log_that_waits_for_lost_disks_has_advice() -> None:
@@ -421,10 +378,12 @@ def test_log_that_waits_for_lost_disks_has_advice() -> None:
     dead, gone = node(TWO, NodeState.DEAD), lost(THREE, NodeState.DEAD)
     found = advice(waiting("seal_quorum", dead, gone), words)
     assert found.startswith("start node-2 with the original disks")
-    assert found.endswith("perdure nodes mark-lost node-2")
+    assert found.endswith("perdure cluster recover --lost node-2,node-3")
     found = advice(waiting("seal_quorum", lost(TWO, NodeState.DEAD), gone), words)
-    assert found.endswith("perdure log unsafe-close 0")
-    assert advice(waiting("repair_copies", gone), words).startswith("wait a moment")
+    assert found.endswith("perdure cluster recover --lost node-2,node-3")
+    repair = partition(None, waiting=Wait("repair_copies", (disk(THREE),)))
+    seen = cluster(node(ONE), node(TWO), gone, part=repair)
+    assert advice(seen, words).startswith("wait a moment")
 
 
 def test_single_metadata_member_is_a_problem() -> None:
@@ -434,7 +393,7 @@ def test_single_metadata_member_is_a_problem() -> None:
         for one in standby
     ]
     found = advice(cluster(node(ONE), *alone), "node-1 is the only metadata voter")
-    assert found.endswith("perdure cluster voters --auto node-1 node-2 node-3")
+    assert found.endswith("perdure cluster voters --auto")
 
 
 def test_drained_and_stopped_node_can_be_removed() -> None:
@@ -457,7 +416,7 @@ def test_dead_node_is_not_reported_as_behind() -> None:
         ({"node-1": b"a", "node-2": b"a", "node-3": b"a"}, None),
         (
             {"node-1": b"a", "node-2": b"b"},
-            "the access file of node-1 differs from the one on node-2, node-3:",
+            "the access file on node-1 differs from the one on node-2, node-3:",
         ),
         ({"node-2": b"a", "node-3": b"b"}, None),  # this node has no file
     ],

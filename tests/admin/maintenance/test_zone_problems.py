@@ -9,7 +9,7 @@ from tests.cli.sample_clusters import cluster, disk, node, partition
 
 from perdure.admin.maintenance.cluster_status import ClusterStatus
 from perdure.admin.maintenance.problem_types import Problem, Severity
-from perdure.admin.maintenance.problems import problems
+from perdure.admin.maintenance.problems import detect_problems, problems
 from perdure.admin.metrics.cluster_metrics import collect_domains
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.log_types import NodeId
@@ -76,7 +76,7 @@ def with_nodes(seen: ClusterStatus, numbers: Collection[int], **fields: Any) -> 
 
 
 def find(seen: ClusterStatus, words: str) -> Problem:
-    (found,) = [problem for problem in problems(seen) if words in problem.what]
+    (found,) = [problem for problem in detect_problems(seen) if words in problem.what]
     return found
 
 
@@ -113,13 +113,13 @@ def test_plain_or_well_spread_cluster_has_no_problems(places: str) -> None:
         (
             spread(SIX, voters=(1, 2, 4)),
             "losing zone a would lose the metadata quorum",
-            "perdure cluster voters --auto node-1 node-2 node-3",
+            "perdure cluster voters --auto",
             False,
         ),
         (
             spread(SIX, voters=(1,)),
             "losing zone a would lose the metadata",
-            "in three zones",
+            "voters --auto",
             False,
         ),
         (spread("-1 -1 -2 -2"), "losing host 1 could lose", "on a third host", True),
@@ -165,14 +165,14 @@ def test_two_zones_have_one_note() -> None:
     assert found.severity is Severity.NOTE
     assert "losing zone a or zone b would stop it" in found.what
     crowded = spread("a1 b1 a2 b2 a3", log=(1, 2, 3, 4), voters=(1, 3, 5))
-    assert "node-1 node-2 node-3" in find(crowded, "losing zone a would stop partition").advice
+    assert "voters --auto" in find(crowded, "losing zone a would stop partition").advice
 
 
 def test_zone_that_is_down_is_named_before_its_nodes() -> None:
     seen = spread(SIX, dead=(3, 6))
-    first, second, *_ = problems(seen)
+    (first,) = problems(seen)
     assert (first.severity, first.what[:14]) == (Severity.WARNING, "zone c is down")
-    assert second.what.startswith("node-3 is dead")
+    assert first.consequences[0].what.startswith("node-3, node-6 are dead")
     assert find(seen, "losing zone a or zone b as well").advice == "start node-3, node-6"
     assert {labels for labels in raised(seen) if len(labels) == 2} == {("zone", "c")}
     assert not any("continue-in-zone" in problem.advice for problem in problems(seen))
@@ -180,7 +180,7 @@ def test_zone_that_is_down_is_named_before_its_nodes() -> None:
 
 def test_host_that_is_down_is_reported_once() -> None:
     seen = spread("-1 -2 -3 -1 -2 -3", dead=(3, 6), state=ZoneQuorumState.SINGLE_ZONE)
-    assert find(seen, "host 3 is down").advice.endswith("mark-lost 3")
+    assert find(seen, "host 3 is down").advice.endswith("nodes replace 3")
     assert not any("is dead" in problem.what for problem in problems(seen))
     assert find(seen, "usable tables").advice == "start node-3, node-6"
 

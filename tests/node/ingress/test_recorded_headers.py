@@ -37,7 +37,7 @@ def test_excluded_headers_reach_neither_journal_nor_handler(tmp_path: Path) -> N
             assert "cookie" not in headers
         (problem,) = await _problems(scene)
         assert problem["severity"] == "note"
-        assert problem["what"].endswith("may contain credentials: authorization")
+        assert problem["what"].endswith("credentials were recorded on node-1: authorization")
 
     with_node(tmp_path, work, _without_cookies)
     stored = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())

@@ -141,14 +141,16 @@ export function Empty({ title, children }) {
   return html`<div class="empty"><p class="empty-title">${title}</p>${children}</div>`;
 }
 
-/** Problems of the cluster with their advice, the worst first.
- * @param {{ of: { severity: string, what: string, advice: string }[] }} props */
+/** Problems of the cluster with their consequences and advice, the worst first.
+ * @param {{ of: { severity: string, what: string, advice: string, consequences?: { what: string }[] }[] }} props */
 export function Problems({ of }) {
   if (of.length === 0) return null;
   return html`<ul class="problems">
-    ${of.map(({ severity, what, advice }) => html`<li class=${severity}>
+    ${of.map(({ severity, what, advice, consequences }) => html`<li class=${severity}>
       <${Icon} name=${severity === "note" ? "ready" : "failing"} />
-      <div><strong>${what}</strong><p>${advice.split("`").map((text, index) => (index % 2 ? html`<code>${text}</code>` : text))}</p></div>
+      <div><strong>${what}</strong>
+        ${consequences?.map((each) => html`<p class="consequence">${each.what}</p>`)}
+        <p>${advice.split("`").map((text, index) => (index % 2 ? html`<code>${text}</code>` : text))}</p></div>
     </li>`)}
   </ul>`;
 }

@@ -1,0 +1,113 @@
+"""Combines what all nodes know into one status, whichever node is asked. Pure.
+
+Each node derives most problems from the registers and from gossip. The rest only one node knows, so
+the node that is asked collects them before it groups the problems by cause.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from perdure.admin.api.cluster import cluster_json as json
+from perdure.admin.api.cluster.cluster_json import Cluster, cluster_json, problem_json
+from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus, Silence
+from perdure.admin.maintenance.problem_groups import group_problems, merge_reports
+from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
+from perdure.admin.maintenance.problems import detect_problems
+from perdure.admin.maintenance.restart_safety import restart_blockers
+from perdure.cluster.protocol.log_types import NodeId
+
+
+class _NodeSilence(msgspec.Struct):
+    id: int
+    silent_ms: int = 0
+    is_silence_exact: bool = False
+
+
+class NodeReport(msgspec.Struct):
+    """The parts of another node's `Cluster` response that are merged.
+
+    Releases before 0.7.0 send only their problems.
+    """
+
+    problems: list[json.Problem]
+    nodes: list[_NodeSilence] = []
+    restart_blockers: list[str] = []
+
+
+def own_report(status: ClusterStatus) -> Cluster:
+    """Returns this node's findings before grouping, for another node to merge."""
+    name = status.name_of(status.seen_by)
+    detected = sorted(detect_problems(status), key=lambda problem: problem.severity)
+    listed = [problem_json(problem, name) for problem in detected]
+    return replace(cluster_json(status), problems=listed, restart_blockers=restart_blockers(status))
+
+
+def merged_status(
+    status: ClusterStatus,
+    reports: Mapping[NodeId, NodeReport],
+    unanswered: Sequence[NodeId] = (),
+    *,
+    is_limited: bool = False,
+) -> Cluster:
+    """Returns the status with the findings of the other nodes.
+
+    Args:
+        unanswered: Nodes that seem to be up, but sent no report.
+        is_limited: Whether the caller may see only some services. The problems of single nodes are
+            then omitted, because they mention services.
+    """
+    status = replace(status, nodes=tuple(_with_silence(node, reports) for node in status.nodes))
+    detected = detect_problems(status)
+    by_node = {status.name_of(node): [*_own_problems(each)] for node, each in reports.items()}
+    by_node[status.name_of(status.seen_by)] = [each for each in detected if each.is_of_node]
+    merged = merge_reports({} if is_limited else by_node)
+    shared = [each for each in detected if not each.is_of_node]
+    silent = [_of_unanswered(status.names_of(unanswered))] if unanswered else []
+    grouped = group_problems([*shared, *(problem for _, problem in merged), *silent])
+    reporters = {problem.what: name for name, problem in merged}
+    listed = [problem_json(replace(p, caused_by=()), reporters.get(p.what)) for p in grouped]
+
+    # A node hands its partitions only to nodes that it sees as ready, so every view counts.
+    blockers = [each.what for each in grouped if each.severity is Severity.CRITICAL]
+    views = (restart_blockers(status), *(each.restart_blockers for each in reports.values()))
+    blockers = blockers or [each.what for each in silent] or next(filter(None, views), [])
+    return replace(cluster_json(status), problems=listed, restart_blockers=blockers)
+
+
+def _with_silence(node: NodeStatus, reports: Mapping[NodeId, NodeReport]) -> NodeStatus:
+    """Takes the longest silence that any node has measured. The others were restarted since."""
+    measured = [
+        Silence(each.silent_ms, each.is_silence_exact)
+        for report in reports.values()
+        for each in report.nodes
+        if each.id == node.node
+    ]
+    return replace(node, silence=max([node.silence, *measured]))
+
+
+def _own_problems(report: NodeReport) -> Iterable[Problem]:
+    for each in report.problems:
+        if each.node:
+            yield Problem(
+                Severity[each.severity.upper()],
+                each.what,
+                each.advice,
+                is_of_node=True,
+                nodes=tuple(each.nodes or ()),
+                caused_by=tuple(each.caused_by or ()),
+                consequences=tuple(
+                    Problem(Severity[below.severity.upper()], below.what, each.advice)
+                    for below in each.consequences or ()
+                ),
+            )
+
+
+def _of_unanswered(names: tuple[str, ...]) -> Problem:
+    return Problem(
+        Severity.WARNING,
+        f"{list_names(names)} didn't respond, so this list may be incomplete",
+        "a node that is starting or overloaded responds again soon: perdure cluster wait",
+        caused_by=names,
+    )

@@ -1,0 +1,82 @@
+"""Merges the problems that several nodes report, and lists consequences below their causes. Pure.
+
+The result doesn't depend on the order in which the nodes' reports arrive, so that every node
+returns the same list.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+
+from msgspec.structs import replace
+
+from perdure.admin.maintenance.problem_types import Problem, list_names
+
+_NODES = "\0"  # stands for the reporting nodes in a description
+
+
+def merge_reports(reports: Mapping[str, Iterable[Problem]]) -> list[tuple[str, Problem]]:
+    """Returns each problem once, with the first node that reports it.
+
+    ``reports`` has the problems that only one node can know of, by that node's name. Problems that
+    differ only in that name become one: "… on n1" and "… on n2" turn into "… on n1, n2".
+    """
+    alike: dict[tuple[str, str], list[tuple[str, Problem]]] = {}
+    for name, reported in sorted(reports.items()):
+        # After a preposition, a list of names needs no other change to the sentence.
+        own_name = re.compile(rf"\b(on|of|to) {re.escape(name)}(?![\w-]|\.\w)")
+        for problem in reported:
+            template = own_name.sub(rf"\1 {_NODES}", problem.what)
+            alike.setdefault((template, problem.advice), []).append((name, problem))
+    merged = []
+    for (template, _), group in alike.items():
+        names, parts = [name for name, _ in group], [problem for _, problem in group]
+        problem = replace(
+            parts[0],
+            severity=min(part.severity for part in parts),
+            what=template.replace(_NODES, list_names(dict.fromkeys(names))),
+            nodes=tuple(sorted({name for part in parts for name in part.nodes})),
+            caused_by=tuple(sorted({name for part in parts for name in part.caused_by})),
+            consequences=_in_order(each for part in parts for each in part.consequences),
+        )
+        merged.append((names[0], problem))
+    return merged
+
+
+def group_problems(detected: Iterable[Problem]) -> list[Problem]:
+    """Returns the causes, the most severe first, each with its consequences.
+
+    A consequence belongs to the most severe cause that explains it. A cause is as severe as its
+    worst consequence.
+    """
+    causes: list[tuple[Problem, list[Problem]]] = []
+    # Root causes come first, so that a consequence finds its cause wherever that was detected.
+    for problem in sorted(detected, key=lambda each: (not each.nodes, bool(each.caused_by))):
+        for cause, below in sorted(causes, key=lambda each: each[0].severity):
+            if _explains(cause, problem):
+                below += [replace(problem, consequences=()), *problem.consequences]
+                break
+        else:
+            causes.append((problem, list(problem.consequences)))
+    grouped = (
+        replace(
+            cause,
+            severity=min(each.severity for each in (cause, *below)),
+            consequences=_in_order(below),
+        )
+        for cause, below in causes
+    )
+    return list(_in_order(grouped))
+
+
+def _explains(cause: Problem, problem: Problem) -> bool:
+    """A problem that is itself a cause must be explained for all of its nodes."""
+    nodes = set(cause.nodes)
+    return not nodes.isdisjoint(problem.caused_by) and nodes.issuperset(problem.nodes)
+
+
+def _in_order(listed: Iterable[Problem]) -> tuple[Problem, ...]:
+    """Returns each problem once, the most severe first."""
+    unique: dict[str, Problem] = {}
+    for problem in sorted(listed, key=lambda each: each.severity):
+        unique.setdefault(problem.what, problem)
+    return tuple(unique.values())

@@ -1,0 +1,46 @@
+"""Measures how long nodes have been silent, and how long partitions have had no leader.
+
+The times are for operators only. The failure detector counts ticks instead, which fall behind the
+clock whenever the event loop is late.
+"""
+
+from perdure.cluster.protocol.controller import View, acting_leader
+from perdure.cluster.protocol.failure_detector import Role
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.core.clock import Clock
+
+
+class OutageTimes:
+    """Call ``observe`` on each tick of the failure detector."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._started_at = clock.monotonic()
+        self._heard_at: dict[NodeId, float] = {}
+        self._led_at: dict[int, float] = {}
+
+    def observe(self, view: View) -> None:
+        """Records which nodes were heard from since the last tick, and which partitions are led."""
+        now = self._clock.monotonic()
+        for node in view.nodes:
+            if view.detector.has_fresh_heartbeat(node):
+                self._heard_at[node] = now
+        for partition in view.partitions:
+            report = acting_leader(view, partition)
+            if report is not None and report.role is Role.LEADER:
+                self._led_at[partition] = now
+
+    def has_heard(self, node: NodeId) -> bool:
+        """Returns whether the node has been heard from since this process started."""
+        return node in self._heard_at
+
+    def silent_ms(self, node: NodeId) -> int:
+        """Returns the time since the node's last heartbeat, or since this process started."""
+        return self._since_ms(self._heard_at.get(node, self._started_at))
+
+    def leaderless_ms(self, partition: int) -> int:
+        """Returns the time since the partition last had a leader, or since this process started."""
+        return self._since_ms(self._led_at.get(partition, self._started_at))
+
+    def _since_ms(self, at: float) -> int:
+        return round((self._clock.monotonic() - at) * 1000)

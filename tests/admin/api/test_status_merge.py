@@ -1,0 +1,83 @@
+"""Tests that every node reports the same causes, and knows when a restart is safe."""
+
+from typing import Any
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node, partition
+
+from perdure.admin.api.cluster.cluster_json import Cluster
+from perdure.admin.api.cluster.status_merge import NodeReport, merged_status, own_report
+from perdure.admin.api.http.json_types import to_document
+from perdure.admin.maintenance.cluster_status import ClusterStatus, MaintenanceResults, Silence
+from perdure.admin.maintenance.pending_features import HeldBack
+from perdure.cluster.protocol.failure_detector import NodeState
+from perdure.cluster.protocol.leadership import ReplicaState
+
+
+def ask_each(*views: ClusterStatus) -> Cluster:
+    """Returns the status, after checking that all nodes report the same problems."""
+    sent = {v.seen_by: msgspec.convert(to_document(own_report(v)), NodeReport) for v in views}
+    first, *others = (
+        merged_status(view, {n: report for n, report in sent.items() if n != view.seen_by})
+        for view in views
+    )
+    assert all(other.problems == first.problems for other in others)
+    return first
+
+
+def test_dead_node_is_one_cause_with_the_longest_silence() -> None:
+    def view(seen_by: Any, silence: Silence) -> ClusterStatus:
+        dead = node(THREE, NodeState.DEAD, silence=silence)
+        return replace(cluster(node(ONE), node(TWO), dead), seen_by=seen_by)
+
+    (cause,) = ask_each(view(ONE, Silence(5_000, False)), view(TWO, Silence(790_000))).problems
+    assert cause.what == "node-3 is dead: down or unreachable for 13m"
+    assert cause.consequences
+    assert cause.advice.count("perdure ") == 1
+
+
+def test_findings_of_single_nodes_are_merged() -> None:
+    failing = cluster(findings=MaintenanceResults(snapshot_failure="no bucket"))
+    broken = cluster(part=partition(state=ReplicaState.BROKEN, broken_because="a bug"))
+    status = ask_each(failing, replace(broken, seen_by=TWO), replace(failing, seen_by=THREE))
+    assert [problem.what for problem in status.problems] == [
+        "partition 0 is broken on node-2: a bug",
+        "there is a problem with snapshots on node-1, node-3: no bucket",
+    ]
+
+
+def test_lost_log_is_reported_without_a_takeover() -> None:
+    dead = (node(TWO, NodeState.DEAD), node(THREE, NodeState.DEAD))
+    (cause,) = ask_each(cluster(node(ONE), *dead, part=partition(None))).problems
+    assert cause.severity == "critical"
+    assert "partition 0 can't be recovered without node-2, node-3" in str(cause.consequences)
+
+
+def test_planned_move_is_a_note() -> None:
+    status = ask_each(cluster(part=partition(None, is_moving=True)))
+    assert [problem.severity for problem in status.problems] == ["note"]
+    assert status.restart_blockers
+
+
+@pytest.mark.parametrize(
+    ("seen", "blocker"),
+    [
+        (cluster(), ""),
+        (cluster(held_back=(HeldBack(7, ("node-2",)),)), ""),
+        (cluster(findings=MaintenanceResults(snapshot_failure="no bucket")), ""),
+        (cluster(node(ONE), node(TWO), node(THREE, NodeState.STOPPING)), "node-3 is stopping"),
+        (cluster(part=partition(lag=5000)), "node-3 is catching up on partition 0"),
+        (cluster(node(ONE), node(TWO)), "would lose the metadata quorum"),
+        (cluster(conflicts=1), "a second process"),
+    ],
+)
+def test_restart_blockers(seen: ClusterStatus, blocker: str) -> None:
+    blockers = "; ".join(ask_each(seen).restart_blockers or ())
+    assert blocker in blockers
+    assert bool(blockers) is bool(blocker)
+
+
+def test_node_that_does_not_respond_blocks_a_restart() -> None:
+    assert "node-2 didn't respond" in str(merged_status(cluster(), {}, [TWO]).restart_blockers)
