@@ -13,7 +13,7 @@ from collections.abc import Callable
 from perdure.core.clock import Clock
 from perdure.core.limits import RELAY_DELIVERY_MS_MAX, RELAY_PAUSE_MS_MAX
 from perdure.web.delivery_deadline import DeliveryDeadline
-from perdure.web.socket_options import configure
+from perdure.web.socket_options import configure, socket_of
 
 _CHECKS = 4  # within the limit for a pause
 
@@ -157,7 +157,10 @@ class _NodeEnd(_End):
 
 def has_unread_data(transport: asyncio.Transport) -> bool:
     """Returns whether the system has received something that the transport hasn't read yet."""
-    sock = transport.get_extra_info("socket")
+    sock = socket_of(transport)
     if sock is None or transport.is_closing():
         return False
-    return any(fcntl.ioctl(sock.fileno(), termios.FIONREAD, bytes(4)))
+    try:
+        return any(fcntl.ioctl(sock.fileno(), termios.FIONREAD, bytes(4)))
+    except OSError:  # the connection is gone
+        return False

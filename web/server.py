@@ -130,7 +130,13 @@ class HttpServer:
     async def adopt(self, connected: socket.socket) -> None:
         """Serves a connection that another process has accepted."""
         self._begin_checks()
-        await asyncio.get_running_loop().connect_accepted_socket(self._make_protocol, connected)
+        loop = asyncio.get_running_loop()
+        try:
+            await loop.connect_accepted_socket(self._make_protocol, connected)
+        except OSError:  # its client has disconnected in the meantime
+            connected.close()
+            if self.on_lost is not None:
+                self.on_lost()
 
     def serve(self, transport: asyncio.Transport, data: bytes) -> ServerConnection:
         """Serves a connection that this process has opened. ``data``: what has arrived on it."""
@@ -258,13 +264,7 @@ class HttpServer:
         """
         with closing(listener):
             waiting = _accept_waiting(listener)
-        await asyncio.gather(*map(self._adopt_waiting, waiting))
-
-    async def _adopt_waiting(self, connected: socket.socket) -> None:
-        try:
-            await self.adopt(connected)
-        except OSError:
-            connected.close()  # its client has disconnected meanwhile
+        await asyncio.gather(*map(self.adopt, waiting))
 
     def _accept(self) -> ServerConnection:
         self._accepted += 1
@@ -303,7 +303,8 @@ def _accept_waiting(listener: asyncio.Server) -> list[socket.socket]:
     for sock in listener.sockets:
         with socket.socket(fileno=os.dup(sock.fileno())) as listening:
             listening.setblocking(False)
-            with suppress(BlockingIOError, ConnectionAbortedError):
+            with suppress(OSError):  # none is left, or too many files are open
                 while True:
-                    accepted.append(listening.accept()[0])
+                    with suppress(ConnectionAbortedError):  # reset while it was waiting
+                        accepted.append(listening.accept()[0])
     return accepted

@@ -1,6 +1,8 @@
 """Socket options of HTTP connections.
 
-The transport owns the socket; these functions reach through to it.
+The transport owns the socket; these functions reach through to it. None of them raises an error. A
+peer can reset its connection at any moment, after which macOS rejects most calls on the socket. The
+transport notices the reset at its next read or write, and reports it as usual.
 """
 
 import asyncio
@@ -26,11 +28,10 @@ _CLOCK_ERROR_S = 0.1
 
 def configure(transport: asyncio.Transport) -> None:
     """Turns off Nagle's algorithm and turns on TCP keep-alive."""
-    sock = transport.get_extra_info("socket")
-    if sock is not None and sock.family != _AF_UNIX:
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    if (sock := _tcp_socket(transport)) is not None:
+        _set_option(sock, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for option in keep_alive_options():
-            sock.setsockopt(*option)
+            _set_option(sock, *option)
 
 
 def acknowledgement_of(transport: asyncio.Transport) -> Callable[[], None]:
@@ -40,10 +41,9 @@ def acknowledgement_of(transport: asyncio.Transport) -> Callable[[], None]:
     waits for up to 40 ms. Peers with Nagle's algorithm send the rest of a message only after that.
     The option holds until the next read, so it is set after each one.
     """
-    sock = transport.get_extra_info("socket")
-    if _QUICK_ACK is None or sock is None or sock.family == _AF_UNIX:
+    if _QUICK_ACK is None or (sock := _tcp_socket(transport)) is None:
         return do_nothing
-    return partial(sock.setsockopt, socket.IPPROTO_TCP, _QUICK_ACK, 1)
+    return partial(_set_option, sock, socket.IPPROTO_TCP, _QUICK_ACK, 1)
 
 
 def acknowledge(transport: asyncio.Transport) -> None:
@@ -78,9 +78,8 @@ def deliver_on_close(transport: asyncio.Transport) -> None:
 
 
 def _set_linger(transport: asyncio.Transport, value: bytes) -> None:
-    sock = transport.get_extra_info("socket")
-    if sock is not None and sock.family != _AF_UNIX:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, value)
+    if (sock := _tcp_socket(transport)) is not None:
+        _set_option(sock, socket.SOL_SOCKET, socket.SO_LINGER, value)
 
 
 def ack_silence(transport: asyncio.Transport) -> tuple[float, float] | None:
@@ -88,10 +87,9 @@ def ack_silence(transport: asyncio.Transport) -> tuple[float, float] | None:
 
     Returns None if no bytes are unacknowledged, or if the system doesn't report it.
     """
-    sock = transport.get_extra_info("socket")
-    if sys.platform != "linux" or sock is None or sock.family == _AF_UNIX:
+    if (reported := _read_tcp_info(transport)) is None:
         return None
-    unacknowledged, silence_ms, round_trip_us = _read_tcp_info(sock)
+    unacknowledged, silence_ms, round_trip_us = reported
     return (silence_ms / 1e3, round_trip_us / 1e6) if unacknowledged else None
 
 
@@ -101,16 +99,45 @@ def is_host_alive(transport: asyncio.Transport, since_s: float) -> bool:
     ``since_s``: how many seconds ago something was sent. Returns False if the system doesn't
     report acknowledgements.
     """
-    sock = transport.get_extra_info("socket")
+    sock = socket_of(transport)
     if sock is not None and sock.family == _AF_UNIX:
         return True  # the end of the peer's process would have closed it
-    if sys.platform != "linux" or sock is None:
+    if (reported := _read_tcp_info(transport)) is None:
         return False
-    unacknowledged, silence_ms, _ = _read_tcp_info(sock)
+    unacknowledged, silence_ms, _ = reported
     return not unacknowledged or silence_ms / 1e3 <= since_s + _CLOCK_ERROR_S
 
 
-def _read_tcp_info(sock: socket.socket) -> tuple[int, int, int]:
-    info = sock.getsockopt(socket.IPPROTO_TCP, _INFO_OPTION, _TCP_INFO.size)
-    unacknowledged, silence_ms, round_trip_us = _TCP_INFO.unpack(info)
+def socket_of(transport: asyncio.BaseTransport) -> socket.socket | None:
+    """Returns the transport's socket, or None if it has none or the connection is gone."""
+    try:
+        sock: socket.socket | None = transport.get_extra_info("socket")
+    except OSError:  # uvloop looks up the socket's address
+        return None
+    return sock
+
+
+def _tcp_socket(transport: asyncio.Transport) -> socket.socket | None:
+    sock = socket_of(transport)
+    return None if sock is None or sock.family == _AF_UNIX else sock
+
+
+def _set_option(sock: socket.socket, level: int, option: int, value: int | bytes) -> None:
+    try:  # noqa: SIM105 - this can run after every read, and `suppress` is slower
+        sock.setsockopt(level, option, value)
+    except OSError:
+        pass
+
+
+def _read_tcp_info(transport: asyncio.Transport) -> tuple[int, int, int] | None:
+    sock = _tcp_socket(transport)
+    if sock is None or sys.platform != "linux":
+        return None
+    try:
+        reported = sock.getsockopt(socket.IPPROTO_TCP, _INFO_OPTION, _TCP_INFO.size)
+    except OSError:
+        return None
+    if len(reported) < _TCP_INFO.size:  # sandboxes that emulate Linux may report less
+        return None
+    unacknowledged, silence_ms, round_trip_us = _TCP_INFO.unpack(reported)
     return unacknowledged, silence_ms, round_trip_us

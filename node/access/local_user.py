@@ -12,6 +12,7 @@ from perdure.node.access.permissions import Role, make_grant
 from perdure.web.exchange import Exchange
 
 _ROOT = 0
+_UNKNOWN = -1  # matches no user
 
 
 def admit_local_user(exchange: Exchange) -> None:
@@ -30,7 +31,10 @@ def local_user(exchange: Exchange) -> int | None:
     connected = exchange.get_extra_info("socket")
     if connected is None or connected.family != socket.AF_UNIX:
         return None
-    return peer_user(connected)
+    try:
+        return peer_user(connected)
+    except OSError:  # macOS forgets the user once the client has disconnected
+        return _UNKNOWN
 
 
 @cache

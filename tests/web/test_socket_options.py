@@ -1,6 +1,7 @@
 """Options of the sockets of both ends of a connection, as the system reports them."""
 
 import asyncio
+import errno
 import socket
 from typing import Any
 
@@ -18,6 +19,7 @@ from tests.web.loopback import (
 )
 
 from perdure.core.keep_alive import keep_alive_options
+from perdure.web import socket_options
 
 
 @pytest.mark.parametrize("version", VERSIONS)
@@ -100,3 +102,42 @@ def test_incomplete_response_is_acknowledged_at_once() -> None:
             peer.transport.abort()
 
     run(work)
+
+
+def _reject(*_: object) -> None:
+    """Fails as macOS does after a reset."""
+    raise OSError(errno.EINVAL, "Invalid argument")
+
+
+@pytest.mark.parametrize("version", VERSIONS)
+def test_rejected_options_do_not_reach_the_event_loop(
+    version: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def work() -> None:
+        failures = list[object]()
+        asyncio.get_running_loop().set_exception_handler(lambda _, each: failures.append(each))
+        async with serving(Echo()) as (_, port), http_client() as client:
+            monkeypatch.setattr(socket.socket, "setsockopt", _reject)
+            listener = send_request(client, origin_at(port, version))
+            await until(lambda: listener.done.is_set() or bool(failures))
+            assert (failures, listener.status) == ([], 200)
+
+    run(work)
+
+
+@pytest.mark.parametrize("is_found", [True, False])
+def test_no_function_fails_on_a_broken_socket(is_found: bool) -> None:
+    with socket.socket() as closed:
+        pass
+
+    class Broken(asyncio.Transport):
+        def get_extra_info(self, name: str, default: Any = None) -> Any:
+            return closed if is_found else _reject()
+
+    transport = Broken()
+    socket_options.configure(transport)
+    socket_options.acknowledge(transport)
+    socket_options.reset_on_close(transport)
+    socket_options.deliver_on_close(transport)
+    assert socket_options.ack_silence(transport) is None
+    assert not socket_options.is_host_alive(transport, 1)

@@ -50,3 +50,12 @@ def test_only_the_nodes_user_and_root_are_served(monkeypatch: pytest.MonkeyPatch
             monkeypatch.setattr(local_user, "peer_user", lambda _, user=user: user)
             assert respond_to(one) == statuses
         assert respond_to(port) == []  # a port has other credentials
+
+
+def test_client_whose_user_is_unknown_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(_: socket.socket) -> int:
+        raise OSError("Socket is not connected")
+
+    monkeypatch.setattr(local_user, "peer_user", fail)
+    with socket.socket(socket.AF_UNIX) as disconnected:
+        assert respond_to(disconnected) == [403]
