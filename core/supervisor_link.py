@@ -15,7 +15,7 @@ from enum import StrEnum
 DRAIN = b"D"
 """Finish the running steps, however long they take, and exit."""
 CONNECTION = b"+"
-"""Serve the connection whose descriptor is attached. The worker reports its end with a newline."""
+"""Serve the attached connection. The worker reports ``RECEIVED``, and its end with a newline."""
 PING = b"?"
 """Report ``ALIVE``, which shows that the event loop is running."""
 
@@ -31,6 +31,7 @@ class Report(StrEnum):
     STOPPED = "stopped"  # it has no work left, and is about to exit
     RUNNING = "running"  # with the steps of an isolated worker, as JSON
     ALIVE = "alive"  # with the milliseconds for which it may miss pings, or 0 for no limit
+    RECEIVED = "received"  # a connection has arrived, so the supervisor can close its own copy
 
 
 class SupervisorLink:
@@ -72,6 +73,10 @@ class SupervisorLink:
                 return
             except OSError:
                 order, descriptors = b"", []
+            if order == CONNECTION:
+                self.report(Report.RECEIVED)
+                if not descriptors:  # dropped, because too many files are open
+                    self.report_closed_connection()
             for descriptor in descriptors:
                 connection = socket.socket(fileno=descriptor)
                 connection.set_inheritable(False)

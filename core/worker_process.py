@@ -54,6 +54,7 @@ class WorkerProcess:
         self._ping_age_ms: int | None = None  # None once the last ping has been answered
         self._last_lines = deque[bytes](maxlen=_LAST_LINES)
         self._readers = list[_LineReader]()
+        self._passed = deque[socket.socket]()  # connections that the worker hasn't received yet
         with ExitStack() as ours, ExitStack() as theirs:
             self._channel, self._their_channel = socket.socketpair()
             ours.enter_context(self._channel).setblocking(False)
@@ -121,6 +122,8 @@ class WorkerProcess:
                 self.child.kill()  # if the wait was cancelled
                 for reader in self._readers:
                     reader.finish()
+                while self._passed:
+                    self._passed.popleft().close()
 
     def drain(self) -> None:
         """Tells the worker to finish its steps and exit."""
@@ -131,11 +134,16 @@ class WorkerProcess:
                 self._channel.shutdown(socket.SHUT_WR)
 
     def give(self, connection: socket.socket) -> bool:
-        """Passes a connection to the worker. Returns False if it can't take one now."""
+        """Passes a connection to the worker. Returns False if it can't take one now.
+
+        On success, this object closes the connection, but only once the worker has received it.
+        macOS may shut down a socket whose only reference is in transit.
+        """
         try:
             socket.send_fds(self._channel, [CONNECTION], [connection.fileno()])
         except OSError:
             return False
+        self._passed.append(connection)
         self.connection_count += 1
         return True
 
@@ -183,6 +191,9 @@ class WorkerProcess:
                 kind, text = json.loads(line)
                 report = Report(kind)
             except ValueError:  # it died while writing, or it runs a later release
+                continue
+            if report is Report.RECEIVED:
+                self._passed.popleft().close()
                 continue
             if report is Report.ALIVE:
                 self._frozen_ms_max, self._ping_age_ms = int(text), None

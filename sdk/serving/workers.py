@@ -9,7 +9,7 @@ import os
 import socket
 import stat
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from perdure.core.child_process import describe_exit
 from perdure.core.output_queue import OutputQueue
@@ -92,9 +92,11 @@ async def _accept(listener: socket.socket, group: WorkerGroup) -> None:
         except OSError:  # the client has gone, or too many files are open
             await asyncio.sleep(_PAUSE_S)
             continue
-        with connection:
+        with ExitStack() as on_cancel:
+            on_cancel.enter_context(connection)
             while not _distribute(connection, group):  # noqa: ASYNC110
                 await asyncio.sleep(_PAUSE_S)
+            on_cancel.pop_all()
 
 
 def _distribute(connection: socket.socket, group: WorkerGroup) -> bool:

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import signal
+import socket
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -185,3 +186,22 @@ def test_reload_ends_a_crash_loop(tmp_path: Path) -> None:
 
 def test_unsupervised_process_cannot_be_replaced() -> None:
     assert not request_replacement("a test")
+
+
+@pytest.mark.parametrize("ending", [signal.SIGCONT, signal.SIGKILL])
+def test_passed_connection_stays_open_until_it_is_received(tmp_path: Path, ending: int) -> None:
+    """macOS may shut down a socket whose only reference is in transit."""
+
+    async def scenario(group: WorkerGroup, _: list[bytes]) -> None:
+        (worker,) = group.serving
+        passed, client = socket.socketpair()
+        with passed, client:
+            client.setblocking(False)
+            worker.child.signal(signal.SIGSTOP)
+            assert worker.give(passed)
+            assert passed.fileno() != -1
+            worker.child.signal(ending)
+            assert await asyncio.get_running_loop().sock_recv(client, 1) == b""
+            assert passed.fileno() == -1
+
+    run(tmp_path, scenario)
