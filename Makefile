@@ -53,6 +53,7 @@ check: install  ## Run the linter, the type checker, and the layout, style and d
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+	$(BIN)/mypy --config-file tests/mypy_windows.ini
 	$(PYTEST) --suite check
 
 # Leaves out `ai`, whose frameworks take seconds to import.

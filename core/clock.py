@@ -7,12 +7,19 @@ Monotonic time goes on while the machine is suspended, and timers of the event l
 leases and deadlines that matter to other machines are compared with this clock.
 """
 
+import sys
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-# Linux's CLOCK_MONOTONIC stands still while the machine is suspended, that of macOS doesn't.
-_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_read_monotonic: Callable[[], float]
+if sys.platform != "win32" and hasattr(time, "clock_gettime"):
+    # Linux's CLOCK_MONOTONIC stands still while the machine is suspended, that of macOS doesn't.
+    _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    _read_monotonic = partial(time.clock_gettime, _CLOCK)
+else:  # Windows, where only clients run
+    _read_monotonic = time.monotonic
 
 
 class Clock(Protocol):
@@ -35,7 +42,7 @@ class SystemClock:
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
-    monotonic = staticmethod(partial(time.clock_gettime, _CLOCK))
+    monotonic = staticmethod(_read_monotonic)
 
 
 def sleep(seconds: float) -> None:

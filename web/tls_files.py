@@ -6,7 +6,6 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import BinaryIO
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.structured_logging import logger
@@ -158,20 +157,29 @@ def _open_pem(path: Path, section: str) -> Iterator[Path]:
     if content == original:
         yield path
         return
-    with _open_unnamed_file() as copy:
+    with _temporary_copy(content) as copy:
+        yield copy
+
+
+@contextmanager
+def _temporary_copy(content: bytes) -> Iterator[Path]:
+    """Yields the path of a private file. On Linux it is in memory, so a key reaches no disk."""
+    from tempfile import TemporaryDirectory, TemporaryFile
+
+    if sys.platform == "win32":  # it has no /dev/fd
+        with TemporaryDirectory() as folder:
+            path = Path(folder, "copy.pem")
+            path.write_bytes(content)
+            yield path
+        return
+    descriptor = None
+    if sys.platform == "linux" and hasattr(os, "memfd_create"):
+        descriptor = os.memfd_create("pem")
+    with TemporaryFile() if descriptor is None else open(descriptor, "w+b") as copy:
         copy.write(content)
         copy.flush()
         copy.seek(0)
         yield Path(f"/dev/fd/{copy.fileno()}")
-
-
-def _open_unnamed_file() -> BinaryIO:
-    """Returns a temporary file. On Linux it is in memory, so a private key reaches no disk."""
-    if sys.platform == "linux" and hasattr(os, "memfd_create"):
-        return open(os.memfd_create("pem"), "w+b")
-    from tempfile import TemporaryFile
-
-    return TemporaryFile()
 
 
 def _read_stamp(path: Path) -> FileStamp:

@@ -148,13 +148,16 @@ def test_delay_of_a_call_is_refused() -> None:
 
 
 _WITHOUT_UNIX = """
-import asyncio, os, socket, sys
+import asyncio, os, socket, sys, time
 
 runner = asyncio.Runner()
 runner.get_loop()  # this platform's own event loop does need them
 for name in ("fcntl", "grp", "pwd", "resource", "termios", "uvloop"):
     sys.modules[name] = None
-del os.fork, os.register_at_fork, socket.AF_UNIX
+del os.fork, os.register_at_fork, socket.AF_UNIX, time.tzset
+for name in dir(time):
+    if name.lower().startswith("clock_"):
+        delattr(time, name)
 
 import perdure.streams, perdure.sync
 for name in set(perdure.__all__) - {"Embedded"}:
