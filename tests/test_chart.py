@@ -169,6 +169,7 @@ def test_new_credentials_replace_the_pods(helm: Path, tmp_path: Path) -> None:
         for key in ("first", "first", "second")
     )
     assert first == same != second
+    assert first["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"] == "perdure"
 
 
 def test_existing_service_account_and_pull_secrets(helm: Path, tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
+from itertools import combinations
 from pathlib import Path
 from typing import Any
 
@@ -239,3 +240,25 @@ def test_kustomize_builds_valid_manifests(kustomize: list[str], tmp_path: Path) 
     assert {
         source["configMapRef"]["name"] for source in pod["containers"][0]["envFrom"][:1]
     } == names
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_installations_share_nothing_that_differs(kustomize: list[str], tmp_path: Path) -> None:
+    root = shutil.copytree(KUBERNETES, tmp_path / "kubernetes")
+    example = (root / "example" / "kustomization.yaml").read_text()
+
+    def install(namespace: str, text: str) -> dict[tuple[str, str], Manifest]:
+        """Returns the cluster-scoped resources of a copy of the example."""
+        folder = shutil.copytree(root / "example", root / namespace)
+        text = text.replace("namespace: perdure", f"namespace: {namespace}")
+        (folder / "kustomization.yaml").write_text(text)
+        scoped = [each for each in build(kustomize, folder) if "namespace" not in each["metadata"]]
+        return {(each["kind"], each["metadata"]["name"]): each for each in scoped}
+
+    earlier = install("earlier", example.partition("replacements:")[0])
+    assert ("ClusterRoleBinding", "perdure-zones") in earlier
+    without_zones = install("plain", example.replace("- ../components/zones", ""))
+    copies = [earlier, without_zones, install("shop", example), install("shop-test", example)]
+    for first, second in combinations(copies, 2):
+        assert all(first[name] == second[name] for name in first.keys() & second.keys())

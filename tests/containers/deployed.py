@@ -35,6 +35,7 @@ def run_kubernetes(folder: Path) -> None:
     _make_images(folder)
     try:
         manifests = _start(folder)
+        _install_second(manifests)
         _delete_pod()
         _kill()
         _upgrade(manifests)
@@ -75,6 +76,14 @@ def _start(folder: Path) -> Manifests:
     assert ZONE in status(), status()
     perdure("deployments", "register", "http://greeter.default:9080")
     return manifests
+
+
+def _install_second(manifests: Manifests) -> None:
+    say("installing the manifests in a second namespace")
+    manifests.install_copy("staging")
+    for namespace in ("perdure", "staging"):
+        account = f"--as=system:serviceaccount:{namespace}:perdure"
+        kubectl("auth", "can-i", "get", "nodes", account)
 
 
 def _delete_pod() -> None:

@@ -62,6 +62,13 @@ class Manifests:
         self._document["components"] += [f"../components/{name}" for name in names]
         self._apply()
 
+    def install_copy(self, namespace: str) -> None:
+        """Applies a copy of these manifests in another namespace, without starting its nodes."""
+        folder = shutil.copytree(self._folder, self._folder.with_name(namespace))
+        changes = {"namespace": namespace, "replicas": [{"name": "perdure", "count": 0}]}
+        (folder / self._file.name).write_text(yaml.safe_dump(self._document | changes))
+        kubectl("apply", "-k", folder)
+
     def _apply(self) -> None:
         self._file.write_text(yaml.safe_dump(self._document))
         kubectl("apply", "-k", self._folder)

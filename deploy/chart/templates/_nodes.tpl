@@ -34,15 +34,12 @@
 {{- $_ := set $pod "securityContext" (omit $pod.securityContext "runAsUser" "runAsGroup" "fsGroup") }}
 {{- end }}
 {{- /* Nodes read their environment when they start, so a change has to replace the pods. */}}
-{{- $checksums := dict }}
+{{- $annotations := .spec.template.metadata.annotations }}
 {{- with include "perdure.settings" .root }}
-{{- $_ := set $checksums "checksum/settings" (sha256sum .) }}
+{{- $_ := set $annotations "checksum/settings" (sha256sum .) }}
 {{- end }}
 {{- with include "perdure.textMap" $values.secrets.credentials }}
-{{- $_ := set $checksums "checksum/credentials" (sha256sum .) }}
-{{- end }}
-{{- with $checksums }}
-{{- $_ := set $.spec.template.metadata "annotations" . }}
+{{- $_ := set $annotations "checksum/credentials" (sha256sum .) }}
 {{- end }}
 {{- end }}
 

@@ -15,6 +15,8 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: perdure }
+      # Without this, `kubectl exec` and `kubectl logs` print a notice if the pod has an init container or a sidecar.
+      annotations: { kubectl.kubernetes.io/default-container: perdure }
     spec:
       # Allows PERDURE_SHUTDOWN_TIMEOUT for in-flight requests, plus 30 seconds to hand over partitions.
       terminationGracePeriodSeconds: 120

@@ -33,3 +33,12 @@ patches:
       - op: replace
         path: /spec/template/spec/containers/0/resources/limits/memory
         value: 4Gi
+
+# The `zones` component's binding is cluster-scoped. This appends the namespace to its name, so that installations in
+# different namespaces don't overwrite each other's. A component can't do that, because it doesn't see the namespace.
+replacements:
+  - source: { kind: StatefulSet, name: perdure, fieldPath: metadata.namespace }
+    targets:
+      - select: { kind: ClusterRoleBinding, name: perdure-zones }
+        fieldPaths: [metadata.name]
+        options: { delimiter: ":", index: 1 }
