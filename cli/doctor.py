@@ -107,7 +107,7 @@ def _processes(config: Config, workers: int | None) -> list[Config]:
 def _examine(
     config: Config, processes: list[Config], admin_url: str | None, ca_file: Path | None
 ) -> Iterator[Finding]:
-    from perdure.cli.checks import api_keys, certificates, cluster, machine, remote
+    from perdure.cli.checks import api_keys, certificates, cluster, lmdb_build, machine, remote
 
     clock, entropy = SystemClock(), SystemEntropy()
     has_users = not is_container()
@@ -122,6 +122,7 @@ def _examine(
     if admin_url is None:  # a node that answers elsewhere may have other ports than the settings
         yield from ports
     yield from machine.check_open_files()
+    yield from lmdb_build.check_lmdb()
     yield from certificates.check_certificates(config, clock)
     if all(each.level is not Level.CRITICAL for each in settings):
         yield from asyncio.run(remote.check_members(config, clock, entropy))

@@ -57,6 +57,11 @@ class AddressInUse(PerdureError):
         return cls(f"can't listen on {address} ({reason or failure}): {advice}")
 
 
+class UnsupportedLmdb(PerdureError):
+    code = "CONF0004"
+    title = "this build of the lmdb package is not supported"
+
+
 # --- Command line ---------------------------------------------------------------------------------
 
 

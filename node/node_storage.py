@@ -18,6 +18,7 @@ from perdure.storage.data_directory import (
 )
 from perdure.storage.disk import Disk, FolderLock
 from perdure.storage.kv_store import COMPACTION_PREFIX, KeyValueStore, LmdbStore
+from perdure.storage.lmdb_build import check_lmdb_build
 from perdure.storage.wal import free_space_for_start
 
 log = logger("node")
@@ -56,6 +57,7 @@ class FolderStorage:
         self._lock: FolderLock | None = None
 
     def open(self) -> Disk:
+        check_lmdb_build()
         self._lock = lock_folder(self._folder)
         protect_data(self._folder)
         disk = open_disk(self._folder)
