@@ -1,6 +1,7 @@
 """``perdure dev``: runs a Python program with an embedded engine and reloads it on save."""
 
 import os
+import shutil
 from contextlib import nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,6 +17,7 @@ from perdure.cli.dev_settings import configure_dev
 from perdure.cli.output import print_message, print_warning, style
 from perdure.cli.program_options import concurrency_option
 from perdure.core.clock import SystemClock
+from perdure.core.limits import DISK_FREE_BYTES_MIN
 from perdure.node.config import resolution
 from perdure.node.config.enums import UiMode
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
@@ -24,6 +26,8 @@ if TYPE_CHECKING:  # loaded when it runs: other commands start sooner without it
     from perdure.embed.dev_process import Report, Started
 
 _MEMORY = "/dev/shm"
+# A node rejects calls once only its disk reserve is free, which is all that a container has.
+_MEMORY_BYTES_MIN = 8 * DISK_FREE_BYTES_MIN
 
 
 @click.command()
@@ -69,10 +73,15 @@ def dev(
         print_warning(notice)
     if concurrency is not None:
         os.environ[CONCURRENCY_VARIABLE] = str(concurrency)
-    place = "in memory" if memory else f"{config.base_dir}/"
+    parent = _find_memory() if memory else None
+    place = "in memory" if parent else "temporary directory" if memory else f"{config.base_dir}/"
     printer = _Printer(as_json, place, not no_reload)
     printer.has_pages, printer.opens_browser = has_pages, is_opened and has_pages
-    with _memory_folder() if memory else nullcontext(config.base_dir) as folder:
+    with (
+        TemporaryDirectory(prefix="perdure-dev-", dir=parent)
+        if memory
+        else nullcontext(config.base_dir)
+    ) as folder:
         config = msgspec.structs.replace(config, base_dir=Path(folder))
         options = Options(program=program, config=config)
         try:
@@ -158,11 +167,11 @@ class _Printer:
         )
 
 
-def _memory_folder() -> TemporaryDirectory[str]:
-    """Returns a folder in memory, where Linux has a file system for that.
+def _find_memory() -> str | None:
+    """Returns a memory-backed folder with enough free space, if the system has one.
 
     The data has to outlive the process that a new version of the program replaces.
     """
-    return TemporaryDirectory(
-        prefix="perdure-dev-", dir=_MEMORY if os.access(_MEMORY, os.W_OK) else None
-    )
+    if os.access(_MEMORY, os.W_OK) and shutil.disk_usage(_MEMORY).free >= _MEMORY_BYTES_MIN:
+        return _MEMORY
+    return None
