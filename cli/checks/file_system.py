@@ -9,22 +9,37 @@ from perdure.storage.disk import copies_on_write
 
 _MOUNTS = Path("/proc/self/mountinfo")
 # LMDB needs a coherent memory map and working locks, which these don't guarantee.
-_NETWORK_KINDS = frozenset({"nfs", "nfs4", "cifs", "smb3", "smbfs", "fuse.sshfs"})
+_NETWORK_KINDS = frozenset(
+    [
+        *("9p", "afs", "beegfs", "ceph", "ceph-fuse", "cifs", "gcsfuse", "glusterfs", "gpfs"),
+        *("juicefs", "lustre", "nfs", "nfs4", "rclone", "s3fs", "smb3", "smbfs", "sshfs"),
+    ]
+)
+# These depend on the program that serves them. The last two are folders shared with a VM's host.
+_FUSE_KINDS = frozenset({"fuse", "fuseblk", "vboxsf", "virtiofs"})
+_LOCAL_KINDS = frozenset({"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "xfs"})
+_TEMPORARY_KINDS = frozenset({"overlay", "ramfs", "tmpfs"})
+_MOVE = "stop the node, and move its data directory to a local disk or a block volume"
 _OCTAL = re.compile(r"\\([0-7]{3})")
 
 
 def check_file_system(folder: Path) -> Iterator[Finding]:
     """Checks an existing folder. Yields nothing if the system doesn't name the file system."""
     kind = file_system_of(folder.resolve(), _read_mounts())
-    if kind in _NETWORK_KINDS:
+    if kind is None:
+        return
+    if kind.removeprefix("fuse.") in _NETWORK_KINDS:
         yield Finding(
             Level.CRITICAL,
             "file system",
             f"{kind} is a network file system, which LMDB doesn't support: the tables could "
             "be corrupted",
             str(folder),
-            "stop the node, and move its data directory to a local disk or a block volume",
+            _MOVE,
         )
+    elif kind.partition(".")[0] in _FUSE_KINDS:
+        problem = f"{kind} may not provide the memory maps, locks and syncs that LMDB relies on"
+        yield Finding(Level.WARNING, "file system", problem, str(folder), _MOVE)
     elif kind == "btrfs" and copies_on_write(folder):
         yield Finding(
             Level.WARNING,
@@ -43,8 +58,15 @@ def check_file_system(folder: Path) -> Iterator[Finding]:
             str(folder),
             "keep at least 20% of the pool free, and set up an alert for its free space",
         )
-    elif kind is not None:
+    elif kind in _LOCAL_KINDS:
         yield ok("file system", kind, str(folder))
+    else:
+        problem = (
+            f"{kind} loses its files when the container is replaced or the machine restarts"
+            if kind in _TEMPORARY_KINDS
+            else f"{kind} isn't known to be safe for LMDB"
+        )
+        yield Finding(Level.NOTE, "file system", problem, str(folder), f"in production, {_MOVE}")
 
 
 def file_system_of(folder: Path, mounts: str) -> str | None:

@@ -41,6 +41,14 @@ def test_file_system_of_nearest_mount(folder: str, kind: str) -> None:
         ("ext4", True, Level.OK),
         ("nfs4", True, Level.CRITICAL),
         ("cifs", True, Level.CRITICAL),
+        ("ceph", False, Level.CRITICAL),
+        ("fuse.glusterfs", False, Level.CRITICAL),
+        ("9p", False, Level.CRITICAL),
+        ("fuse", False, Level.WARNING),
+        ("fuse.unheard-of", False, Level.WARNING),
+        ("virtiofs", False, Level.WARNING),
+        ("overlay", False, Level.NOTE),
+        ("unheard-of", False, Level.NOTE),
     ],
 )
 def test_unsuitable_file_systems_are_reported(
