@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from tests.admin.api.running_node import wait_for
 from tests.ports import free_port
+from tests.rooms import ROOT
 from tests.sdk.connected_processes import write_program
 
 from perdure.cli import exit_codes
@@ -19,10 +20,12 @@ pytestmark = pytest.mark.slow
 
 
 @contextmanager
-def _instance(log: Path, port: int, *words: str) -> Iterator[subprocess.Popen[bytes]]:
+def _instance(
+    log: Path, port: int, *words: str, access: str = "closed"
+) -> Iterator[subprocess.Popen[bytes]]:
     command = [sys.executable, "-m", "perdure", "server", *words, "--base-dir", "data"]
     command += ["--admin-address", "127.0.0.1:0", "--bind-address", "127.0.0.1:0"]
-    environment = {**os.environ, "PORT": str(port), "PERDURE_INGRESS__ACCESS": "closed"}
+    environment = {**os.environ, "PORT": str(port), "PERDURE_INGRESS__ACCESS": access}
     with (
         log.open("w") as output,
         subprocess.Popen(command, cwd=log.parent, env=environment, stderr=output) as process,
@@ -66,6 +69,17 @@ def test_ingress_is_not_ready_until_the_program_can_be_imported(tmp_path: Path) 
         assert _get(port, "/Shop/version", "POST")[0] == 401
         assert _get(port, "/ready/handler")[0] == 401
     assert "config.port.loopback" in log.read_text()
+
+
+def test_documented_command_needs_no_shell(tmp_path: Path) -> None:
+    lines = (ROOT / "docs" / "deploying.md").read_text().splitlines()
+    (command,) = [line.split() for line in lines if "--base-dir /data" in line]
+    assert command[:2] == ["perdure", "server"]
+    write_program(tmp_path)
+    port = free_port()
+    with _instance(tmp_path / "log", port, *command[2:], "--processes", "1", access="open"):
+        _wait_until_ready(port)
+        assert _get(port, "/Shop/version", "POST")[0] == 401
 
 
 def test_new_instance_takes_over_when_the_old_one_has_stopped(tmp_path: Path) -> None:
