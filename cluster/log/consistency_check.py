@@ -200,28 +200,41 @@ class Verifier:
     async def _digest(
         self, member: Member, key: SegmentKey, span: tuple[int, int, int]
     ) -> list[Extent] | None:
-        lower, upper, step = span
-        extents: list[Extent] = []
-        if member == self._server.member:
-            try:
-                for extent in self._server.digest(key, lower, upper, step):
-                    if extent is not None:
-                        extents.append(extent)
-                    else:
-                        await asyncio.sleep(0)
-            except OSError as failure:  # a bad sector is reported, and doesn't stop the node
-                raise LogDamaged(f"this node's log can't be read: {failure}") from failure
-            return extents
-        if self._transport is None:
-            return None
-        request = DigestSegment(*key, lower, upper, step)
+        return await read_digest(self._server, self._transport, member, key, span)
+
+
+async def read_digest(
+    server: LogServer,
+    transport: Transport | None,
+    member: Member,
+    key: SegmentKey,
+    span: tuple[int, int, int],
+) -> list[Extent] | None:
+    """Returns a replica's extents for ``(lower, upper, step)``, or None if it doesn't respond.
+
+    Raises:
+        LogDamaged: this node's log can't be read.
+    """
+    extents: list[Extent] = []
+    if member == server.member:
         try:
-            async with asyncio.timeout(12 * _TIMEOUT_S):
-                async for extent in self._transport.stream(member.node, request):
+            for extent in server.digest(key, *span):
+                if extent is not None:
                     extents.append(extent)
-        except (PerdureError, TimeoutError):
-            return None
+                else:
+                    await asyncio.sleep(0)
+        except OSError as failure:  # a bad sector is reported, and doesn't stop the node
+            raise LogDamaged(f"this node's log can't be read: {failure}") from failure
         return extents
+    if transport is None:
+        return None
+    try:
+        async with asyncio.timeout(12 * _TIMEOUT_S):
+            async for extent in transport.stream(member.node, DigestSegment(*key, *span)):
+                extents.append(extent)
+    except (PerdureError, TimeoutError):
+        return None
+    return extents
 
 
 class _Findings(msgspec.Struct):

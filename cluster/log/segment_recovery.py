@@ -9,7 +9,7 @@ from perdure.cluster.log.log_server import LogServer
 from perdure.cluster.log.log_server_rpc import query_replica
 from perdure.cluster.log.replication_sender import ReplicationSender
 from perdure.cluster.protocol.log_messages import ReadSegment, Records, RepairSegment, SealSegment
-from perdure.cluster.protocol.log_types import Member, SealOk, SegmentParams
+from perdure.cluster.protocol.log_types import Member, SealOk, SegmentKey, SegmentParams
 from perdure.cluster.protocol.message_codec import Request
 from perdure.cluster.protocol.segment_recovery import (
     Copy,
@@ -20,6 +20,7 @@ from perdure.cluster.protocol.segment_recovery import (
     Seal,
     Wait,
 )
+from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import LogDamaged, PerdureError, Unreachable
 from perdure.core.limits import RECOVERY_REQUEST_MS, RECOVERY_RETRY_MS
 from perdure.core.structured_logging import logger
@@ -142,39 +143,49 @@ class Recoverer:
             lower += len(records)
 
     async def _read(self, source: Member, lower: int, upper: int) -> tuple[bytes, ...]:
-        """Returns at least one record, or raises a PerdureError."""
-        key = self._params.key
-        if source == self._server.member:
-            try:
-                stored = self._server.read(key, lower, upper, for_repair=True)
-            except LogDamaged as damage:
-                log.error("log.recovery.damaged", partition=key[0], segment=key[1], reason=damage)
-                raise
-            # Another node may have recovered the segment meanwhile, and trimmed it.
-            if stored is None or stored.first_offset != lower or not stored.records:
-                raise Unreachable(f"this node no longer has record {lower} of segment {key}")
-            return stored.records
-        if self._sender is None:
-            raise Unreachable(f"node {source.node} can't be reached")
-        transport = self._sender.transport
-        request = ReadSegment(*key, lower, upper, for_repair=True)
-        chunk: Records | None
-        try:
-            async with asyncio.timeout(_TIMEOUT_S):
-                try:
-                    chunk = await transport.request(source.node, request, _TIMEOUT_S)
-                except Unreachable:  # too large for the session, or an earlier release
-                    chunk = await first_of(transport.stream(source.node, request))
-        except TimeoutError as late:
-            raise Unreachable(f"node {source.node} doesn't respond") from late
-        if chunk is None or chunk.first_offset != lower or not chunk.records:
-            raise Unreachable(f"node {source.node} doesn't have record {lower} of segment {key}")
-        return chunk.records
+        transport = self._sender.transport if self._sender is not None else None
+        return await read_sealed(self._server, transport, source, self._params.key, lower, upper)
 
     async def _repair(self, target: Member, lower: int, records: tuple[bytes, ...]) -> bool:
         request = RepairSegment(self._params.ref, self._epoch, lower, records)
         response = await self._request(target, request)
         return response is not None and response.refused is None and response.member == target
+
+
+async def read_sealed(
+    server: LogServer,
+    transport: Transport | None,
+    source: Member,
+    key: SegmentKey,
+    lower: int,
+    upper: int,
+) -> tuple[bytes, ...]:
+    """Returns at least one record of a sealed replica, or raises a PerdureError."""
+    if source == server.member:
+        try:
+            stored = server.read(key, lower, upper, for_repair=True)
+        except LogDamaged as damage:
+            log.error("log.recovery.damaged", partition=key[0], segment=key[1], reason=damage)
+            raise
+        # Another node may have recovered the segment meanwhile, and trimmed it.
+        if stored is None or stored.first_offset != lower or not stored.records:
+            raise Unreachable(f"this node no longer has record {lower} of segment {key}")
+        return stored.records
+    if transport is None:
+        raise Unreachable(f"node {source.node} can't be reached")
+    request = ReadSegment(*key, lower, upper, for_repair=True)
+    chunk: Records | None
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            try:
+                chunk = await transport.request(source.node, request, _TIMEOUT_S)
+            except Unreachable:  # too large for the session, or an earlier release
+                chunk = await first_of(transport.stream(source.node, request))
+    except TimeoutError as late:
+        raise Unreachable(f"node {source.node} doesn't respond") from late
+    if chunk is None or chunk.first_offset != lower or not chunk.records:
+        raise Unreachable(f"node {source.node} doesn't have record {lower} of segment {key}")
+    return chunk.records
 
 
 async def first_of(stream: AsyncGenerator[T, None]) -> T | None:

@@ -19,11 +19,12 @@ from perdure.cluster.protocol.failure_detector import (
     Role,
 )
 from perdure.cluster.protocol.leader_zones import leader_zones, preference
-from perdure.cluster.protocol.log_types import Member, NodeId
+from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import ClusterMeta, NodeMeta, NodeRole, Nodes, Partitions
 from perdure.cluster.protocol.nodeset_renewal import NodesetRenewal, has_outdated_zones
 from perdure.cluster.protocol.placement import WorkerCandidate, place_leaders, place_replicas
 from perdure.cluster.protocol.segment_chain import PartitionMeta, Replicas
+from perdure.cluster.protocol.segment_moves import is_writable
 from perdure.core.hashing import hash_parts
 from perdure.core.limits import CLAIM_TIMEOUT_MS, REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
 
@@ -250,7 +251,7 @@ class ControllerCore:
         new = [node for node in sets.following if node not in sets.current]
         if any(self._is_lost(now, node) or not _is_worker(view, node) for node in new):
             return Replicas(sets.current, target if set(target) != set(sets.current) else None)
-        if all(_is_caught_up(view, node, partition) for node in new):
+        if all(is_caught_up(view, node, partition) for node in new):
             return Replicas(sets.following, None)
         return sets
 
@@ -343,7 +344,7 @@ class ControllerCore:
         for partition, leader in sorted(leaders.items()):
             meta = view.partitions[partition]
             opened = meta.chain[-1]
-            usable = sum(_is_writable(view, member) for member in opened.nodeset)
+            usable = sum(is_writable(view.nodes, member) for member in opened.nodeset)
             if usable < len(opened.nodeset):
                 is_short = self._renewal.next_size(partition, meta) > 0
             else:  # With few hosts, the leader may leave out nodes on purpose.
@@ -385,7 +386,7 @@ class ControllerCore:
                 or (
                     _may_lead(view, node)
                     and _may_work(view, node)
-                    and _is_caught_up(view, node, partition)
+                    and is_caught_up(view, node, partition)
                 )
             )
             pinned = meta.policy.pinned
@@ -455,7 +456,7 @@ def _is_costly_to_copy(view: View, partition: int) -> bool:
     return leader is None or leader.applied_lsn > REPLICA_LAG_RECORDS_MAX
 
 
-def _is_caught_up(view: View, node: NodeId, partition: int) -> bool:
+def is_caught_up(view: View, node: NodeId, partition: int) -> bool:
     """True if the replica's tables are nearly as recent as the leader's."""
     report = _report(view, node, partition)
     leader = acting_leader(view, partition)
@@ -468,12 +469,6 @@ def _writable_log_servers(view: View) -> set[NodeId]:
     """Returns the live nodes that may store new segments."""
     state = view.detector.state
     return {n for n, value in view.nodes.items() if value.may_store and state(n) is NodeState.ALIVE}
-
-
-def _is_writable(view: View, member: Member) -> bool:
-    """True if new segments may use this disk."""
-    known = view.nodes.get(member.node)
-    return known is not None and known.may_store and known.member(member.node) == member
 
 
 def _count_leaders(view: View) -> Counter[NodeId]:

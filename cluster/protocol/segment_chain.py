@@ -2,8 +2,8 @@
 
 Everything is one value, so one compare-and-set changes it as a whole. The functions here are pure:
 they take a value and return the next one. Invariants: versions, epochs and segment indices only
-grow, and a closed segment never changes (I-11). Only the last segment is open. Each segment begins
-at the LSN where the one before it ends.
+grow, and a closed segment keeps its bounds (I-11). Only the last segment is open. Each segment
+begins at the LSN where the one before it ends.
 """
 
 import msgspec

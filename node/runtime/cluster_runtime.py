@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 import msgspec
 
 from perdure.cluster.control.control_plane import ControlPlane, ControlPorts
+from perdure.cluster.control.log_mover import LogMover
 from perdure.cluster.control.membership import Joined
 from perdure.cluster.log.group_commit import WalWriter
 from perdure.cluster.log.log_server import LogServer
@@ -21,7 +22,6 @@ from perdure.cluster.log.segment_log import LogBatcher
 from perdure.cluster.log.takeover import Takeover
 from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.protocol import segment_chain
-from perdure.cluster.protocol.disk_generation import StartDecision
 from perdure.cluster.protocol.failure_detector import NodeState, Report
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.log_replica import ReplicaCore
@@ -113,6 +113,7 @@ class ClusterRuntime(Runtime):
         self.plane: ControlPlane
         self.gateway: RoutedGateway
         self._trimmer: LogTrimmer
+        self._log_mover: LogMover
         self.table_comparer: TableComparer
         self._snapshot_barrier: SnapshotBarrier | None = None
         self._replication_sender: ReplicationSender
@@ -155,6 +156,7 @@ class ClusterRuntime(Runtime):
             is_read_only=self._options.is_read_only,
         )
         self.plane = ControlPlane(cluster.joined, control)
+        self._log_mover = LogMover(self.plane, self.log_server, cluster.supervisor)
         self.disk_space.start(self.writer)
         self._replication_sender = ReplicationSender(self._transport, ports.clock)
         self._batcher = LogBatcher(self.writer, self._replication_sender)
@@ -175,8 +177,8 @@ class ClusterRuntime(Runtime):
         self._watch_registers()
         await cluster.listen()
         await self.plane.start()
-        self.plane.gossiper.on_tick(self._raise_apply_version)
-        self.plane.gossiper.on_tick(self._measure_load)
+        for callback in (self._raise_apply_version, self._measure_load, self._log_mover.check):
+            self.plane.gossiper.on_tick(callback)
         cluster.supervisor.start("trim", self._trimmer.run(self.recycle))
         cluster.supervisor.start("comparison", self.table_comparer.run())
 
@@ -232,7 +234,7 @@ class ClusterRuntime(Runtime):
 
     def _open_log(self) -> None:
         ports = self._ports
-        is_whole = self._cluster.joined.verdict is not StartDecision.DATA_LOSS
+        is_whole = not self._cluster.joined.value.is_disk_lost
         replicas = ReplicaCore(self.identity.member, is_authoritative=is_whole)
         identity = WalIdentity(
             fingerprint=self.identity.fingerprint, storage_uuid=self.identity.storage_uuid
@@ -457,6 +459,7 @@ class ClusterRuntime(Runtime):
 
     async def close(self) -> None:
         """Hands over leadership, flushes the tables, and closes log and tables."""
+        await self._log_mover.aclose()
         await self.plane.stop(2 * HAND_OVER_MS / 1000)
         for replica in self._replicas.values():
             replica.close()
@@ -471,6 +474,7 @@ class ClusterRuntime(Runtime):
         """
         if self._is_log_open:
             self._stop_parts()
+            await self._log_mover.aclose()
             await self.plane.abandon()
             await self.gateway.aclose()
         self._close_storage()

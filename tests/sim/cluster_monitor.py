@@ -129,7 +129,7 @@ class Monitor:
         for segment in after.chain:
             key = partition, segment.index
             known = self._chained.get(key)
-            if known is not None and known.tail_lsn is not None and known != segment:
+            if known is not None and known.tail_lsn is not None and _differ(known, segment):
                 self._report(f"I-11: closed segment {key} changes from {known} to {segment}")
             committed_lsn = segment.base_lsn + self._committed[key]
             if segment.tail_lsn is not None and committed_lsn > segment.tail_lsn:
@@ -323,3 +323,9 @@ _SEEN: tuple[tuple[type, str, Callable[[Monitor, Callable[..., Any]], Callable[.
     (PartitionStore, "reset", _see_forget),
     (PartitionStore, "reload", _see_reload),
 )
+
+
+def _differ(one: SegmentMeta, other: SegmentMeta) -> bool:
+    """Compares everything but the replicas, which change when a closed segment is copied."""
+    fields = ("base_lsn", "tail_lsn", "epoch", "writer")
+    return any(getattr(one, name) != getattr(other, name) for name in fields)

@@ -1,0 +1,109 @@
+"""Moves the closed segments of the partitions that this node leads off lost and draining disks."""
+
+import asyncio
+
+from perdure.cluster.control.control_plane import ControlPlane
+from perdure.cluster.log.log_server import LogServer
+from perdure.cluster.log.segment_copy import SegmentCopy
+from perdure.cluster.protocol.log_types import Member
+from perdure.cluster.protocol.segment_chain import SegmentMeta
+from perdure.cluster.protocol.segment_moves import move_segment, segments_to_move
+from perdure.cluster.protocol.unsafe_close import is_permanently_lost
+from perdure.core.errors import PartitionUnavailable, PerdureError
+from perdure.core.structured_logging import logger
+from perdure.core.task_set import cancel_and_wait
+from perdure.core.task_supervisor import Supervisor
+
+log = logger("log")
+
+# Pause after a failed copy. It doubles while copies keep failing, because each one reads the log.
+COPY_RETRY_MS = 1_000
+COPY_RETRY_MS_MAX = 60_000
+
+
+class LogMover:
+    """Copies one segment at a time, which leaves most of the disk and the network to calls."""
+
+    def __init__(self, plane: ControlPlane, server: LogServer, supervisor: Supervisor) -> None:
+        self._plane = plane
+        self._server = server
+        self._supervisor = supervisor
+        self._task: asyncio.Task[None] | None = None
+        self._is_closed = False
+        self._checked: list[tuple[int, int]] | None = None  # the led partitions at the last check
+        plane.membership.on_nodes(self._invalidate)
+        plane.membership.on_partition(lambda _partition, _meta: self._invalidate())
+
+    def check(self) -> None:
+        """Starts copying if a segment needs it. Call this at intervals."""
+        led = self._plane.leaderships.led()
+        is_busy = self._task is not None and not self._task.done()
+        if self._is_closed or is_busy or led == self._checked:
+            return
+        self._checked = led
+        if self._due():
+            self._task = self._supervisor.start("log.copy", self._run())
+
+    async def aclose(self) -> None:
+        """Ends the copy that is in progress. The partition's next leader resumes it."""
+        self._is_closed = True
+        if self._task is not None:
+            await cancel_and_wait(self._task)
+
+    def _invalidate(self) -> None:
+        self._checked = None
+
+    def _due(self, only: int | None = None) -> list[tuple[int, SegmentMeta]]:
+        membership = self._plane.membership
+        assert membership.cluster is not None
+        nodes, copies = membership.nodes, membership.cluster.replication
+        return [
+            (partition, segment)
+            for partition, _ in self._plane.leaderships.led()
+            if only in (None, partition)
+            for segment in segments_to_move(nodes, membership.partitions[partition], copies)
+        ]
+
+    async def _run(self) -> None:
+        pause_ms = COPY_RETRY_MS
+        while due := self._due():
+            moved = [await self._try_move(partition, segment) for partition, segment in due]
+            if not all(moved):
+                await asyncio.sleep(pause_ms / 1000)
+                pause_ms = min(2 * pause_ms, COPY_RETRY_MS_MAX)
+
+    async def _try_move(self, partition: int, segment: SegmentMeta) -> bool:
+        if (partition, segment) not in self._due(partition):
+            return True  # trimmed or handed over while other segments were copied
+        try:
+            await self._move(partition, segment)
+        except PerdureError as failure:
+            log.warning(
+                "log.copy.failed", partition=partition, segment=segment.index, reason=failure
+            )
+            return False
+        return True
+
+    async def _move(self, partition: int, segment: SegmentMeta) -> None:
+        plane, membership = self._plane, self._plane.membership
+        meta, version = membership.partitions[partition], membership.partition_version(partition)
+        opened = meta.chain[-1]
+        sources = list(filter(self._is_running, segment.nodeset))
+        targets = [
+            member
+            for member in filter(self._is_running, opened.nodeset)
+            if not plane.detector.report_of(member.node).is_disk_unfit
+        ]
+        if not opened.rule.is_write_quorum([member.node for member in targets]):
+            raise PartitionUnavailable("too few nodes are running and have free disk space")
+        copy = SegmentCopy(partition, meta, version, segment, self._server, plane.transport)
+        first = await copy.run(sources, targets)
+        await membership.edit_partition(
+            partition, lambda known: move_segment(known, segment, opened, first) if known else None
+        )
+        nodes = [member.node for member in targets]
+        log.info("log.segment.copied", partition=partition, segment=segment.index, nodes=nodes)
+
+    def _is_running(self, member: Member) -> bool:
+        is_lost = is_permanently_lost(self._plane.membership.nodes, member)
+        return not is_lost and not self._plane.detector.state(member.node).is_gone

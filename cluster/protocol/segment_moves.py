@@ -1,0 +1,62 @@
+"""Decides which closed segments are copied to other disks, and records the result. Pure.
+
+A closed segment moves if it lists a disk that is lost or being drained, or has fewer copies than
+the cluster wants. It moves to the replicas of the open segment, which the leader has already chosen
+well. Its records and bounds stay the same (I-11).
+"""
+
+from msgspec.structs import replace
+
+from perdure.cluster.protocol.log_types import Member
+from perdure.cluster.protocol.membership import Nodes
+from perdure.cluster.protocol.segment_chain import (
+    PartitionMeta,
+    SegmentMeta,
+    open_segment,
+    trim_prefix,
+)
+
+
+def is_writable(nodes: Nodes, member: Member) -> bool:
+    """True if new segments may use this disk."""
+    known = nodes.get(member.node)
+    return known is not None and known.may_store and known.member(member.node) == member
+
+
+def segments_to_move(nodes: Nodes, meta: PartitionMeta, replication: int) -> list[SegmentMeta]:
+    """Returns the closed segments to copy. There are none until the open one is on good disks."""
+
+    def is_on_good_disks(segment: SegmentMeta) -> bool:
+        return all(is_writable(nodes, member) for member in segment.nodeset)
+
+    opened = open_segment(meta)
+    if opened is None or meta.witnesses or not is_on_good_disks(opened):
+        return []
+    copies = min(replication, opened.replication)
+    closed = meta.chain[:-1]
+    return [each for each in closed if not is_on_good_disks(each) or each.replication < copies]
+
+
+def move_segment(
+    meta: PartitionMeta, copied: SegmentMeta, opened: SegmentMeta, first_offset: int
+) -> PartitionMeta | None:
+    """Gives ``copied`` the replicas of ``opened``, which have it from ``first_offset`` on.
+
+    Returns None if either segment has changed since. As long as ``opened`` is open, the chain lists
+    its replicas, so none of them can have finished a drain during the copy.
+    """
+    if copied not in meta.chain or open_segment(meta) != opened:
+        return None
+    moved = replace(
+        copied,
+        nodeset=opened.nodeset,
+        replication=opened.replication,
+        zones=opened.zones,
+        is_under_replicated=False,
+    )
+    meta = replace(meta, chain=tuple(moved if each == copied else each for each in meta.chain))
+    if not first_offset:
+        return meta
+    # The new replicas don't know that the earlier records were trimmed rather than lost.
+    first_lsn = copied.base_lsn + first_offset
+    return trim_prefix(replace(meta, trim_lsn=max(meta.trim_lsn, first_lsn)), first_lsn)
