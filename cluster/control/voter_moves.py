@@ -2,6 +2,7 @@
 
 The register ``voters`` says whether the cluster may choose its voters. Without it, the cluster may
 only while it has its first quorum: any later one was chosen by an operator of an earlier release.
+A restore discards the operator's choice along with the voters.
 """
 
 import asyncio
@@ -40,9 +41,10 @@ VOTERS_KEY = "voters"
 
 
 class VoterPolicy(msgspec.Struct, frozen=True):
-    """The value of the register ``voters``."""
+    """The value of the register ``voters``. It was set while ``quorum`` was the current one."""
 
     is_automatic: bool
+    quorum: int = 0
 
 
 async def read_quorum_register(store: MetadataStore) -> Quorums:
@@ -54,15 +56,41 @@ async def read_quorum_register(store: MetadataStore) -> Quorums:
 async def is_automatic(store: MetadataStore, quorums: Quorums) -> bool:
     """True if the cluster may choose its voters."""
     register = await store.get(VOTERS_KEY)
-    if register is None:
-        return quorums == Quorums()
-    return msgspec.msgpack.decode(register.value, type=VoterPolicy).is_automatic
+    policy = msgspec.msgpack.decode(register.value, type=VoterPolicy) if register else None
+    return _is_automatic(policy, quorums)
+
+
+def _is_automatic(policy: VoterPolicy | None, quorums: Quorums) -> bool:
+    if policy is None:
+        return quorums == Quorums() or quorums.is_restored
+    return policy.is_automatic or (quorums.is_restored and policy.quorum != quorums.number)
 
 
 async def set_policy(store: MetadataStore, policy: VoterPolicy) -> None:
     """Lets the cluster choose its voters from now on, or stops it from doing so."""
     await edit_register(
         store, VOTERS_KEY, VoterPolicy, lambda known: policy if known != policy else None
+    )
+
+
+async def keep_policy(store: MetadataStore, quorums: Quorums) -> bool:
+    """Stores the policy that is in effect, so that it outlasts a move. True if it's automatic."""
+
+    def keep(known: VoterPolicy | None) -> VoterPolicy | None:
+        policy = VoterPolicy(_is_automatic(known, quorums), quorums.number)
+        return policy if known is None or known.is_automatic != policy.is_automatic else None
+
+    stored = await edit_register(store, VOTERS_KEY, VoterPolicy, keep)
+    return stored is not None and stored.value.is_automatic
+
+
+async def move_from(store: MetadataStore, seen: Quorums, target: Quorum) -> None:
+    """Starts a move to ``target``, unless another move has started since ``seen`` was read."""
+    await edit_register(
+        store,
+        QUORUM_KEY,
+        Quorums,
+        lambda known: begin_move(known, target) if (known or Quorums()) == seen else None,
     )
 
 
@@ -92,7 +120,7 @@ def plan_quorum(
 
 
 class VoterMover:
-    """Moves the metadata off failed or crowded voters, while ``is_controller`` returns True."""
+    """Adds voters and replaces failed or crowded ones, while ``is_controller`` returns True."""
 
     def __init__(
         self,
@@ -122,7 +150,7 @@ class VoterMover:
 
     async def _check(self, store: RaftMetadata) -> None:
         membership = self._membership
-        has_choice = 1 < len(voters_of(membership.nodes)) < len(membership.members())
+        has_choice = len(voters_of(membership.nodes)) < len(membership.members())
         observed = await self._observe(store) if has_choice and self._is_controller() else None
         if observed is None:
             self._planner.pause()
@@ -140,18 +168,9 @@ class VoterMover:
             return
         assert membership.cluster is not None
         planned = plan_quorum(view.nodes, voters, membership.cluster.fingerprint, self._entropy)
-        policy = await edit_register(
-            store, VOTERS_KEY, VoterPolicy, lambda known: None if known else VoterPolicy(True)
-        )
-        if policy is None or not policy.value.is_automatic:
-            return
-        log.info("controller.voters.moved", members=[*planned.members])
-        await edit_register(
-            store,
-            QUORUM_KEY,
-            Quorums,
-            lambda known: begin_move(known, planned) if (known or Quorums()) == seen else None,
-        )
+        if await keep_policy(store, seen):
+            log.info("controller.voters.moved", members=[*planned.members])
+            await move_from(store, seen, planned)
 
     async def _observe(self, store: RaftMetadata) -> tuple[Quorums, VoterView] | None:
         """Returns the state of the quorum, or None if it must not move or has just moved."""

@@ -2,7 +2,7 @@
 
 A move can't be undone once the old quorum is stopped. So the voters that stay always work and are a
 majority of the new quorum: the metadata remains available even if the newcomers never vote. The
-number of voters doesn't change.
+only exception is the step from one voter to three. The number of voters never falls automatically.
 """
 
 from collections import Counter
@@ -13,6 +13,7 @@ import msgspec
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.cluster.protocol.membership import MemberState, NodeMeta, NodeRole, Nodes, WorkerState
+from perdure.core.limits import METADATA_MEMBERS_MAX
 
 # A voter counts as failed after it hasn't voted for this long. Most nodes return earlier.
 VOTER_REPAIR_MS = 5 * 60 * 1000
@@ -92,7 +93,7 @@ class VoterPlanner:
         ]
         if failed:
             return replace_voters(nodes, voters, failed, spare)
-        return spread_voters(nodes, voters, spare)
+        return spread_voters(nodes, voters, spare) or grow_voters(nodes, voters, spare)
 
 
 def voters_of(nodes: Nodes) -> frozenset[NodeId]:
@@ -128,14 +129,44 @@ def replace_voters(
     target = voters.difference(failed)
     if 2 * len(target) <= len(voters) or len(spare) < len(failed):
         return None
-    for _ in failed:
-        options = [target | {node} for node in sorted(spare) if node not in target]
-        target = min(options, key=lambda option: _crowding(nodes, option))
+    target = _add_voters(nodes, target, spare, len(voters))
     if all(nodes[node].is_disk_lost for node in failed):
         return target
     shares_hosts = _crowding(nodes, target)[0] > _crowding(nodes, voters)[0]
     is_confined = len(_zones(nodes, target)) < min(2, len(_zones(nodes, voters)))
     return None if shares_hosts or is_confined else target
+
+
+def grow_voters(
+    nodes: Nodes, voters: frozenset[NodeId], spare: Collection[NodeId]
+) -> frozenset[NodeId] | None:
+    """Returns the voters with two more, or None if these wouldn't make the metadata safer.
+
+    Each newcomer needs a host of its own. If the metadata survives the loss of any zone, it must
+    continue to do so.
+    """
+    target = _add_voters(nodes, voters, spare, len(voters) + 2)
+    if not len(voters) + 2 == len(target) <= METADATA_MEMBERS_MAX:
+        return None
+    shares_hosts = _crowding(nodes, target)[0] > _crowding(nodes, voters)[0]
+    is_weaker = _survives_zone(nodes, voters) and not _survives_zone(nodes, target)
+    return None if shares_hosts or is_weaker else target
+
+
+def voters_without(
+    nodes: Nodes, leaving: Collection[NodeId], running: Collection[NodeId]
+) -> frozenset[NodeId]:
+    """Returns the voters with the ``leaving`` ones replaced by ``running`` nodes.
+
+    If there are too few of these, it returns the next lower odd number of voters.
+    """
+    voters = voters_of(nodes)
+    spare = [node for node in running if node not in leaving and can_vote(nodes[node])]
+    target = _add_voters(nodes, voters.difference(leaving), spare, len(voters))
+    if target and len(target) % 2 == 0:
+        ordered = sorted(target, reverse=True)
+        target -= {min(ordered, key=lambda n: (n in running, _crowding(nodes, target - {n})))}
+    return target
 
 
 def spread_voters(
@@ -150,6 +181,19 @@ def spread_voters(
     )
     best = min(options, key=lambda option: _crowding(nodes, option), default=voters)
     return best if _crowding(nodes, best) < _crowding(nodes, voters) else None
+
+
+def _add_voters(
+    nodes: Nodes, voters: frozenset[NodeId], spare: Collection[NodeId], count: int
+) -> frozenset[NodeId]:
+    """Adds the best-placed ``spare`` nodes, until there are ``count`` voters or none is left."""
+    while len(voters) < count and (options := [voters | {n} for n in sorted({*spare} - voters)]):
+        voters = min(options, key=lambda option: _crowding(nodes, option))
+    return voters
+
+
+def _survives_zone(nodes: Nodes, voters: Collection[NodeId]) -> bool:
+    return 2 * max(Counter(nodes[node].zone for node in voters).values()) < len(voters)
 
 
 def _crowding(nodes: Nodes, voters: Collection[NodeId]) -> tuple[int, int]:

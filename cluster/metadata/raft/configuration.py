@@ -67,6 +67,11 @@ class Quorums(msgspec.Struct, frozen=True):
         return self.current.restored_at_ms if self.current is not None else 0
 
     @property
+    def is_restored(self) -> bool:
+        """True if the current quorum was created by a restore, rather than by a move."""
+        return self.number % _RESTORED_NUMBER_STEP == 0
+
+    @property
     def fenced(self) -> tuple[str, ...]:
         return self.current.fenced if self.current is not None else ()
 

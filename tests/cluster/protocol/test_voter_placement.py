@@ -76,11 +76,10 @@ def test_crowded_voters_spread_one_at_a_time() -> None:
 @pytest.mark.parametrize(
     ("places", "voters", "moves"),
     [
-        ("-1 -2 -3 -4 -5", 3, []),
+        ("-1 -2 -3 -4", 3, []),
         ("a1 a2 b1 b2", 3, []),
         ("a1 b1 c1 d1", 3, []),
         ("a1 a2 a3 -1", 3, []),
-        ("a1 b1 c1", 1, []),
         ("-1 -1 -2 -2 -3", 3, [{1, 3, 5}]),
         ("a1 a2 a3 b1 c1 b2", 5, [{1, 2, 4, 5, 6}]),
     ],
@@ -91,13 +90,29 @@ def test_voters_move_only_for_a_better_spread(
     assert Cluster(places, voters).run() == moves
 
 
+@pytest.mark.parametrize(
+    ("places", "voters", "moves"),
+    [
+        ("a1 b1", 1, []),
+        ("a1 b1 c1", 1, [{1, 2, 3}]),
+        ("b1 b2 a1 a2", 1, [{1, 2, 3}]),
+        ("-1 -1 -2", 1, []),
+        ("-1 -2 -3 -4 -5 -6 -7", 1, [{1, 2, 3}, {1, 2, 3, 4, 5}]),
+        ("a1 b1 c1 a2 a3", 3, []),
+        ("a1 b1 c1 a2 a3 b2", 3, [{1, 2, 3, 4, 6}]),
+    ],
+)
+def test_voters_grow_with_the_cluster(places: str, voters: int, moves: list[set[int]]) -> None:
+    assert Cluster(places, voters).run() == moves
+
+
 def test_dead_voter_is_replaced_after_a_delay() -> None:
     cluster = Cluster("a1 b1 c1 a2 c2")
     cluster.dead = {3}
     assert cluster.run(VOTER_REPAIR_MS + VOTER_SETTLE_MS) == []
     assert cluster.run() == [{1, 2, 5}]
     cluster.dead = set()
-    assert cluster.run() == []
+    assert cluster.run() == [{1, 2, 3, 4, 5}]
 
 
 def test_voter_returns_to_its_zone_after_an_outage() -> None:
@@ -161,10 +176,10 @@ def test_moves_end_and_always_keep_a_working_majority(
         return sum(count**2 for count in Counter(places[node - 1] for node in voters).values())
 
     for after in cluster.run():
-        assert len(after) == size
+        assert len(after) - len(before) in (0, 2)
         assert not after & dead
-        assert 2 * len(after & before - blocked) > size
-        assert hosts(after) <= hosts(before)
+        assert 2 * len(after & before - blocked) > len(after) or len(before) == 1
+        assert hosts(after) - len(after) <= hosts(before) - len(before)
         before = after
     assert cluster.run(VOTER_REPAIR_MS + 2 * VOTER_SETTLE_MS) == []
 
@@ -172,7 +187,7 @@ def test_moves_end_and_always_keep_a_working_majority(
 def test_node_that_failed_the_port_check_is_passed_over_for_a_while() -> None:
     cluster = Cluster("a1 a2 b1 c1 c2")
     cluster.planner.postpone(cluster.now, [NodeId(4)])
-    assert cluster.run() == [{1, 3, 5}]
+    assert cluster.run() == [{1, 3, 5}, {1, 2, 3, 4, 5}]
     cluster = Cluster("a1 a2 b1 c1")
     cluster.planner.postpone(cluster.now, [NodeId(4)])
     assert cluster.run(VOTER_RETRY_MS) == []
