@@ -176,9 +176,7 @@ def promote(loaded: ResolvedConfig, undo: bool, as_json: bool) -> None:
 
 @cluster.command()
 @click.argument("names", metavar="[NODE]...", type=identifier, nargs=-1)
-@click.option(
-    "--auto", is_flag=True, help="Let the cluster replace voters that fail or share a zone or host."
-)
+@click.option("--auto", is_flag=True, help="Let the cluster choose its voters.")
 @admin_options
 def voters(context: CliContext, names: tuple[str, ...], auto: bool) -> None:
     """Show or change the nodes that store the cluster's metadata.
@@ -187,8 +185,9 @@ def voters(context: CliContext, names: tuple[str, ...], auto: bool) -> None:
     running, because the new voters copy the metadata from them. The change takes two or three
     seconds, during which calls continue but no new leaders can be elected.
 
-    By default, the cluster replaces voters that have failed or share a zone or host. Listing nodes
-    turns that off, unless you add --auto. On its own, --auto turns it back on.
+    By default, the cluster adds voters as it grows, and replaces those that have failed or share a
+    zone or host. Listing nodes turns that off, unless you add --auto. On its own, --auto turns it
+    back on.
     """
     if not names and not auto:
         document = context.client.get("/perdure/metadata/voters")

@@ -1,4 +1,4 @@
-"""``perdure nodes``: shows the nodes of a cluster; drains, resumes and removes them."""
+"""``perdure nodes``: shows the nodes of a cluster; drains, replaces and removes them."""
 
 from http import HTTPStatus
 from typing import cast
@@ -8,7 +8,15 @@ import click
 from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.cluster import emit_nodes
 from perdure.cli.errors import AdminApiError
-from perdure.cli.options import CliContext, CommandGroup, admin_options, confirmed, identifier
+from perdure.cli.node_changes import NodeChange, change_options
+from perdure.cli.options import (
+    CliContext,
+    CommandGroup,
+    admin_options,
+    confirm,
+    confirmed,
+    identifier,
+)
 from perdure.cli.output import emit_facts, plain, print_message
 
 _FACTS = ("state", "storage", "worker", "metadata", "leads", "holds", "zone", "host", "software")
@@ -18,7 +26,7 @@ _HOSTS = "/perdure/hosts"
 
 @click.group(cls=CommandGroup)
 def nodes() -> None:
-    """Inspect, drain and remove cluster nodes.
+    """Inspect, replace and remove cluster nodes.
 
     NODE is a node's name or id (`3` or `N3`), or the name of a host, which selects all of its
     nodes. A machine's first engine process has the same name as its host, so use the id to select
@@ -48,9 +56,8 @@ def describe(context: CliContext, name: str) -> None:
 def drain(context: CliContext, name: str) -> None:
     """Move all leaders, tables and log records off a node or host.
 
-    Draining continues in the background until the log records on NODE have been trimmed. Follow its
-    progress with `perdure nodes describe NODE`. Once that reports the node as safe to remove, stop
-    the node and remove it.
+    Draining continues in the background, and `perdure nodes describe NODE` shows its progress. To
+    remove the node as well, use `perdure nodes remove NODE --drain` instead.
     """
     _change(context, name, "drain")
 
@@ -59,7 +66,7 @@ def drain(context: CliContext, name: str) -> None:
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
 def undrain(context: CliContext, name: str) -> None:
-    """Cancel a drain, so that the node or host receives work and data again."""
+    """Cancel a drain or removal, so that the node or host receives work and data again."""
     _change(context, name, "undrain")
 
 
@@ -69,10 +76,10 @@ def undrain(context: CliContext, name: str) -> None:
 def resume(context: CliContext, name: str) -> None:
     """Allow a node or host to store log records again after it lost its log.
 
-    Restart NODE afterwards for the change to take effect.
+    `perdure nodes replace` includes this step. If NODE runs a release before 0.7.0, restart it
+    afterwards.
     """
     _change(context, name, "resume")
-    print_message(f"Now restart {name} so that it starts storing log records again.")
 
 
 @nodes.command("mark-lost")
@@ -82,7 +89,8 @@ def resume(context: CliContext, name: str) -> None:
 def mark_lost(context: CliContext, name: str) -> None:
     """Mark the disk of a dead node or host as permanently lost.
 
-    The cluster ignores the records on that disk from then on, even if it comes back.
+    The cluster ignores the records on that disk from then on, even if it comes back. `perdure
+    nodes replace` and `perdure nodes remove --drain` include this step.
     """
     _change(context, name, "mark-lost")
 
@@ -90,9 +98,60 @@ def mark_lost(context: CliContext, name: str) -> None:
 @nodes.command()
 @click.argument("name", metavar="NODE", type=identifier)
 @admin_options
-@confirmed("Remove {name}? It won't be able to rejoin with its current data directory.")
-def remove(context: CliContext, name: str) -> None:
-    """Permanently remove a drained node or host from the cluster."""
+@change_options
+def replace(
+    context: CliContext, name: str, *, dry_run: bool, accept_data_loss: bool, yes: bool
+) -> None:
+    """Bring back a node or host whose disk is lost or damaged.
+
+    Start NODE with an empty data directory, before or after you run this command against another
+    node. The command fences the old disk, restores NODE's metadata vote, and waits until the tables
+    and the log have all their copies again. A majority of the metadata voters must be running.
+
+    If the command is interrupted, run it again.
+    """
+    change = NodeChange(context, path_to(_NODES, name, "replacement"))
+    if dry_run or change.document.get("is_done"):
+        change.show_plan(f"{name} is running with an intact disk, so there is nothing to replace.")
+        return
+    question = f"Replace the disk of {name}? Its old data directory can't be used again."
+    change.run(question, accept_data_loss=accept_data_loss, yes=yes)
+    context.emit(change.document, lambda: print_message(f"Replaced the disk of {name}."))
+
+
+@nodes.command()
+@click.argument("name", metavar="NODE", type=identifier)
+@click.option("--drain", is_flag=True, help="First move everything off NODE, and stop it.")
+@admin_options
+@change_options
+def remove(
+    context: CliContext, name: str, *, drain: bool, dry_run: bool, accept_data_loss: bool, yes: bool
+) -> None:
+    """Permanently remove a node or host from the cluster.
+
+    With --drain, NODE may be running or dead. Its leaders, tables, log records and metadata vote
+    move to other nodes. A running node reports that it isn't ready, and finishes its requests and
+    exits once it has been removed. If the command is interrupted, run it again, or cancel the
+    removal with `perdure nodes undrain`.
+
+    Without --drain, NODE must have been drained already.
+    """
+    question = f"Remove {name}? It won't be able to rejoin with its current data directory."
+    if not drain:
+        if dry_run or accept_data_loss:
+            raise click.UsageError("--dry-run and --accept-data-loss require --drain")
+        confirm(question, yes)
+        _remove_drained(context, name)
+        return
+    change = NodeChange(context, path_to(_NODES, name, "removal"))
+    if dry_run or change.document.get("is_done"):
+        change.show_plan(f"{name} has already been removed.")
+        return
+    change.run(question, accept_data_loss=accept_data_loss, yes=yes)
+    context.emit(change.document, lambda: print_message(f"Removed {name}."))
+
+
+def _remove_drained(context: CliContext, name: str) -> None:
     path = path_to(_collection(context, name), name)
     document = context.client.request("DELETE", path).document
     names = cast(list[str], document.get("nodes") or [])

@@ -90,6 +90,7 @@ PERMISSIONS = {
     "nodes list": "`look`",
     "nodes mark-lost": "`own`, and `look` to select a host",
     "nodes remove": "`own`, and `look` to select a host",
+    "nodes replace": "`own`",
     "nodes resume": "`run`, and `look` to select a host",
     "nodes undrain": "`run`, and `look` to select a host",
     "partitions describe": "`look`",

@@ -118,6 +118,10 @@ class Administration:
             statistics, lambda name: catalogue.service(name) is not None, node.rule_store.ruleset
         )
 
+    def is_leaving(self) -> bool:
+        plane = self.context.cluster.control_plane
+        return plane is not None and plane.membership.is_host_leaving()
+
     def readiness_blockers(self) -> Iterable[str]:
         """Returns the ways in which the node has yet to catch up with its cluster."""
         cluster = self.statistics().cluster

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import NodeRole, StorageState, WorkerState
+from perdure.cluster.protocol.membership import NodeRole
 from perdure.core.errors import PerdureError
 from perdure.node.config.model import Config
 from perdure.node.ingress.node_health import NodeHealth
@@ -75,7 +75,7 @@ class EngineProcess:
         plane = self.context.cluster.control_plane
         assert plane is not None
         own = plane.membership.nodes[NodeId(self.context.runtime.identity.node_id)]
-        is_drained = own.worker is WorkerState.DISABLED and own.storage is StorageState.DISABLED
+        is_drained = own.is_drained
         if is_drained != self._is_drained:
             with suppress(OSError):  # the disk may be full; the next report retries
                 if is_drained:

@@ -32,7 +32,7 @@ from perdure.server.listeners import HttpListeners
 from perdure.server.local_workers import HandlerOptions, LocalWorkers, start_local_workers
 from perdure.server.node import Node
 from perdure.server.process_signals import handle_report_signals, stop_signals
-from perdure.server.ready_info import ReadyInfo
+from perdure.server.ready_info import EXIT_REMOVED, ReadyInfo
 from perdure.web.codec_selection import load_native_codec
 
 if TYPE_CHECKING:  # only machines with several engine processes load it
@@ -117,7 +117,7 @@ async def _run_until_stopped(
     await node.stop(is_clean=info is not None)
     await supervisor.aclose()
     log.info("node.stopped")
-    return 0
+    return EXIT_REMOVED if failure is not None and machine is not None else 0
 
 
 async def _start_unless_stopped(

@@ -16,6 +16,9 @@ if TYPE_CHECKING:  # a node loads the one that it needs
 
 log = structured_logging.logger("node")
 
+# The exit code with which a removed engine process asks its parent not to restart it.
+EXIT_REMOVED = 79
+
 
 class ReadyInfo(msgspec.Struct, frozen=True, kw_only=True):
     """Addresses of a started node, and how long its start took.

@@ -21,7 +21,17 @@ from perdure.admin.api.auth import (
     token_explanation,
 )
 from perdure.admin.api.auth import audit as audit_endpoints
-from perdure.admin.api.cluster import disk, hosts, logs, node_info, nodes, snapshots, voters, zones
+from perdure.admin.api.cluster import (
+    disk,
+    hosts,
+    logs,
+    node_changes,
+    node_info,
+    nodes,
+    snapshots,
+    voters,
+    zones,
+)
 from perdure.admin.api.cluster import metadata as metadata_endpoints
 from perdure.admin.api.dashboard import history, in_flight, overview, query, search, views, watch
 from perdure.admin.api.deployments import (
@@ -160,6 +170,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *hosts.ROUTES,
     *logs.ROUTES,
     *metadata_endpoints.ROUTES,
+    *node_changes.ROUTES,
     *voters.ROUTES,
     *zones.ROUTES,
     *hooks.ROUTES,

@@ -26,7 +26,6 @@ from perdure.cluster.metadata.register_store import Registers
 from perdure.cluster.protocol import membership as edits
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import acting_leader, choose_successor
-from perdure.cluster.protocol.disk_generation import StartDecision
 from perdure.cluster.protocol.failure_detector import (
     FailureDetector,
     NodeChanged,
@@ -293,14 +292,14 @@ class ControlPlane:
     async def _serve_storage(self) -> None:
         """Offers this node's log for new segments. It is open on the disk that the marker names.
 
-        A process that found its log lost doesn't use its disk. The next one may.
+        A disk that was marked lost is never offered.
         """
         node = self.membership.me.node
         known = self.membership.nodes[node]
         if (
             known.storage is not StorageState.PROVISIONING
             or NodeRole.LOG_SERVER not in known.roles
-            or self.joined.verdict is StartDecision.DATA_LOSS
+            or self.joined.value.is_disk_lost
         ):
             return
         try:

@@ -9,7 +9,7 @@ from perdure.cluster.control.cluster_register import read_cluster
 from perdure.cluster.control.register_cache import RegisterCache
 from perdure.cluster.metadata.register_edits import edit_register
 from perdure.cluster.metadata.register_store import Registers, Versioned
-from perdure.cluster.protocol import membership
+from perdure.cluster.protocol import host_edits, membership
 from perdure.cluster.protocol.disk_generation import StartDecision
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import (
@@ -73,7 +73,7 @@ def make_running_check(transport: Transport) -> IsRunning:
 
 
 class Joined(msgspec.Struct, frozen=True):
-    """The published identity of this process. With ``DATA_LOSS`` it may not use its log."""
+    """The published identity of this process. ``verdict`` says what it found on its disk."""
 
     cluster: ClusterMeta
     node: NodeId
@@ -247,6 +247,11 @@ class Membership(RegisterCache):
     def members(self) -> list[NodeId]:
         """Returns the nodes that were not removed."""
         return [node for node, value in sorted(self.nodes.items()) if not value.is_removed]
+
+    def is_host_leaving(self) -> bool:
+        """True if all nodes of this node's host are being removed."""
+        own = self.nodes[self.me.node]
+        return own.is_leaving and host_edits.is_leaving(self.nodes, own.host_name)
 
     def directory(self, leaving: Container[NodeId] = ()) -> Directory:
         """Returns the addresses and identities of all members and the ``leaving`` nodes."""

@@ -4,11 +4,16 @@ Each node has its own register, so such a change takes several writes. These fun
 nodes before the first write. Every change can be repeated to complete one that was interrupted.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from perdure.cluster.protocol import zone_quorum
 from perdure.cluster.protocol.log_types import NodeId
-from perdure.cluster.protocol.membership import ClusterMeta, Nodes, WorkerState, check_remaining
+from perdure.cluster.protocol.membership import (
+    ClusterMeta,
+    Nodes,
+    WorkerState,
+    check_remaining,
+)
 from perdure.core.errors import MembershipRefused
 
 
@@ -26,14 +31,24 @@ def check_drain(cluster: ClusterMeta, nodes: Nodes, host: str) -> list[NodeId]:
     Raises:
         MembershipRefused: too few hosts or zones would be left for the copies of a record.
     """
-    active = [node for node in nodes_of(nodes, host) if nodes[node].worker is WorkerState.ACTIVE]
+    return check_drain_of(cluster, nodes, nodes_of(nodes, host))
+
+
+def check_drain_of(cluster: ClusterMeta, nodes: Nodes, drained: Sequence[NodeId]) -> list[NodeId]:
+    """Like ``check_drain``, for one node or for all nodes of a host."""
+    active = [node for node in drained if nodes[node].worker is WorkerState.ACTIVE]
     if active:
-        stores = any(nodes[node].may_store for node in active)
-        check_remaining(nodes, active[0], cluster.replication if stores else 0, along_with=active)
+        copies = cluster.replication if any(nodes[node].may_store for node in active) else 0
+        check_remaining(nodes, active[0], copies, along_with=active if len(drained) > 1 else ())
         for last in active:
             left = {node: nodes[node] for node in nodes if node == last or node not in active}
             zone_quorum.check_drain(cluster, left, last)
     return active
+
+
+def is_leaving(nodes: Nodes, host: str) -> bool:
+    """True if all nodes of a host are being removed. They share ports, so they stop together."""
+    return all(nodes[node].is_leaving for node in nodes_of(nodes, host))
 
 
 def check_stopped(nodes: Nodes, node: NodeId, running: Collection[NodeId]) -> None:

@@ -134,6 +134,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
     one machine and fail together. If ``host`` is empty, the node is its own host.
     ``may_be_outdated``: the register was restored from a copy that may lack the node's last starts.
     ``removed_at_ms``: when the node was removed by force; 0 after a planned removal.
+    ``is_leaving``: the node is being drained in order to be removed.
     """
 
     name: str
@@ -153,6 +154,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
     may_be_outdated: bool = False
     leader_zones: tuple[str, ...] = ()
     removed_at_ms: int = 0
+    is_leaving: bool = False
 
     def peer(self, node: NodeId) -> Peer:
         """Returns the identity that the node's latest published run shows to other nodes."""
@@ -176,6 +178,16 @@ class NodeMeta(msgspec.Struct, frozen=True):
     def is_disk_lost(self) -> bool:
         """True if the node's disk was marked lost (I-22). An empty disk may replace it."""
         return self.storage_uuid in self.lost_uuids
+
+    @property
+    def has_log(self) -> bool:
+        """True if the node's disk may hold log records that count."""
+        return self.storage in (StorageState.READ_WRITE, StorageState.READ_ONLY)
+
+    @property
+    def is_drained(self) -> bool:
+        """True if a drain has moved all of the node's partitions and log records elsewhere."""
+        return self.worker is WorkerState.DISABLED and self.storage is StorageState.DISABLED
 
     @property
     def may_store(self) -> bool:
@@ -292,6 +304,11 @@ def begin_drain(node: NodeMeta) -> NodeMeta:
     return _to_worker(node, WorkerState.DRAINING) if node.worker is WorkerState.ACTIVE else node
 
 
+def begin_leave(node: NodeMeta) -> NodeMeta:
+    """Like ``begin_drain``, for a node that will be removed afterwards."""
+    return msgspec.structs.replace(begin_drain(node), is_leaving=True)
+
+
 def check_remaining(
     nodes: Nodes, node: NodeId, replication: int, along_with: Collection[NodeId] = ()
 ) -> None:
@@ -333,7 +350,7 @@ def undrain(node: NodeMeta) -> NodeMeta:
     elif node.storage is StorageState.DISABLED:
         target = StorageState.DATA_LOSS if node.is_disk_lost else StorageState.PROVISIONING
         node = _to_storage(node, target)
-    return _to_worker(node, WorkerState.ACTIVE)
+    return msgspec.structs.replace(_to_worker(node, WorkerState.ACTIVE), is_leaving=False)
 
 
 def advance_drain(nodes: Nodes, node: NodeId, partitions: Partitions) -> NodeMeta | None:
@@ -362,7 +379,7 @@ def removal_blockers(nodes: Nodes, node: NodeId, partitions: Partitions) -> list
     value = _existing(nodes, node)
     blockers: list[str] = []
     if value.worker is WorkerState.ACTIVE:
-        blockers.append("it accepts partitions: drain it first")
+        blockers.append("it accepts partitions: add --drain")
     elif value.worker is WorkerState.DRAINING:
         blockers.append("it is being drained")
     blockers.extend(_worker_blockers(node, partitions))
@@ -370,7 +387,7 @@ def removal_blockers(nodes: Nodes, node: NodeId, partitions: Partitions) -> list
     if value.storage is not StorageState.DISABLED and not _log_blockers(node, partitions):
         blockers.append(f"its storage is {value.storage.value}, not disabled yet")
     if value.metadata is not MemberState.STANDBY:
-        blockers.append("it holds metadata: choose other nodes with `perdure cluster voters`")
+        blockers.append("it holds metadata: add --drain to move that too")
     return blockers
 
 
@@ -452,7 +469,7 @@ def _log_blockers(node: NodeId, partitions: Partitions) -> list[str]:
     what = "it stores log of"
     return [
         *(f"{each}, and gets new records" for each in _partition_list(what, growing)),
-        *(f"{each}, until it is trimmed" for each in _partition_list(what, closed)),
+        *(f"{each}, until it is copied" for each in _partition_list(what, closed)),
     ]
 
 

@@ -157,8 +157,7 @@ def _plan_empty_disk(node: NodeId, known: NodeMeta, profile: NodeProfile) -> Sta
     records, the node reports data loss.
     """
     started = _next_run(known, profile, profile.new_disk_uuid)
-    was_writable = known.storage in (StorageState.READ_WRITE, StorageState.READ_ONLY)
-    decision = check_generation(None, known.generation, was_writable=was_writable)
+    decision = check_generation(None, known.generation, was_writable=known.has_log)
     if decision is StartDecision.DATA_LOSS:
         started = lose_storage(started, known.storage_uuid)
     elif known.storage is StorageState.DATA_LOSS:

@@ -44,7 +44,6 @@ from perdure.cluster.transport.port_security import ProtectedPort
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import (
-    DataDirectoryDamaged,
     DataDirectoryForeign,
     InvalidConfiguration,
     MetadataNotEmpty,
@@ -58,6 +57,7 @@ from perdure.core.task_supervisor import Supervisor
 from perdure.node.access.store import create_access
 from perdure.node.bootstrap.advertised_address import advertised_addresses, check_ports
 from perdure.node.bootstrap.bootstrap_messages import CreateStorage, StorageCreated
+from perdure.node.bootstrap.empty_voter import wait_until_replaced
 from perdure.node.bootstrap.fencing import Fencing, check_not_removed
 from perdure.node.bootstrap.metadata_member_config import (
     listen_address,
@@ -93,8 +93,8 @@ _REQUEST_TIMEOUT_S = 5.0
 _NOT_CREATED = "this member has not created the cluster yet"
 
 
-class _QuorumReplaced(Exception):
-    """The metadata has moved away from the first quorum, and this node isn't in the current one."""
+class _StorageLost(Exception):
+    """The cluster exists, so this node has lost its storage for the first quorum."""
 
 
 class OpenRegisters(Registers, Protocol):
@@ -209,6 +209,8 @@ class ClusterBootstrap:
                 new_disk_uuid=f"{self._entropy.bits(128):032x}",
                 metadata=self._metadata_member.state,
             )
+            if marker is None:
+                await wait_until_replaced(registers, profile, make_running_check(guest))
             joined = await self._join(registers, profile, guest)
         finally:
             await guest.aclose()
@@ -244,13 +246,15 @@ class ClusterBootstrap:
     async def _obtain_storage(self, guest: Fabric, number: int) -> None:
         """Waits until this node's member of the first quorum has storage.
 
-        Returns without storage if the metadata has moved to other nodes since.
+        Returns without storage if it was lost. The node then runs no member of that quorum.
         """
         self._disk.make_folder(MEMBER_FOLDER)
         disk = OsDisk(self._member_folder)
         created: asyncio.Future[MemberIdentity] = asyncio.get_running_loop().create_future()
 
         def create(_: Peer, request: CreateStorage, respond: Respond) -> None:
+            if created.cancelled():
+                raise DataDirectoryForeign("it has found an existing cluster")
             identity = MemberIdentity(request.cluster, number, request.storages)
             make_storage(disk, identity, self._entropy)  # raises if there is another storage
             if not created.done():
@@ -269,7 +273,7 @@ class ClusterBootstrap:
             guest.serve(CreateStorage, create, guests=True)
         if has_storage:
             return
-        with contextlib.suppress(_QuorumReplaced):
+        try:
             if not is_new:  # the member had storage and may have voted: it must not get another
                 reason = "the starting node has lost its metadata storage"
                 await self._unless_storage_lost(self._wait_for_storage(created, reason))
@@ -277,6 +281,8 @@ class ClusterBootstrap:
                 await self._unless_storage_lost(self._wait_for_storage(created, _NOT_CREATED))
             else:
                 await self._distribute_storages(guest, disk, plan)
+        except _StorageLost:
+            created.cancel()
 
     async def _distribute_storages(
         self, guest: Fabric, disk: Disk, plan: PromotionPlan | None
@@ -361,8 +367,7 @@ class ClusterBootstrap:
         """Waits until another member shows that the cluster exists.
 
         Raises:
-            DataDirectoryDamaged: it exists, and this node is one of its current members.
-            _QuorumReplaced: the metadata has moved to other nodes.
+            _StorageLost: it exists.
         """
         if not (members := self._other_members()):
             return  # the only member has no other to ask
@@ -373,23 +378,18 @@ class ClusterBootstrap:
             with contextlib.suppress(PerdureError):
                 if await read_cluster(registers) is not None:
                     stored = await registers.get(QUORUM_KEY)
-                    self._check_replaced(decode_quorums(stored.value).current if stored else None)
+                    self._skip_to(decode_quorums(stored.value).current if stored else None)
                     break
             if redirects:
-                self._check_replaced(decode_quorums(redirects[-1]).following)
+                self._skip_to(decode_quorums(redirects[-1]).following)
                 break
             await asyncio.sleep(FORMATION_RETRY_MS / 1000)
-        raise DataDirectoryDamaged(
-            f"{self._config.node_name} holds metadata of its cluster, but {self._member_folder} "
-            "is empty: this node's votes are lost. Restore the data directory; or move the "
-            "metadata to other nodes (`perdure cluster voters`, on a running node) and start this "
-            "one again; or start it with another --node-name"
-        )
+        raise _StorageLost
 
-    def _check_replaced(self, current: Quorum | None) -> None:
+    def _skip_to(self, current: Quorum | None) -> None:
+        """Uses a later quorum. Its members follow the move instead, which creates their storage."""
         if current is not None and self._config.node_name not in current.members:
             self._metadata_member.save(Quorums(current))
-            raise _QuorumReplaced
 
     def _other_members(self) -> list[MemberConnection]:
         return [

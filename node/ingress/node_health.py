@@ -50,6 +50,10 @@ class ClusterHealth(Protocol):
         """Returns the ways in which the node has yet to catch up with its cluster."""
         ...
 
+    def is_leaving(self) -> bool:
+        """Returns whether the node's machine is being removed from the cluster."""
+        ...
+
 
 class NodeHealth:
     """The node's lifecycle state, shared by every port that reports health or readiness.
@@ -97,6 +101,8 @@ class NodeHealth:
             return [self._progress or "the node is starting"]
         if self._phase is Phase.STOPPING:
             return ["the node is stopping"]
+        if self._is_leaving():
+            return ["the node is being removed from the cluster"]
         if self._phase is Phase.READY:
             return []
         blockers = [reason] if (reason := self.missing_workers_reason()) else []
@@ -111,7 +117,7 @@ class NodeHealth:
 
         Anyone who can reach the ingress may see the reason, so it omits all details.
         """
-        if self.is_stopping:
+        if self.is_stopping or self._is_leaving():
             return "the node is stopping"
         if self.missing_workers_reason():
             return "the program's workers are not connected: see the node's log"
@@ -120,6 +126,9 @@ class NodeHealth:
         if self.sibling_not_ready_reason():
             return "another engine process of this machine is not ready"
         return ""
+
+    def _is_leaving(self) -> bool:
+        return self._cluster is not None and self._cluster.is_leaving()
 
     def missing_workers_reason(self) -> str:
         """Returns why the node's own workers aren't connected, or an empty string."""

@@ -136,8 +136,7 @@ class ClusterRuntime(Runtime):
         PartitionRpc(self.partitions, self._transport)
         TableServer([local.processor for local in self.partitions], self._transport)
         cluster = self._cluster
-        ports = self._ports
-        count = self.identity.partition_count
+        ports, count = self._ports, self.identity.partition_count
         if cluster.snapshot_writer is not None:
             self._snapshot_barrier = SnapshotBarrier(
                 self.partitions, self._transport, cluster.snapshot_writer, count

@@ -28,7 +28,7 @@ from perdure.node.config.values import Address
 from perdure.server.machine_status import MachineStatus
 from perdure.server.preloading import ADMIN_MODULES, CLUSTER_MODULES, preload
 from perdure.server.process_signals import REPORT_SIGNALS, stop_signals
-from perdure.server.ready_info import ReadyInfo
+from perdure.server.ready_info import EXIT_REMOVED, ReadyInfo
 
 log = structured_logging.logger("workers")
 
@@ -59,6 +59,7 @@ class _Engine(msgspec.Struct):
     output: bytearray = msgspec.field(default_factory=bytearray)
     ready: ReadyInfo | None = None
     ready_at: float | None = None
+    is_removed: bool = False
 
     @property
     def name(self) -> str:
@@ -126,7 +127,8 @@ class EngineSupervisor:
             stack.callback(signal.signal, number, before)
 
     def _is_stopping(self) -> bool:
-        return self._failed is not None or self._has_stop_signal()
+        is_removed = all(engine.is_removed for engine in self._engines)
+        return is_removed or self._failed is not None or self._has_stop_signal()
 
     def _has_stop_signal(self) -> bool:
         return any(number in self._stop_signals for number in self._signals)
@@ -178,7 +180,8 @@ class EngineSupervisor:
             if engine.pipe is not None:  # an unread ReadyInfo is outdated
                 os.close(engine.pipe)
                 engine.pipe = None
-            if self._is_stopping():
+            engine.is_removed = code == EXIT_REMOVED
+            if engine.is_removed or self._is_stopping():
                 continue
             if not self._is_announced and not was_ready and code > _TRANSIENT_FAILURE:
                 self._failed = code  # the worker has printed the reason
@@ -283,7 +286,7 @@ class EngineSupervisor:
         if (code := engine.process.poll()) is None:
             return True
         engine.process = None
-        codes.append(abs(code))
+        codes.append(0 if code == EXIT_REMOVED else abs(code))
         return False
 
     @staticmethod

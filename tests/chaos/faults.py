@@ -7,6 +7,7 @@ duration, victim and severity.
 import asyncio
 import random
 import shutil
+import sys
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -17,7 +18,7 @@ from tests.namespaces.links import both_ways, one_way
 from tests.namespaces.machine import Container, remove
 from tests.namespaces.switch import GATEWAY
 from tests.process.driver import pause
-from tests.process.processes import EXIT_START
+from tests.process.processes import ProcessFailed
 from tests.process.programs import RUNNER, Program, Step
 
 Fault = Callable[["FaultContext"], Awaitable[None]]
@@ -25,6 +26,7 @@ Fault = Callable[["FaultContext"], Awaitable[None]]
 _CALM_SECONDS = (1.0, 3.0)
 CUT_SECONDS = (6.0, 14.0)
 _FREEZE_SECONDS = 30.0
+_REPLACE_SECONDS = 240.0
 _LOSS = 0.2
 _DELAY_SECONDS = 0.05
 _CLOCK_SECONDS = (-7_200.0, -60.0, -2.0, 2.0, 60.0, 7_200.0)
@@ -168,34 +170,21 @@ async def full_disk(context: FaultContext) -> None:
 
 
 async def wiped_disk(context: FaultContext) -> None:
-    """A node returns without its log and tables, and an operator lets it store records again.
+    """A node returns without its log and tables, and then another one with an empty disk.
 
-    Then another node returns with an empty disk. It must refuse to start, because it forgot its
-    votes. An operator replaces it.
+    Each must wait until an operator replaces it, because it is a metadata voter.
     """
     run = context.run
-    await context.next_round()
-    node = await run.find_busiest()
-    node.kill()
-    data = node.disk.path / node.name
-    for path in ("MARKER", "wal", "partitions"):
-        remove(data / path)
-    known = node.log_path.stat().st_size
-    await context.wait(1.0, 5.0)
-    node.start()
-    await run.wait_healed()
-    context.expect_logged(node, "membership.storage.lost", known)
-    await context.wait(*_CALM_SECONDS)
-    await _resume(run, node)
-    await context.next_round()
-    victim = await run.find_busiest()
-    victim.kill()
-    victim.disk.wipe()
-    await _expect_refused(context, victim)
-    run.removed.add(victim.name)
-    await run.wait_healed()
-    await context.wait(*_CALM_SECONDS)
-    await _replace(context, victim)
+    for keeps_metadata in (True, False):
+        await context.next_round()
+        node = await run.find_busiest()
+        node.kill()
+        if keeps_metadata:
+            for path in ("MARKER", "wal", "partitions"):
+                remove(node.disk.path / node.name / path)
+        else:
+            node.disk.wipe()
+        await _replace(context, node)
 
 
 async def rolled_back_disk(context: FaultContext) -> None:
@@ -231,9 +220,6 @@ async def rolled_back_disk(context: FaultContext) -> None:
         if is_older:
             node.kill()
             node.disk.wipe()
-            run.removed.add(node.name)
-            await run.wait_healed()
-            await context.wait(*_CALM_SECONDS)
             await _replace(context, node)
 
 
@@ -258,61 +244,31 @@ async def _write_until_noticed(context: FaultContext, node: Container, known: in
     context.run.expect(False, f"{node.name} never finds its disk full: {tail(node)}")
 
 
-async def _expect_refused(context: FaultContext, node: Container) -> None:
-    known = node.log_path.stat().st_size
-    node.start()
-    code = await asyncio.to_thread(node.wait_exit, _START_SECONDS)
-    context.run.expect(code == EXIT_START, f"{node.name} ended with {code}: {tail(node)}")
-    context.expect_logged(node, "DIR0004", known)
-
-
 async def _replace(context: FaultContext, node: Container) -> None:
-    """Replaces a node with a lost disk, as the operator's manual describes.
-
-    Other nodes take over its metadata, and its storage is marked as lost. Then it starts on the
-    empty disk, and finally stores metadata again.
-    """
+    """Starts a node that has lost its disk, and replaces it after a while."""
     run = context.run
-    await move_voters(run, node, [context.dice.choice(context.others(node))])
-    send = run.others_admin(node)
-    response = await run.request_until_done(
-        lambda: send("PATCH", f"/perdure/nodes/{node.name}/mark-lost")
-    )
-    run.expect(response.status in (200, 202), f"marking {node.name} as lost gave {response}")
+    run.removed.add(node.name)
     node.start()
-    run.removed.discard(node.name)
     await run.wait_healed()
     await context.wait(*_CALM_SECONDS)
-    await move_voters(run, node, run.nodes)
-
-
-async def move_voters(run: ChaosRun, node: Container, voters: list[Container]) -> None:
-    """Makes these nodes store the metadata, through the admin API of another node than ``node``."""
-    send = run.others_admin(node)
-    path = "/perdure/metadata/voters"
-    names = [voter.name for voter in voters]
-    pending = await run.request_until_done(lambda: send("PATCH", f"{path}?names={','.join(names)}"))
-    run.expect(pending.status in (200, 202), f"naming {names} gave {pending}")
-    async with asyncio.timeout(_START_SECONDS):
-        while True:
-            response = await run.request_until_done(lambda: send("GET", path))
-            found = response.json()
-            if found["voters"] == sorted(names) and not found.get("following"):
-                return
-            await run.wait_briefly()
-
-
-async def _resume(run: ChaosRun, node: Container) -> None:
-    """Lets a node store records again and restarts it, as the operator's manual describes."""
-    send = run.others_admin(node)
-    response = await run.request_until_done(
-        lambda: send("PATCH", f"/perdure/nodes/{node.name}/resume")
-    )
-    run.expect(response.status in (200, 202), f"resuming {node.name} gave {response}")
-    node.kill()
-    node.start()
+    await replace_disk(run, node)
+    run.removed.discard(node.name)
     await run.wait_healed()
     await run.wait_storing(node)
+
+
+async def replace_disk(run: ChaosRun, node: Container) -> None:
+    """Runs ``perdure nodes replace`` against another node."""
+    command = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "perdure", "nodes", "replace", node.name, "--yes"),
+        *("--admin-url", f"http://127.0.0.1:{run.others_admin_port(node)}"),
+        stderr=asyncio.subprocess.PIPE,
+    )
+    timer = asyncio.get_running_loop().call_later(_REPLACE_SECONDS, command.kill)
+    _, output = await command.communicate()
+    timer.cancel()
+    if command.returncode:
+        raise ProcessFailed(f"replacing {node.name} failed: {output.decode()}{tail(node)}")
 
 
 FAULTS: dict[str, Fault] = {

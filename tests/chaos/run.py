@@ -142,8 +142,11 @@ class ChaosRun(CrashRun, ClusterView):
 
     def others_admin(self, node: Container) -> Callable[[str, str], Awaitable[Response]]:
         """Returns a function that sends requests to the admin API of another node than this one."""
-        port = next(item for item in self._present() if item is not node).ports[ADMIN]
+        port = self.others_admin_port(node)
         return lambda method, path: request(port, method, path)
+
+    def others_admin_port(self, node: Container) -> int:
+        return next(item for item in self._present() if item is not node).ports[ADMIN]
 
     # --- Load and verdict -------------------------------------------------------------------------
 

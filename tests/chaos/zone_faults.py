@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from tests.chaos.cluster_view import ADMIN, tail
-from tests.chaos.faults import CUT_SECONDS, Fault, FaultContext, move_voters
+from tests.chaos.faults import CUT_SECONDS, Fault, FaultContext, replace_disk
 from tests.chaos.run import ChaosRun
 from tests.namespaces.links import both_ways
 from tests.namespaces.machine import Container
@@ -21,7 +21,6 @@ _TWO_ZONES = ("abab",)
 LAYOUTS = ("abc", "abcabc", *_TWO_ZONES)
 """The zone of each node."""
 _PLACED_SECONDS = 240.0
-_SNAPSHOT_SETS_RETAINED = 2
 
 
 async def kill_zone(context: FaultContext) -> None:
@@ -50,8 +49,6 @@ async def wipe_zone(context: FaultContext) -> None:
         await _stay_away(context, zone)
         if _has_two_zones(run):
             await _continue_without(context, zone, voters)
-        else:
-            await _mark_lost(run, zone, voters)
         await _rejoin_empty(context, zone)
 
 
@@ -129,15 +126,6 @@ async def _stay_away(context: FaultContext, zone: list[Container]) -> None:
         run.removed.clear()
 
 
-async def _mark_lost(run: ChaosRun, zone: list[Container], voters: list[str]) -> None:
-    """Follows the manual's steps for replacing a lost disk, for all nodes of a zone."""
-    run.removed |= {node.name for node in zone}
-    for node in zone:
-        await _patch(run, node, f"/perdure/nodes/{node.name}/mark-lost")
-    if any(node.name in voters for node in zone):
-        await move_voters(run, zone[0], _others(run, zone)[:1])
-
-
 async def _continue_without(
     context: FaultContext, zone: list[Container], voters: list[str]
 ) -> None:
@@ -163,32 +151,16 @@ async def _continue_without(
 
 
 async def _rejoin_empty(context: FaultContext, zone: list[Container]) -> None:
-    """Starts a zone's nodes on empty disks, and lets the first three nodes hold the metadata."""
+    """Starts a zone's nodes on empty disks, and replaces them."""
     run = context.run
     context.machine.network.heal()
+    run.removed |= {node.name for node in zone}
     for node in zone:
         node.disk.wipe()
         node.start()
+    await asyncio.gather(*(replace_disk(run, node) for node in zone))
     run.removed.clear()
     await run.wait_healed()
-    await move_voters(run, zone[0], run.nodes[:3])
-    await _take_snapshots(run)
-
-
-async def _take_snapshots(run: ChaosRun) -> None:
-    """Replaces all retained snapshot sets, so that records that lost a copy are trimmed.
-
-    Until then, the status warns about these records.
-    """
-    for _ in range(_SNAPSHOT_SETS_RETAINED):
-        await watch(
-            lambda: run.request_until_done(
-                lambda: request(run.admin_port(), "POST", "/perdure/snapshots")
-            ),
-            lambda response: response.status == 200,
-            _PLACED_SECONDS,
-            lambda response: f"taking snapshots gave {response}",
-        )
 
 
 async def _patch(run: ChaosRun, lost: Container, path: str) -> None:

@@ -184,18 +184,13 @@ class Growth:
         await self._wait_until_up(node)
 
     async def _replace(self, node: ClusterNode) -> None:
-        """Kills a node and deletes its disk. It returns under its name with an empty one.
-
-        The node was a voter, so others take its place first.
-        """
+        """Kills a voter and deletes its disk. It returns under its name with an empty one."""
         name = node.node_name
         node.kill()
         self._servers.nodes.remove(node)
         shutil.rmtree(node.data)
-        await self._wait(f"{name} is dead", lambda seen: row_of(seen, name)["state"] == "dead")
-        await self._set_voters([each for each in self._servers.all_nodes if each is not node][:3])
-        await self._run_on_cluster("nodes", "mark-lost", name, "--yes")
         node.start()
+        await self._run_on_cluster("nodes", "replace", name, "--yes")
         await self._wait_until_up(node)
         await self._wait(
             f"{name} stores again",
@@ -206,16 +201,11 @@ class Growth:
 
     async def _shrink(self) -> None:
         leaving = self._servers.all_nodes[3:]
-        await self._set_voters(self._servers.all_nodes[:3])
-        for node in leaving:
-            await self._run_on_cluster("nodes", "drain", node.node_name)
-        for node in leaving:
-            await self._wait_held_by_nothing(node)
         self._servers.nodes = self._servers.all_nodes[:3]
         for node in leaving:
-            code = await asyncio.to_thread(node.terminate, _STEP_SECONDS)
+            await self._run_on_cluster("nodes", "remove", node.node_name, "--drain", "--yes")
+            code = await asyncio.to_thread(node.wait_exit, _STEP_SECONDS)
             self._run.expect(code == 0, f"{node.node_name} ended with {code}{node.log_tail()}")
-            await self._run_on_cluster("nodes", "remove", node.node_name, "--yes")
             shutil.rmtree(node.data)
         await self._wait("three are left", lambda seen: len(seen["nodes"]) == 3)
         await self._wait("all is well", is_complete)
@@ -261,18 +251,6 @@ class Growth:
             return f"never came: {what}: {seen}{tails}"
 
         await watch(read, lambda seen: seen is not None and is_done(seen), _STEP_SECONDS, describe)
-
-    async def _wait_held_by_nothing(self, node: ClusterNode) -> None:
-        async def holders() -> Any:
-            path = f"/perdure/nodes/{node.node_name}"
-            return (await request(self._servers.first.admin_port, "GET", path)).json()["held_by"]
-
-        await watch(
-            holders,
-            lambda held: held == [],
-            _STEP_SECONDS,
-            lambda held: f"{node.node_name} is held by {held}{node.log_tail()}",
-        )
 
     async def _run_on_cluster(self, *arguments: str) -> None:
         url = f"http://127.0.0.1:{self._servers.first.admin_port}"

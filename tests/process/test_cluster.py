@@ -19,7 +19,6 @@ from tests.process.crash import load
 from tests.process.driver import RunOptions, pause
 from tests.process.processes import (
     EXIT_CONFIGURATION,
-    EXIT_START,
     InterpreterProcess,
     wait_listening,
 )
@@ -175,38 +174,28 @@ def test_registration_returns_when_all_living_nodes_know_it(tmp_path: Path) -> N
 
 
 @pytest.mark.long
-def test_node_with_lost_disk_is_refused_or_loses_its_vote(tmp_path: Path) -> None:
+def test_voter_with_unmounted_disk_waits_and_can_return_with_it(tmp_path: Path) -> None:
     async def play() -> None:
         cluster = ClusterServers(tmp_path)
         try:
             cluster.start()
             await cluster.wait_healthy()
             # With an empty disk, a node could vote twice, and the first one would
-            # form a new cluster. So they must not start.
+            # form a new cluster. So they must not join.
             for node in (cluster.nodes[2], cluster.nodes[0]):
                 node.kill()
                 kept = tmp_path / f"kept-{node.node_name}"
                 shutil.move(node.data, kept)
                 node.start()
-                assert await asyncio.to_thread(node.wait_exit, _STEP_SECONDS) == EXIT_START
-                output = node.log_tail()
-                assert "DIR0004" in output
-                assert "--node-name" in output
+                await node.wait_logged(f"`perdure nodes replace {node.node_name}`", _STEP_SECONDS)
+                assert "DIR0004" in node.log_tail()
+                assert await asyncio.to_thread(node.terminate) == 0
                 await cluster.wait_led([other for other in cluster.nodes if other is not node])
                 shutil.rmtree(node.data)
                 shutil.move(kept, node.data)
                 node.start()
                 await node.wait_healthy(_STEP_SECONDS)
-            node = cluster.nodes[2]
-            node.kill()
-            # With its metadata left, the node starts, but its log no longer counts.
-            for path in ("MARKER", "wal", "partitions"):
-                remove(node.data / path)
-            await cluster.wait_led(cluster.nodes[:2])
-            node.start()
-            await node.wait_healthy(_STEP_SECONDS)
-            assert "membership.storage.lost" in node.log_path.read_text()
-            await cluster.wait_led(cluster.nodes)
+            assert not any("storage.lost" in node.log_path.read_text() for node in cluster.nodes)
         finally:
             cluster.close()
 

@@ -154,17 +154,11 @@ async def _kill_machine(machine: Machine, other: Machine, clients: Clients) -> N
 
 async def _remove_machine(machine: Machine, other: Machine) -> None:
     await other.wait_for("/perdure/nodes", _are_alive)
-    await other.run("cluster", "voters", "n1")
     drained = await other.run("nodes", "drain", "n3")
     assert "active" not in {node["worker"] for node in drained["nodes"]}
     assert "add a machine first" in await other.refuse("nodes", "drain", "n2")
-    await other.wait_for("/perdure/hosts/n3", lambda host: not host["held_by"])
-    assert "still running" in await other.refuse("nodes", "remove", "n3", "--yes")
-    await machine.stop()
-    await other.wait_for(
-        "/perdure/hosts/n3", lambda host: {node["state"] for node in host["nodes"]} == {"dead"}
-    )
-    assert (await other.run("nodes", "remove", "n3", "--yes"))["nodes"] == ["n3", "n3-p2"]
+    await other.run("nodes", "remove", "n3", "--drain", "--yes")
+    assert await asyncio.to_thread(machine.wait_exit) == 0, machine.log_tail()
 
 
 async def _remove_process(machine: Machine, other: Machine) -> None:
@@ -176,6 +170,7 @@ async def _remove_process(machine: Machine, other: Machine) -> None:
     await machine.wait_ready()
     await other.run("nodes", "drain", "n2-p2")
     await machine.wait_for("/perdure/nodes/n2-p2", lambda node: not node["held_by"])
+    assert "still running" in await other.refuse("nodes", "remove", "n2-p2", "--yes")
     await machine.stop()
     machine.start_with(1)
     await machine.wait_ready()

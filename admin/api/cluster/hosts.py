@@ -76,7 +76,7 @@ async def undrain_host(context: Context, request: Request) -> Host:
 
 @ROUTES.add("PATCH", f"{_AT}/resume", permission=Permission.RUN, errors=_CHANGED)
 async def resume_host(context: Context, request: Request) -> Host:
-    """Allow all nodes on a host to store log records again after their next start."""
+    """Allow all nodes on a host to store log records again."""
     await _edit_all(context, await _refresh(context, request), edits.resume)
     return _describe(context, request)
 

@@ -54,7 +54,7 @@ class MetadataBackup(msgspec.Struct):
 class Voters(msgspec.Struct, kw_only=True):
     """The metadata voters. `following` lists the nodes that the metadata is moving to.
 
-    If `is_automatic` is true, the cluster replaces failed or crowded voters automatically.
+    If `is_automatic` is true, the cluster adds and replaces voters automatically.
     """
 
     quorum: Count

@@ -153,7 +153,7 @@ async def undrain_node(context: Context, request: Request) -> NodeDetail:
 
 @ROUTES.add("PATCH", "/perdure/nodes/{node}/resume", permission=Permission.RUN, errors=_CHANGED)
 async def resume_node(context: Context, request: Request) -> NodeDetail:
-    """Allow a node that lost its log to store log records again after its next start."""
+    """Allow a node that lost its log to store log records again."""
     return await _edit_named(context, request, edits.resume)
 
 

@@ -15,6 +15,7 @@ from perdure.cluster.control.voter_moves import (
     VoterPolicy,
     check_voters,
     is_automatic,
+    keep_policy,
     plan_quorum,
     read_quorum_register,
     set_policy,
@@ -33,7 +34,7 @@ QUORUM_MOVE_MS = 20_000
 
 
 NAMES = parameters.text("names", "The nodes, separated by commas.")
-AUTO = parameters.flag("auto", "Let the cluster replace failed or crowded voters afterwards.")
+AUTO = parameters.flag("auto", "Let the cluster choose its voters afterwards.")
 ROUTES = Routes("metadata")
 
 
@@ -79,7 +80,7 @@ async def set_voters(context: Context, request: Request) -> Response:
         )
     known = await read_quorum_register(store)
     if not chosen:
-        await set_policy(store, VoterPolicy(is_automatic=True))
+        await set_policy(store, VoterPolicy(True, known.number))
         return json_response(200, _voters(context, known, is_auto=True))
     target = _plan(context, chosen)
     has_disks = known.current is None or known.current.disks == target.disks
@@ -88,7 +89,7 @@ async def set_voters(context: Context, request: Request) -> Response:
         begin_move(known, target)  # a request that is refused must not change the policy
         if known.following is None:
             await check_voters(store, [node.value for node in chosen])
-    await set_policy(store, VoterPolicy(is_auto))
+    await set_policy(store, VoterPolicy(is_auto, known.number))
     if is_move:
         await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, target))
     return await _wait(context, store, set(target.members), is_auto=is_auto)
@@ -100,8 +101,7 @@ async def move_voters(context: Context, chosen: list[NodeStatus]) -> bool:
     known = await read_quorum_register(store)
     if known.following is None:
         await check_voters(store, [node.value for node in chosen])
-    is_auto = await is_automatic(store, known)
-    await set_policy(store, VoterPolicy(is_auto))
+    is_auto = await keep_policy(store, known)
     await edit_register(store, QUORUM_KEY, Quorums, lambda known: begin_move(known, target))
     return (await _wait(context, store, set(target.members), is_auto=is_auto)).status == 200
 
@@ -112,6 +112,11 @@ def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
             raise MembershipRefused(
                 f"node {node.value.name!r} is {node.state.value}: only running nodes can become "
                 "metadata voters"
+            )
+        if node.value.is_leaving:
+            raise MembershipRefused(
+                f"node {node.value.name!r} is being removed: choose another node, or run `perdure "
+                f"nodes undrain {node.value.name}`"
             )
         if NodeRole.METADATA not in node.value.roles:
             raise MembershipRefused(

@@ -73,7 +73,7 @@ def storage_damaged(problem: str) -> DataDirectoryDamaged:
     """Returns the error for damaged files of a metadata member."""
     return DataDirectoryDamaged(
         f"the storage of this node's metadata member is damaged ({problem}): "
-        "move the metadata to other nodes with `perdure cluster voters`"
+        "empty the data directory and run `perdure nodes replace`"
     )
 
 

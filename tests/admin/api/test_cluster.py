@@ -352,7 +352,7 @@ def test_host_is_marked_lost_only_when_all_its_nodes_are_dead() -> None:
         resume = operator.send("PATCH", "/perdure/hosts/c/resume")
         await _assert_rejected(resume, MembershipRefused, "wipe its data directory")
         remove = operator.send("DELETE", "/perdure/hosts/c")
-        await _assert_rejected(remove, MembershipRefused, "drain it first")
+        await _assert_rejected(remove, MembershipRefused, "add --drain")
 
     play(scenario, size=6)
 

@@ -14,9 +14,25 @@ class Workers:
 
 class Cluster:
     blockers: tuple[str, ...] = ("behind",)
+    leaves = False
 
     def readiness_blockers(self) -> tuple[str, ...]:
         return self.blockers
+
+    def is_leaving(self) -> bool:
+        return self.leaves
+
+
+def test_node_is_not_ready_while_it_is_being_removed() -> None:
+    cluster, health = Cluster(), NodeHealth()
+    cluster.blockers = ()
+    health.mark_started(cluster)
+    assert health.is_ready()
+    cluster.leaves = True
+    assert health.readiness_blockers() == ["the node is being removed from the cluster"]
+    assert health.not_ready_reason() == "the node is stopping"
+    cluster.leaves = False
+    assert health.is_ready()
 
 
 def test_starting_node_reports_its_progress_only_on_its_own_port() -> None:

@@ -1,0 +1,100 @@
+"""/perdure/nodes/{node}/replacement and /perdure/nodes/{node}/removal.
+
+GET returns the plan, and PATCH takes the steps that are due. A client polls the former, so that the
+audit log gets one entry for each step that changed the cluster.
+"""
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from perdure.admin.api.cluster.nodes import plane_of
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.requests import Request
+from perdure.core.errors import MetadataUnavailable
+from perdure.node.access.permissions import Permission
+
+if TYPE_CHECKING:  # a single node starts sooner without it
+    from perdure.cluster.control.node_changes import Progress
+
+DISKS = parameters.text("disks", "The `disks` of the first response, separated by commas.")
+ACCEPT = parameters.flag("accept_data_loss", "Continue despite the `losses` in the plan.")
+ROUTES = Routes("cluster")
+_REPLACEMENT = "/perdure/nodes/{node}/replacement"
+_REMOVAL = "/perdure/nodes/{node}/removal"
+_ERRORS = (404, 409, 503)
+
+
+class NodeChange(msgspec.Struct, kw_only=True):
+    """The progress of a replacement or removal.
+
+    `steps` are due (GET) or have been taken (PATCH), and may cause the `losses`. Pass `disks` with
+    every later request, so that it can't affect a disk that has been added since.
+    """
+
+    nodes: list[str]
+    disks: list[str]
+    steps: list[str]
+    waiting_for: list[str]
+    losses: list[str]
+    is_done: bool
+
+
+@ROUTES.add("GET", _REPLACEMENT, permission=Permission.LOOK, query=(DISKS,), errors=_ERRORS)
+async def plan_replacement(context: Context, request: Request) -> NodeChange:
+    """Get the next steps in replacing the disk of a node or host."""
+    return await _respond(context, request, is_removal=False)
+
+
+@ROUTES.add("PATCH", _REPLACEMENT, permission=Permission.OWN, query=(DISKS, ACCEPT), errors=_ERRORS)
+async def advance_replacement(context: Context, request: Request) -> NodeChange:
+    """Take the next steps in replacing the disk of a node or host."""
+    return await _respond(context, request, is_removal=False)
+
+
+@ROUTES.add("GET", _REMOVAL, permission=Permission.LOOK, query=(DISKS,), errors=_ERRORS)
+async def plan_removal(context: Context, request: Request) -> NodeChange:
+    """Get the next steps in draining and removing a node or host."""
+    return await _respond(context, request, is_removal=True)
+
+
+@ROUTES.add("PATCH", _REMOVAL, permission=Permission.OWN, query=(DISKS, ACCEPT), errors=_ERRORS)
+async def advance_removal(context: Context, request: Request) -> NodeChange:
+    """Take the next steps in draining and removing a node or host."""
+    return await _respond(context, request, is_removal=True)
+
+
+async def _respond(context: Context, request: Request, *, is_removal: bool) -> NodeChange:
+    plane = plane_of(context)
+    from perdure.cluster.control.node_changes import Change, NodeChanges
+
+    is_patch, disks = request.method == "PATCH", request.get(DISKS)
+    change = Change(
+        name=request.parameters["node"],
+        is_removal=is_removal,
+        disks=disks.split(",") if disks else None,
+        accepts_loss=is_patch and request.get(ACCEPT),
+    )
+    changes = NodeChanges(plane.membership, plane.detector, plane.transport, context.entropy)
+    try:
+        progress = await (changes.advance(change) if is_patch else changes.plan(change))
+    except MetadataUnavailable as failure:
+        raise MetadataUnavailable(
+            "this node can't reach a majority of the metadata voters: use a node that can, or "
+            "start the voters that are down. If their disks are lost, run `perdure cluster recover`"
+        ) from failure
+    return _describe(progress, is_patch=is_patch)
+
+
+def _describe(progress: "Progress", *, is_patch: bool) -> NodeChange:
+    nodes = progress.seen.view.nodes
+    return NodeChange(
+        nodes=[nodes[node].name for node in progress.targets],
+        disks=list(progress.disks),
+        steps=progress.steps,
+        waiting_for=progress.plan.waiting,
+        losses=progress.plan.losses,
+        # A node that has just removed itself won't respond to another request.
+        is_done=progress.is_done or (is_patch and bool(progress.plan.remove)),
+    )

@@ -1,0 +1,114 @@
+"""Drives ``perdure nodes replace`` and ``perdure nodes remove --drain``, and shows progress.
+
+The node decides on every step. The command only confirms the plan, and asks for steps when they are
+due, so it can be interrupted at any time.
+"""
+
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import cast
+
+import click
+
+from perdure.cli.admin_client import AdminClient, Document
+from perdure.cli.errors import AdminApiError
+from perdure.cli.options import CliContext, confirm, confirm_option
+from perdure.cli.output import plain, print_message, print_warning
+from perdure.core.clock import sleep
+from perdure.core.errors import MembershipRefused
+
+_POLL_S = 0.5
+
+
+def change_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Adds ``--dry-run``, ``--accept-data-loss`` and ``--yes`` to a command."""
+    dry_run = click.option("--dry-run", is_flag=True, help="Only show the plan.")
+    accept = click.option(
+        "--accept-data-loss",
+        is_flag=True,
+        help="Continue even if the plan warns that data may be lost.",
+    )
+    return dry_run(accept(confirm_option(command)))
+
+
+class NodeChange:
+    """The replacement or removal at ``path``. It reads the plan when it is created."""
+
+    def __init__(self, context: CliContext, path: str) -> None:
+        self._context = context
+        self._path = path
+        self.document = _read_plan(context.client, path)
+        self._query = {"disks": ",".join(self._texts("disks"))}
+        self._shown: list[str] = []
+
+    def show_plan(self, if_done: str) -> None:
+        """Prints the plan as the command's result."""
+        lines = [if_done] if self.document.get("is_done") else self._plan()
+        self._context.emit(self.document, lambda: click.echo("\n".join(lines)))
+        self._warn()
+
+    def run(self, question: str, *, accept_data_loss: bool, yes: bool) -> None:
+        """Confirms the plan, and follows it to its end.
+
+        Raises:
+            MembershipRefused: the plan may lose data, and that wasn't accepted.
+        """
+        print_message("\n".join(self._plan()))
+        self._warn()
+        losses = self._texts("losses")
+        if losses and not accept_data_loss:
+            raise MembershipRefused(
+                "nothing was changed, because data may be lost: start the nodes that still have "
+                "their disks, or add --accept-data-loss"
+            )
+        confirm(question, yes)
+        while not self.document.get("is_done"):
+            try:
+                # A loss that arises later hasn't been shown, so the node must refuse it.
+                self._advance(accepts_loss=bool(losses) and self._texts("losses") == losses)
+            except AdminApiError as error:
+                if error.status != HTTPStatus.SERVICE_UNAVAILABLE:
+                    raise
+                self._show_waiting([f"the node, which reports: {error.message}"])
+                sleep(_POLL_S)
+
+    def _advance(self, *, accepts_loss: bool) -> None:
+        client = self._context.client
+        if self._texts("steps"):
+            query = {**self._query, "accept_data_loss": str(accepts_loss).lower()}
+            self.document = client.request("PATCH", self._path, query=query).document
+            for step in self._texts("steps"):
+                print_message(f"Started: {step}")
+        self._show_waiting(self._texts("waiting_for"))
+        if not self.document.get("is_done"):
+            sleep(_POLL_S)
+            self.document = client.get(self._path, self._query)
+
+    def _show_waiting(self, waiting: list[str]) -> None:
+        for text in waiting:
+            if text not in self._shown:
+                print_message(f"Waiting for {text}")
+        self._shown = waiting
+
+    def _plan(self) -> list[str]:
+        waiting = (f"wait for {text}" for text in self._texts("waiting_for"))
+        return ["Next steps:", *(f"  {text}" for text in (*self._texts("steps"), *waiting))]
+
+    def _warn(self) -> None:
+        for loss in self._texts("losses"):
+            print_warning(loss)
+
+    def _texts(self, field: str) -> list[str]:
+        return [plain(text) for text in cast(list[object], self.document.get(field) or [])]
+
+
+def _read_plan(client: AdminClient, path: str) -> Document:
+    try:
+        return client.get(path)
+    except AdminApiError as error:
+        if error.status != HTTPStatus.NOT_FOUND or error.message.startswith("there is no node"):
+            raise
+        raise MembershipRefused(
+            f"the node at {client.url} is too old for this command: upgrade it, or point "
+            "--admin-url at a node with release 0.7.0 or later"
+        ) from error

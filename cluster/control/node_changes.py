@@ -1,0 +1,194 @@
+"""Observes the cluster for ``protocol/node_changes``, and carries out the plans that it makes."""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+
+import msgspec
+
+from perdure.cluster.control import voter_moves
+from perdure.cluster.control.controller import view
+from perdure.cluster.control.membership import Membership, make_running_check
+from perdure.cluster.metadata.raft.client import RaftMetadata
+from perdure.cluster.metadata.raft.configuration import Quorums
+from perdure.cluster.protocol import host_edits, node_changes
+from perdure.cluster.protocol import membership as edits
+from perdure.cluster.protocol.failure_detector import FailureDetector, NodeState
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import NodeMeta, Nodes
+from perdure.cluster.protocol.node_changes import Plan, QuorumState, Situation
+from perdure.cluster.protocol.voter_placement import voters_of
+from perdure.cluster.transport.interface import Transport
+from perdure.core.entropy import Entropy
+from perdure.core.errors import MembershipRefused
+
+
+class Change(msgspec.Struct, frozen=True, kw_only=True):
+    """The replacement or removal of the node or host ``name``.
+
+    ``disks`` are the disks that it had when the operator confirmed the change; None stands for its
+    present ones. They keep a later step from affecting a new disk or a new node of the same name.
+    """
+
+    name: str
+    is_removal: bool
+    disks: Collection[str] | None = None
+    accepts_loss: bool = False
+
+
+class Progress(msgspec.Struct, frozen=True, kw_only=True):
+    """A plan, with the situation that it was made for."""
+
+    seen: Situation
+    quorums: Quorums
+    targets: Sequence[NodeId]
+    disks: Sequence[str]
+    plan: Plan
+
+    @property
+    def steps(self) -> list[str]:
+        return self.plan.steps(self.seen.view.nodes)
+
+    @property
+    def is_done(self) -> bool:
+        return not self.steps and not self.plan.waiting
+
+
+class NodeChanges:
+    """Replaces and removes nodes, a few steps at a time."""
+
+    def __init__(
+        self,
+        membership: Membership,
+        detector: FailureDetector,
+        transport: Transport,
+        entropy: Entropy,
+    ) -> None:
+        self._membership = membership
+        self._detector = detector
+        self._is_running = make_running_check(transport)
+        self._entropy = entropy
+
+    async def plan(self, change: Change) -> Progress:
+        """Returns the steps that are due, and changes nothing.
+
+        Raises:
+            NotFound: there is no such node or host.
+            MembershipRefused: the change isn't possible.
+            MetadataUnavailable: this node can't reach a majority of the voters.
+        """
+        membership = self._membership
+        quorums = await voter_moves.read_quorum_register(membership.store)
+        await membership.refresh()
+        known = view(membership, self._detector)
+        assert known is not None
+        nodes = dict(known.nodes)
+        targets = node_changes.select_nodes(nodes, change.name)
+        disks = [nodes[n].storage_uuid for n in targets] if change.disks is None else change.disks
+        running, dead = await self._probe(nodes, targets)
+        seen = Situation(
+            view=msgspec.structs.replace(known, nodes=nodes),
+            quorum=await self._observe_quorum(nodes, quorums),
+            running=running,
+            dead=dead,
+        )
+        if change.is_removal:
+            targets = [node for node in targets if _has_had(nodes[node], disks)]
+            plan = node_changes.plan_removal(seen, targets, disks)
+        else:
+            plan = node_changes.plan_replacement(seen, change.name, targets, disks)
+        return Progress(seen=seen, quorums=quorums, targets=targets, disks=[*disks], plan=plan)
+
+    async def advance(self, change: Change) -> Progress:
+        """Takes the steps that are due, and returns them.
+
+        Raises:
+            PerdureError: as ``plan``; ``MembershipRefused`` also for a loss that wasn't accepted.
+        """
+        progress = await self.plan(change)
+        plan, nodes, membership = progress.plan, progress.seen.view.nodes, self._membership
+        if plan.losses and not change.accepts_loss:
+            raise MembershipRefused(
+                f"this may lose data, because {' and '.join(plan.losses)}: start the nodes that "
+                "still have their disks, or add --accept-data-loss"
+            )
+        if plan.voters is not None:
+            running = sorted(plan.voters & progress.seen.running)
+            await voter_moves.check_voters(membership.store, [nodes[node] for node in running])
+        if plan.drain:
+            await self._drain(nodes, plan.drain)
+        for node in plan.fence:
+            await membership.edit_node(node, partial(_if_same_run, nodes[node], edits.mark_lost))
+        for node in plan.resume:
+            await membership.edit_node(node, partial(_if_same_run, nodes[node], edits.resume))
+        if plan.voters is not None:
+            await self._move_voters(progress, plan.voters)
+        for node in sorted(plan.remove, key=lambda node: node == membership.me.node):
+            await membership.edit_node(node, partial(self._remove, node))
+        return progress
+
+    async def _probe(
+        self, nodes: Nodes, targets: Sequence[NodeId]
+    ) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
+        """Returns the running and the dead nodes. For the targets, gossip isn't recent enough."""
+        detector = self._detector
+        others = [node for node in targets if node != detector.me.node]
+        answers = await asyncio.gather(*(self._is_running(node, nodes[node]) for node in others))
+        responding = {node for node, answer in zip(others, answers, strict=True) if answer}
+        members = {node for node, value in nodes.items() if not value.is_removed}
+        running = members.intersection(detector.alive()) - ({*others} - responding)
+        dead = {node for node in members if detector.state(node) is NodeState.DEAD} - responding
+        return frozenset(running), frozenset(dead)
+
+    async def _observe_quorum(self, nodes: Nodes, quorums: Quorums) -> QuorumState:
+        store, current = self._membership.store, quorums.current
+        if not isinstance(store, RaftMetadata):
+            return QuorumState()
+        members = await store.member_statuses()
+        names = {member.name for member in members}
+        published = {nodes[node].name for node in voters_of(nodes)}
+        disks = dict(zip(current.members, current.disks.values(), strict=True)) if current else {}
+        return QuorumState(
+            disks=disks,
+            silent={member.name for member in members if member.failure is not None},
+            is_moving=quorums.following is not None
+            or (current is not None and not names == published == {*current.members}),
+            is_automatic=await voter_moves.is_automatic(store, quorums),
+        )
+
+    async def _drain(self, before: Nodes, drained: Sequence[NodeId]) -> None:
+        membership = self._membership
+        for node in drained:
+            await membership.edit_node(node, edits.begin_leave)
+        await membership.refresh()
+        assert membership.cluster is not None
+        nodes = {**membership.nodes, **{node: before[node] for node in drained}}
+        try:  # Of two concurrent drains, the one that was written last sees both.
+            host_edits.check_drain_of(membership.cluster, nodes, drained)
+        except MembershipRefused:
+            for node in drained:
+                await membership.edit_node(node, edits.undrain)
+            raise
+
+    async def _move_voters(self, progress: Progress, voters: Collection[NodeId]) -> None:
+        store, known = self._membership.store, progress.seen.view
+        target = voter_moves.plan_quorum(
+            known.nodes, voters, known.cluster.fingerprint, self._entropy
+        )
+        await voter_moves.keep_policy(store, progress.quorums)
+        await voter_moves.move_from(store, progress.quorums, target)
+
+    def _remove(self, node: NodeId, known: NodeMeta) -> NodeMeta | None:
+        nodes, partitions = {**self._membership.nodes, node: known}, self._membership.partitions
+        return None if known.is_removed else edits.remove(nodes, node, partitions)
+
+
+def _has_had(value: NodeMeta, disks: Collection[str]) -> bool:
+    return any(disk in disks for disk in (value.storage_uuid, *value.lost_uuids))
+
+
+def _if_same_run(
+    seen: NodeMeta, edit: Callable[[NodeMeta], NodeMeta], known: NodeMeta
+) -> NodeMeta | None:
+    """Skips the edit if the node has started again since the plan was made."""
+    return edit(known) if known.generation == seen.generation else None

@@ -1,0 +1,325 @@
+"""Plans ``perdure nodes replace`` and ``perdure nodes remove --drain``. Pure.
+
+A plan depends only on the present state of the cluster. Nothing records how far a change has come,
+so it can be interrupted anywhere and continued through any node.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+import msgspec
+
+from perdure.cluster.protocol import host_edits, segment_chain
+from perdure.cluster.protocol.controller import View, is_caught_up
+from perdure.cluster.protocol.log_types import Member, NodeId
+from perdure.cluster.protocol.membership import (
+    NodeMeta,
+    Nodes,
+    StorageState,
+    WorkerState,
+    find,
+    removal_blockers,
+)
+from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
+from perdure.cluster.protocol.unsafe_close import is_permanently_lost
+from perdure.cluster.protocol.voter_placement import (
+    can_vote,
+    grow_voters,
+    voters_of,
+    voters_without,
+)
+from perdure.core.errors import MembershipRefused, NotFound
+
+# These releases neither let a removed node finish its requests, nor copy the logs that they lead.
+_EARLIER_RELEASES = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.", "0.6.")
+
+
+class QuorumState(msgspec.Struct, frozen=True, kw_only=True):
+    """The metadata quorum. With etcd it is empty.
+
+    ``disks``: by voter name, the disk on which it may vote; the first quorum has no such list.
+    ``silent``: the voters whose member doesn't respond. ``is_moving``: a move hasn't finished.
+    """
+
+    disks: Mapping[str, str] = {}
+    silent: Collection[str] = ()
+    is_moving: bool = False
+    is_automatic: bool = False
+
+
+class Situation(msgspec.Struct, frozen=True, kw_only=True):
+    """The input of a plan. A node that has only just fallen silent is neither running nor dead."""
+
+    view: View
+    quorum: QuorumState
+    running: frozenset[NodeId]
+    dead: frozenset[NodeId]
+
+
+class Plan(msgspec.Struct, kw_only=True):
+    """The actions that are due, in the order of the fields, and what the change waits for.
+
+    ``losses`` describes the data that may be lost by fencing the disks in ``fence``.
+    """
+
+    drain: list[NodeId] = []
+    fence: list[NodeId] = []
+    resume: list[NodeId] = []
+    voters: frozenset[NodeId] | None = None
+    remove: list[NodeId] = []
+    waiting: list[str] = []
+    losses: list[str] = []
+
+    def steps(self, nodes: Nodes) -> list[str]:
+        """Describes the actions that are due."""
+        actions = (
+            ("drain {}", self.drain),
+            ("fence the old disk of {}, so that it is never used again", self.fence),
+            ("let {} store log records again", self.resume),
+            ("move the metadata to the voters {}", self.voters),
+            ("remove {}", self.remove),
+        )
+        return [text.format(_names(nodes, chosen)) for text, chosen in actions if chosen]
+
+
+def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
+    """Returns the nodes of the host ``name``, or else the node with this name or id.
+
+    Returns no nodes if they have been removed.
+
+    Raises:
+        NotFound: the cluster never had such a node or host.
+    """
+    if of_host := host_edits.nodes_of(nodes, name):
+        return of_host
+    if (node := find(nodes, name)) is not None:
+        return [node]
+    if any(name in (value.name, value.host_name) for value in nodes.values()):
+        return []
+    for node, value in nodes.items():
+        if name.removeprefix("N") == str(node):
+            return [] if value.is_removed else [node]
+    members = [node for node, value in nodes.items() if not value.is_removed]
+    raise NotFound(f"there is no node {name!r}: the nodes are {_names(nodes, members)}")
+
+
+# --- Replacing a disk ---------------------------------------------------------------------------
+
+
+def plan_replacement(
+    seen: Situation, name: str, targets: Sequence[NodeId], disks: Collection[str]
+) -> Plan:
+    """Plans the next steps of a replacement. Only ``disks`` may be fenced, never their successors.
+
+    Raises:
+        MembershipRefused: a node is being drained.
+    """
+    nodes, plan = seen.view.nodes, Plan()
+    if not targets:
+        plan.waiting.append(f"{name} to start with an empty data directory")
+    for node in targets:
+        value = nodes[node]
+        if value.worker is not WorkerState.ACTIVE:
+            raise MembershipRefused(
+                f"{value.name} is being drained: finish with `perdure nodes remove {value.name} "
+                f"--drain`, or run `perdure nodes undrain {value.name}` before you replace it"
+            )
+        is_old = value.has_log and value.storage_uuid in disks
+        if is_old and node in seen.dead:
+            plan.fence.append(node)
+        if value.storage is StorageState.DATA_LOSS and not value.is_disk_lost:
+            plan.resume.append(node)
+        plan.waiting += _wait_for_node(seen, node, is_old=is_old)
+    plan.losses = list(find_losses(seen, plan.fence))
+    plan.waiting += _wait_for_stranded_logs(seen)
+    if targets and not plan.waiting:
+        _plan_replaced_voters(seen, targets, plan)
+        plan.waiting += _wait_for_copies(seen, targets)
+    return plan
+
+
+def _wait_for_node(seen: Situation, node: NodeId, *, is_old: bool) -> Iterator[str]:
+    value = seen.view.nodes[node]
+    is_earlier = value.software.startswith(_EARLIER_RELEASES)
+    if node in seen.running:
+        if value.is_disk_lost:
+            yield f"{value.name} to be restarted with an empty data directory: it has its old disk"
+        elif value.storage is not StorageState.READ_WRITE:
+            yield f"{value.name} to {'be restarted' if is_earlier else 'store log records'}"
+    elif value.is_disk_lost or (is_old and node in seen.dead):
+        release = " and release 0.7.0 or later" * is_earlier
+        yield f"{value.name} to start with an empty data directory{release}"
+    else:
+        yield f"{value.name} to respond"
+
+
+def _plan_replaced_voters(seen: Situation, targets: Sequence[NodeId], plan: Plan) -> None:
+    nodes, quorum = seen.view.nodes, seen.quorum
+    voters = voters_of(nodes)
+    if quorum.is_moving:
+        plan.waiting.append("the metadata to move")
+        return
+    if not voters:
+        return
+    own = [nodes[node] for node in targets if node in voters]
+    if any(_has_lost_votes(quorum, value) for value in own):
+        _plan_voters(seen, voters, plan)
+    elif silent := [value.name for value in own if value.name in quorum.silent]:
+        plan.waiting.append(f"the metadata member of {', '.join(silent)} to start: see its log")
+    elif quorum.is_automatic and not quorum.silent:
+        spare = [node for node in seen.running if can_vote(nodes[node])]
+        plan.voters = grow_voters(nodes, voters, spare)
+
+
+def _has_lost_votes(quorum: QuorumState, value: NodeMeta) -> bool:
+    if value.name in quorum.disks:
+        return quorum.disks[value.name] != value.storage_uuid
+    return value.name in quorum.silent
+
+
+def _wait_for_copies(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str]:
+    view, copies = seen.view, seen.view.cluster.replication
+    hosts = {view.nodes[node].host_name for node in seen.running if view.nodes[node].may_store}
+    tables, logs = 0, 0
+    for partition, meta in view.partitions.items():
+        holders = set(meta.replicas.all_nodes).intersection(targets)
+        tables += not all(is_caught_up(view, node, partition) for node in holders)
+        disks = (each for segment in meta.chain for each in segment.nodeset if each.node in targets)
+        has_no_spare = bool(meta.chain) and 1 < len(meta.chain[-1].nodeset) <= copies < len(hosts)
+        logs += has_no_spare or any(is_permanently_lost(view.nodes, disk) for disk in disks)
+    yield from _describe_copies(seen, tables, logs)
+
+
+# --- Removing a node ----------------------------------------------------------------------------
+
+
+def plan_removal(seen: Situation, targets: Sequence[NodeId], disks: Collection[str]) -> Plan:
+    """Plans the next steps of a removal. Only ``disks`` may be fenced.
+
+    Raises:
+        MembershipRefused: the other nodes couldn't store all copies of a record.
+    """
+    view, nodes = seen.view, seen.view.nodes
+    host_edits.check_drain_of(view.cluster, nodes, targets)
+    plan = Plan(drain=[node for node in targets if not nodes[node].is_leaving])
+    plan.fence = [
+        node
+        for node in targets
+        if node in seen.dead and nodes[node].has_log and nodes[node].storage_uuid in disks
+    ]
+    plan.losses = list(find_losses(seen, plan.fence))
+    if targets and seen.quorum.is_moving:
+        plan.waiting.append("the metadata to move")
+    elif voters_of(nodes).intersection(targets):
+        _plan_voters(seen, voters_without(nodes, targets, seen.running), plan)
+    if targets:
+        plan.waiting += [*_wait_for_stranded_logs(seen), *_wait_for_drain(seen, targets)]
+    if targets and not plan.waiting and not plan.steps(nodes):
+        plan.waiting += _wait_for_stop(seen, targets)
+        plan.remove = [] if plan.waiting else list(targets)
+    return plan
+
+
+def _wait_for_drain(seen: Situation, targets: Sequence[NodeId]) -> list[str]:
+    view = seen.view
+    tables, logs = 0, 0
+    for meta in view.partitions.values():
+        tables += any(node in targets for node in meta.replicas.all_nodes)
+        logs += any(node in targets for segment in meta.chain for node in segment.rule.nodes)
+    if copies := list(_describe_copies(seen, tables, logs)):
+        return copies
+    is_blocked = any(removal_blockers(view.nodes, node, view.partitions) for node in targets)
+    return ["the drain to finish"] if is_blocked else []
+
+
+def _wait_for_stop(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str]:
+    """Reports the drained nodes that wouldn't stop gracefully if they were removed now."""
+    nodes = seen.view.nodes
+    if not (running := [node for node in targets if node not in seen.dead]):
+        return
+    names, host = _names(nodes, running), nodes[running[0]].host_name
+    if not host_edits.is_leaving(nodes, host):
+        yield f"you to stop {names}, for example by restarting {host} with fewer --engine-processes"
+    elif earlier := _earlier_nodes(seen):
+        yield f"you to stop {names}, because the release on {earlier} can't do so gracefully"
+
+
+# --- Parts of both ------------------------------------------------------------------------------
+
+
+def _plan_voters(seen: Situation, voters: frozenset[NodeId], plan: Plan) -> None:
+    """Voters that are down keep their places, provided that the others are a majority."""
+    if 2 * len(voters & seen.running) > len(voters):
+        plan.voters = voters
+    else:
+        plan.waiting.append("more nodes to start, because too few can be metadata voters")
+
+
+def _describe_copies(seen: Situation, tables: int, logs: int) -> Iterator[str]:
+    total = f"of {len(seen.view.partitions)} partitions"
+    if tables:
+        yield f"the tables of {tables} {total} to be copied"
+    if logs:
+        earlier = _earlier_nodes(seen)
+        note = f", or trimmed (upgrade {earlier} to avoid that)" if earlier else ""
+        yield f"the logs of {logs} {total} to be copied{note}"
+
+
+def _wait_for_stranded_logs(seen: Situation) -> Iterator[str]:
+    """Reports the logs that have lost too many disks for a regular takeover."""
+    stranded: list[str] = []
+    for partition, meta in sorted(seen.view.partitions.items()):
+        if (opened := segment_chain.open_segment(meta)) is not None:
+            left = [m.node for m in opened.nodeset if not is_permanently_lost(seen.view.nodes, m)]
+            if not opened.rule.is_seal_quorum(left):
+                stranded.append(str(partition))
+    if stranded:
+        partitions = ", ".join(stranded)
+        yield f"you to run `perdure log unsafe-close` for partitions {partitions}"
+
+
+def find_losses(seen: Situation, fenced: Collection[NodeId]) -> Iterator[str]:
+    """Describes the data that may exist only on these disks, or on others that are down too."""
+    nodes = seen.view.nodes
+    disks = {nodes[node].member(node) for node in fenced}
+    logs: list[str] = []
+    tables: list[str] = []
+    for partition, meta in sorted(seen.view.partitions.items()):
+        if any(_is_at_risk(seen, partition, meta, segment, disks) for segment in meta.chain):
+            logs.append(str(partition))
+        holders = set(meta.replicas.current)
+        if holders.intersection(fenced) and not holders & seen.running:
+            tables.append(str(partition))
+    down = [n for n in seen.dead if n not in fenced and not nodes[n].is_disk_lost]
+    where = _names(nodes, [*fenced, *down])
+    if logs:
+        yield f"acknowledged records of partitions {', '.join(logs)} may exist only on {where}"
+    if tables:
+        yield f"the current tables of partitions {', '.join(tables)} exist only on {where}"
+
+
+def _is_at_risk(
+    seen: Situation, partition: int, meta: PartitionMeta, segment: SegmentMeta, disks: set[Member]
+) -> bool:
+    view = seen.view
+    left = [
+        member.node
+        for member in segment.nodeset
+        if member.node in seen.running and not is_permanently_lost(view.nodes, member)
+    ]
+    if disks.isdisjoint(segment.nodeset) or segment.rule.is_seal_quorum(left):
+        return False
+    if segment.tail_lsn is None:
+        return True
+    writers = (view.nodes[n].writer(n) for n in meta.replicas.current if n in seen.running)
+    reports = (view.detector.replica_report(writer, partition) for writer in writers)
+    return all(each is None or each.applied_lsn < segment.tail_lsn - 1 for each in reports)
+
+
+def _earlier_nodes(seen: Situation) -> str:
+    nodes = seen.view.nodes
+    earlier = [node for node in seen.running if nodes[node].software.startswith(_EARLIER_RELEASES)]
+    return _names(nodes, earlier)
+
+
+def _names(nodes: Nodes, chosen: Collection[NodeId]) -> str:
+    return ", ".join(sorted(nodes[node].name for node in chosen))

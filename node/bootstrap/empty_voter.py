@@ -1,0 +1,53 @@
+"""Keeps a voter with an empty data directory out of the cluster until an operator replaces it.
+
+Joining would fence the node's old disk permanently. But that disk may just be unmounted, and with
+it the cluster would lose a vote.
+"""
+
+import asyncio
+import contextlib
+
+from perdure.cluster.control.membership import IsRunning, decode_nodes
+from perdure.cluster.metadata.register_store import Registers
+from perdure.cluster.protocol.membership import NODES_PREFIX, MemberState, find
+from perdure.cluster.protocol.node_start import NodeProfile
+from perdure.core.errors import DataDirectoryDamaged, MetadataUnavailable
+from perdure.core.limits import FORMATION_RETRY_MS
+from perdure.core.structured_logging import logger
+
+log = logger("cluster")
+
+_LOG_INTERVAL_MS = 60_000
+
+
+async def wait_until_replaced(
+    store: Registers, profile: NodeProfile, is_running: IsRunning
+) -> None:
+    """Returns once a process with an empty data directory may try to join."""
+    loop = asyncio.get_running_loop()
+    log_at = loop.time()
+    while True:
+        with contextlib.suppress(MetadataUnavailable):
+            if not await _is_old_disk_needed(store, profile.name, is_running):
+                return
+            if loop.time() >= log_at:
+                log_at = loop.time() + _LOG_INTERVAL_MS / 1000
+                log.error("cluster.replacement.awaited", reason=_refusal(profile.name))
+        await asyncio.sleep(FORMATION_RETRY_MS / 1000)
+
+
+async def _is_old_disk_needed(store: Registers, name: str, is_running: IsRunning) -> bool:
+    nodes = decode_nodes(await store.scan(NODES_PREFIX))
+    node = find(nodes, name)
+    if node is None or nodes[node].metadata is not MemberState.VOTER:
+        return False
+    # If another process runs under this name, joining fails with a message that says so.
+    return nodes[node].has_log and not await is_running(node, nodes[node])
+
+
+def _refusal(name: str) -> DataDirectoryDamaged:
+    return DataDirectoryDamaged(
+        f"{name} is a metadata voter, but its data directory is empty. If the disk is lost, run "
+        f"`perdure nodes replace {name}` against another node, and this one will join. Otherwise, "
+        "stop this node and mount its disk"
+    )

@@ -1,0 +1,51 @@
+"""Disks are replaced and nodes removed while commands are interrupted and other nodes fail."""
+
+from collections import Counter
+
+import pytest
+from tests.sim.loop import SimLoop, run
+from tests.sim.seeds import batches, chosen, repeatable
+from tests.sim.simulated_node import Violation
+from tests.sim.simulated_node_changes import ChangingCluster
+
+from perdure.cluster.log.segment_copy import SegmentCopy
+
+
+def run_seed(seed: int) -> Counter[str]:
+    """Returns the events of a seed. Raises the first violation."""
+    happened = Counter[str]()
+
+    async def main(loop: SimLoop) -> None:
+        world = ChangingCluster(loop, seed)
+        await world.run()
+        happened.update(world.happened)
+
+    run(seed, main)
+    return happened
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seeds", batches(chosen(share=16), 4), ids=str)
+def test_changes_finish_and_keep_every_record(seeds: range) -> None:
+    for seed in seeds:
+        with repeatable(seed):
+            run_seed(seed)
+
+
+@pytest.mark.long
+def test_all_cases_occur() -> None:
+    happened = sum(map(run_seed, range(6, 13)), Counter[str]())
+    assert {"removed running", "removed dead", "interrupted", "asked the minority"} <= {*happened}
+
+
+@pytest.mark.slow
+def test_segments_that_move_without_their_records_are_noticed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def skip(*_: object) -> None:
+        pass
+
+    monkeypatch.setattr(SegmentCopy, "_copy", skip)
+    with pytest.raises(Violation):
+        for seed in range(2, 12):
+            run_seed(seed)
