@@ -279,6 +279,11 @@ class StoreUnreadable(PerdureError):
     code = "STO0002"
     title = "a partition's tables can't be opened"
 
+    def __init__(self, message: str, *, is_damaged: bool = False) -> None:
+        """``is_damaged``: the file's content is at fault, rather than the system or the build."""
+        super().__init__(message)
+        self.is_damaged = is_damaged
+
 
 class PartitionUnavailable(PerdureError):
     code = "PART0001"

@@ -38,6 +38,7 @@ _PUT_BATCH_COUNT = 256
 # Address space for writes during a backup. It uses no memory until it is needed.
 _BACKUP_HEADROOM_BYTES = 1024 * MIB
 _META_PAGES = 2
+_DAMAGE = (lmdb.InvalidError, lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.BadTxnError)
 # Readers that snapshots must leave free: for the store itself, for backups, and for transactions
 # that the library keeps open.
 _READERS_RESERVED = 8
@@ -158,7 +159,11 @@ class KeyValueStore(Protocol):
 
 
 class LmdbStore:
-    """An LMDB environment in its own folder."""
+    """An LMDB environment in its own folder.
+
+    If a read or a commit finds the file damaged, it calls ``on_damaged`` on its own thread, and
+    raises ``StoreUnreadable``.
+    """
 
     def __init__(self, folder: Path, map_bytes: int = LMDB_MAP_BYTES_INITIAL) -> None:
         try:
@@ -170,7 +175,10 @@ class LmdbStore:
             self._backup_count = 0
             self._is_closing = False
         except lmdb.Error as error:
-            raise StoreUnreadable(f"can't open the store at {folder}: {error}") from error
+            raise StoreUnreadable(
+                f"can't open the store at {folder}: {error}", is_damaged=isinstance(error, _DAMAGE)
+            ) from error
+        self.on_damaged: Callable[[StoreUnreadable], None] = lambda _: None
         self._path = folder / _DATA_FILE
         self._commits = self._compaction_count = 0
         self._is_compacting = False  # until the replaced file is closed
@@ -181,6 +189,9 @@ class LmdbStore:
         # LMDB syncs its files, but not their folder. The first commit to a file does that: the
         # last process may have been killed just after it created or renamed the file.
         self._is_folder_synced = False
+        if self._path.stat().st_size < self.usage.live_bytes:  # a read would end in SIGBUS
+            self.close()
+            raise StoreUnreadable(f"the file {self._path} is truncated", is_damaged=True)
         if self._env.max_key_size() < LMDB_KEY_BYTES_MAX:
             raise StoreUnreadable(
                 f"this build of LMDB supports keys of {self._env.max_key_size()} bytes, perdure "
@@ -188,32 +199,44 @@ class LmdbStore:
             )
 
     def get(self, key: bytes) -> bytes | None:
-        return self._reader.get(key)
+        try:
+            return self._reader.get(key)
+        except _DAMAGE as error:
+            raise self._report_damage(error) from error
 
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
         # The lock keeps the map from growing and the file from being replaced.
         with self._snapshots_lock, self._env.begin(buffers=True) as txn:
-            value = txn.get(key)
+            try:
+                value = txn.get(key)
+            except _DAMAGE as error:
+                raise self._report_damage(error) from error
             return None if value is None else read(value)
 
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
-        with self._reader.cursor() as cursor:
-            if not cursor.set_range(lower):
-                return
-            for key, value in cursor:
-                if key >= upper:
+        try:
+            with self._reader.cursor() as cursor:
+                if not cursor.set_range(lower):
                     return
-                yield key, value
+                for key, value in cursor:
+                    if key >= upper:
+                        return
+                    yield key, value
+        except _DAMAGE as error:
+            raise self._report_damage(error) from error
 
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
-        with self._reader.cursor() as cursor:
-            is_there = cursor.prev() if cursor.set_range(upper) else cursor.last()
-            if not is_there:
-                return
-            for key in cursor.iterprev(values=False):
-                if key < lower:
+        try:
+            with self._reader.cursor() as cursor:
+                is_there = cursor.prev() if cursor.set_range(upper) else cursor.last()
+                if not is_there:
                     return
-                yield key
+                for key in cursor.iterprev(values=False):
+                    if key < lower:
+                        return
+                    yield key
+        except _DAMAGE as error:
+            raise self._report_damage(error) from error
 
     def commit(
         self,
@@ -225,7 +248,10 @@ class LmdbStore:
             sync_path(self._path.parent)
             sync_path(self._path.parent.parent)
             self._is_folder_synced = True
-        _write(self._env, cleared, deleted, written)
+        try:
+            _write(self._env, cleared, deleted, written)
+        except _DAMAGE as error:
+            raise self._report_damage(error) from error
         if (compaction := self._compaction) is not None:
             compaction.missed.add(cleared, deleted, written)
         self._commits += 1
@@ -307,6 +333,31 @@ class LmdbStore:
             self._is_closing = True
             if not self._backup_count:  # otherwise the end of the backup closes it
                 self._close_files()
+
+    def start_over(self, remove_file: Callable[[], None]) -> bool:
+        """Continues with an empty file, after ``remove_file`` has moved the closed one away.
+
+        Returns False, and does nothing, while the file is still being read. No commit may be
+        running.
+        """
+        if (compaction := self._compaction) is not None:
+            compaction.cancel("the tables are damaged")
+        with self._snapshots_lock:
+            if self._snapshots or self._backup_count or self._is_compacting:
+                return False
+            self._reader.abort()
+            self._env.close()
+            remove_file()
+            self._env = _open(self._path.parent, LMDB_MAP_BYTES_INITIAL)
+            self._reader = self._env.begin(buffers=False)
+        self._is_folder_synced = False
+        self.usage = self._measure()
+        return True
+
+    def _report_damage(self, error: Exception) -> StoreUnreadable:
+        damage = StoreUnreadable(f"the file {self._path} is damaged: {error}", is_damaged=True)
+        self.on_damaged(damage)
+        return damage
 
     def _reopen_if_unused(self) -> None:
         """Frees the buffers of the pages that commits have changed.

@@ -557,7 +557,7 @@ def log_damaged(seq: int, position: int, reason: str) -> LogDamaged:
     """Returns an error with file and byte of the damage."""
     return LogDamaged(
         f"{file_name(seq)} is damaged at byte {position}: {reason}. Synced records are lost, so "
-        "this node refuses to start; restore the data directory from a backup or wipe it"
+        "the log can't be used. A single node must be restored from a backup"
     )
 
 

@@ -97,7 +97,7 @@ def open_wal(
     if seqs != list(range(seqs[0], seqs[-1] + 1)):
         raise LogDamaged(
             f"log files are missing between {file_name(seqs[0])} and {file_name(seqs[-1])}: "
-            "restore them, or wipe the data directory and rejoin"
+            "the log can't be used. A single node must be restored from a backup"
         )
     walk = _LogScan(disk, identity, visit)
     checkpoint_seq = walk.find_checkpoint(seqs)

@@ -4,6 +4,7 @@ It combines the registers, which may be a few seconds old, gossip, which may be 
 what the node knows itself. A dead node has its last known values. No decision uses this status.
 """
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
@@ -42,6 +43,8 @@ from perdure.node.runtime.identity import Identity
 
 if TYPE_CHECKING:  # a single node starts sooner without them
     from perdure.cluster.control.control_plane import ControlPlane
+
+NODE_NUMBER = re.compile(r"\bnode (\d{1,9})\b(?![.-]\w)")
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -156,6 +159,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     while no majority of them agrees, otherwise 0. ``tables_replaced`` counts the partitions whose
     tables differed from those of other nodes, and were replaced here. ``held_back`` has the
     features that wait for the upgrade of other nodes. ``removed`` has the names of former members.
+    ``damaged_tables`` has the partitions whose damaged file this node has set aside.
     """
 
     cluster: ClusterMeta
@@ -172,6 +176,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     clocks_apart_ms: int = 0
     tables_replaced: int = 0
     held_back: tuple[HeldBack, ...] = ()
+    damaged_tables: frozenset[int] = frozenset()
     removed: Mapping[NodeId, str] = {}
     zone_quorum: ZoneQuorumState = ZoneQuorumState.SINGLE_ZONE
     findings: MaintenanceResults = msgspec.field(default_factory=MaintenanceResults)
@@ -191,6 +196,10 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
             if known.node == node:
                 return known.value.name
         return self.removed.get(node, f"node {node}")
+
+    def with_names(self, message: str) -> str:
+        """Replaces "node 3" with that node's name. The log and the transport know only numbers."""
+        return NODE_NUMBER.sub(lambda match: self.name_of(NodeId(int(match[1]))), message)
 
     def names_of(self, nodes: Iterable[NodeId]) -> tuple[str, ...]:
         """Returns the names of the nodes, in alphabetical order."""
@@ -217,6 +226,7 @@ def read_cluster_status(
         older_nodes = cluster.plane.older_nodes if own else cluster.older_nodes
         seen = replace(
             clustered_status(cluster.plane, own, cluster.blocked_takeovers()),
+            damaged_tables=cluster.damaged_tables.partitions(),
             tables_replaced=cluster.table_comparer.replaced_count,
             held_back=find_held_back(_apply_version(runtime), older_nodes),
         )

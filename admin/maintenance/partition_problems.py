@@ -19,8 +19,9 @@ from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.core.durations import format_duration
-from perdure.core.errors import HistoryForsaken
+from perdure.core.errors import HistoryForsaken, StoreUnreadable
 from perdure.core.limits import REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
+from perdure.node.runtime.damaged_tables import damaged_file
 
 # With this many segments in a partition's log, operators are warned that it isn't trimmed.
 CHAIN_SEGMENTS_WARNING = 200
@@ -56,8 +57,9 @@ def replica_problems(status: ClusterStatus) -> Iterator[Problem]:
     for part in status.partitions:
         if part.waiting is not None and not is_log_unrecoverable(status, part):
             waits.setdefault(part.waiting, []).append(part.partition)
-        if part.state is ReplicaState.BROKEN:
+        if part.state is ReplicaState.BROKEN and not _is_damaged(status, part):
             broken.setdefault(part.broken_because or "", []).append(part.partition)
+    yield from _of_damaged_tables(status)
     for waiting, partitions in waits.items():
         yield _of_waiting(status, partitions, waiting)
     name = status.name_of(status.seen_by)
@@ -70,6 +72,39 @@ def replica_problems(status: ClusterStatus) -> Iterator[Problem]:
             if is_forsaken
             else "keep a copy of the data directory and report a bug, then restart the node",
             nodes=(name,),
+        )
+
+
+def _is_damaged(status: ClusterStatus, part: PartitionStatus) -> bool:
+    """True while a replica is about to set its damaged file aside."""
+    reason = part.broken_because or ""
+    return not status.is_single_node and reason.startswith(f"[{StoreUnreadable.code}]")
+
+
+def _of_damaged_tables(status: ClusterStatus) -> Iterator[Problem]:
+    """Reports damaged files until they are deleted, because the disk may be failing."""
+    damaged = [
+        part
+        for part in status.partitions
+        if part.partition in status.damaged_tables or _is_damaged(status, part)
+    ]
+    if not damaged:
+        return
+    name, numbers = status.name_of(status.seen_by), [part.partition for part in damaged]
+    what = f"the tables of {list_partitions(numbers)} were damaged on {name}"
+    if any(part.state in (ReplicaState.BOOTSTRAPPING, ReplicaState.BROKEN) for part in damaged):
+        yield Problem(
+            Severity.WARNING,
+            f"{what}, and are being copied again",
+            "keep the other nodes up until the copy has finished: perdure cluster wait",
+            nodes=(name,),
+        )
+    else:
+        file = damaged_file(numbers[0] if len(numbers) == 1 else "*")
+        yield Problem(
+            Severity.NOTE,
+            f"{what}, and have been replaced",
+            f"check the disk, then delete {file} in the node's data directory",
         )
 
 

@@ -192,6 +192,10 @@ class PartitionLeaderships:
             log.error("leadership.replica.broken", partition=partition, reason=reason)
             self._perform(slot, slot.core.on_broken(reason))
 
+    def on_repaired(self, partition: int) -> None:
+        """Called when a broken replica has emptied its tables, and can get new ones."""
+        self._notify(partition, LeadershipCore.on_repaired)
+
     def on_gap(self, partition: int) -> None:
         """Called when the log begins after the last record of the replica's tables.
 

@@ -145,8 +145,7 @@ def check_history(partition: int, meta: PartitionMeta, applied_lsn: int, epoch: 
         raise HistoryForsaken(
             f"partition {partition} has applied record {applied_lsn} here; {close.by} closed its "
             f"log unsafely before record {close.tail_lsn}. These tables therefore contain records "
-            "that no longer exist: wipe the data directory and start the node as a new one, or "
-            "replace the node"
+            "that no longer exist: replace the node with `perdure nodes replace`"
         )
 
 

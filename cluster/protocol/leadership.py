@@ -272,6 +272,13 @@ class LeadershipCore:
         self.broken_reason = reason
         return effects
 
+    def on_repaired(self) -> list[Effect]:
+        """Starts over as a new replica, because the broken tables have been emptied."""
+        if self.state is not ReplicaState.BROKEN:
+            return self.on_gap()
+        self.state, self.broken_reason = ReplicaState.IDLE, None
+        return self._match_replica_sets()
+
     def on_gap(self) -> list[Effect]:
         """Replaces the tables, because the log no longer has the records after them."""
         if self.state is not ReplicaState.FOLLOWING and self.state not in _TAKING_OVER:

@@ -53,7 +53,8 @@ def read_meta(env: KeyValueStore, fingerprint: bytes, partition: int) -> Meta:
         return msgspec.msgpack.decode(raw, type=Meta)
     except msgspec.MsgspecError as error:
         raise StoreUnreadable(
-            f"the metadata row in the tables of partition {partition} can't be read: {error}"
+            f"the metadata row in the tables of partition {partition} can't be read: {error}",
+            is_damaged=True,
         ) from error
 
 

@@ -15,7 +15,13 @@ from typing import Protocol
 import msgspec
 
 from perdure.cluster.protocol.log_types import CommittedRecord, Proposal
-from perdure.core.errors import DataDirectoryTooNew, DiskFull, PartitionUnavailable, PerdureError
+from perdure.core.errors import (
+    DataDirectoryTooNew,
+    DiskFull,
+    PartitionUnavailable,
+    PerdureError,
+    StoreUnreadable,
+)
 from perdure.core.executor import Executor
 from perdure.core.ids import PartitionId
 from perdure.core.invariant import InvariantViolation, invariant
@@ -120,6 +126,7 @@ class Processor:
         self.leader: LeaderDuties | None = None
         self.on_comparison: Callable[[int, Snapshot], None] | None = None
         self.halted: InvariantViolation | None = None
+        self.is_replicated = False  # if so, its replica replaces damaged tables
         self.known_version = known_version
         self._machine = StateMachine(store, partition, partition_count, known_version)
         self._storage = storage
@@ -321,6 +328,11 @@ class Processor:
                 "every committed record can be applied", {"lsn": lsn, "error": reason}
             ) from error
 
+    def halt_for_repair(self, damage: StoreUnreadable) -> None:
+        """Applies nothing more until the tables have been replaced and ``halted`` is cleared."""
+        if self.halted is None:
+            self._halt(InvariantViolation("the tables can be read", {"error": damage.message}))
+
     def _halt(self, violation: InvariantViolation) -> None:
         self.halted = violation
         lost, self._committed = self._committed, deque()
@@ -490,6 +502,12 @@ class Processor:
             self._is_comparison_due = False
             self._loop.call_later(_FLUSH_RETRY_SECONDS, self._submit_flush, flush)
             self._drain()
+        elif isinstance(error, StoreUnreadable) and error.is_damaged and self.is_replicated:
+            self.halt_for_repair(error)
+            self.store.frozen = None  # it is discarded along with the tables
+            on_idle, self._on_flushes_idle = self._on_flushes_idle, None
+            if on_idle is not None:
+                on_idle()
         else:
             self._on_failure(error)
 

@@ -7,6 +7,7 @@ reaches all of them, here or on the node that leads them.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 
 import msgspec
 
@@ -33,7 +34,7 @@ from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.trim_policy import TrimPolicy
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.cluster.transport.interface import Respond, Transport
-from perdure.core.errors import PartitionUnavailable
+from perdure.core.errors import LogDamaged, PartitionUnavailable, StoreUnreadable
 from perdure.core.ids import PartitionId
 from perdure.core.invariant import invariant
 from perdure.core.limits import HAND_OVER_MS
@@ -46,6 +47,7 @@ from perdure.engine.tables.timers import Outgoing
 from perdure.node.partition.rpc_messages import Deliver, Delivered, LeaderStarted, MessagesDropped
 from perdure.node.runtime.base import BootStatistics, Runtime, RuntimeStatistics
 from perdure.node.runtime.cluster_clock import ClusterClock
+from perdure.node.runtime.damaged_tables import DamagedTables
 from perdure.node.runtime.disk_space import DiskSpace
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
@@ -59,6 +61,7 @@ from perdure.node.snapshots.cluster_barrier import SnapshotBarrier
 from perdure.node.snapshots.cluster_snapshot import ClusterSnapshotPorts, ClusterSnapshots
 from perdure.node.snapshots.snapshot_source import SnapshotSource
 from perdure.node.snapshots.writer import SnapshotWriter
+from perdure.storage.kv_store import LmdbStore
 from perdure.storage.wal import Wal, WalIdentity
 from perdure.storage.wal_recovery import open_wal
 
@@ -108,6 +111,7 @@ class ClusterRuntime(Runtime):
         self.disk_space = DiskSpace(ports, self.partitions, self._are_others_full)
         # By partition: epoch and leader, from the leader's own announcement.
         self._reported_leaders: dict[PartitionId, tuple[int, Writer]] = {}
+        self.damaged_tables = DamagedTables(ports.disk, identity.partition_count)
         self._is_log_open = False
         self._wal: Wal
         self.plane: ControlPlane
@@ -126,11 +130,7 @@ class ClusterRuntime(Runtime):
         Raises:
             PerdureError: the data directory can't be used, or metadata can't be reached.
         """
-        for partition in map(PartitionId, range(self.identity.partition_count)):
-            store = self._factory.open_store(partition)
-            self._stores.append(store)
-            self.partitions.append(self._factory.create(store, partition))
-        self._open_log()
+        self._open_storage()
         LogServerRpc(self.log_server, self._transport)
         self._transport.serve(LeaderStarted, self._on_leader_started)
         PartitionRpc(self.partitions, self._transport)
@@ -185,6 +185,41 @@ class ClusterRuntime(Runtime):
         membership = self.plane.membership
         membership.on_partition(self._on_chain)
         membership.on_nodes(lambda: self._cluster.on_nodes(membership.nodes))
+
+    def _open_storage(self) -> None:
+        for partition in map(PartitionId, range(self.identity.partition_count)):
+            self._open_partition(partition)
+        try:
+            self._open_log()
+        except LogDamaged as damage:
+            name = self.identity.node
+            raise LogDamaged(
+                f"{damage.message}. In a cluster, this counts as a lost disk: start {name} with an "
+                f"empty data directory, and run `perdure nodes replace {name}`"
+            ) from damage
+
+    def _open_partition(self, partition: PartitionId) -> None:
+        """Opens a partition's tables. Damaged ones are treated like missing ones."""
+        try:
+            store = self._factory.open_store(partition)
+        except StoreUnreadable as error:
+            if not error.is_damaged:
+                raise
+            self.damaged_tables.set_aside(partition, error.message)
+            store = self._factory.open_store(partition)
+        self._stores.append(store)
+        self.partitions.append(self._factory.create(store, partition))
+        if isinstance(tables := store.kv_store, LmdbStore):
+
+            def on_damaged(damage: StoreUnreadable) -> None:
+                self._loop.call_soon_threadsafe(self._repair, partition, tables, damage)
+
+            tables.on_damaged = on_damaged
+            self.partitions[partition].processor.is_replicated = True
+
+    def _repair(self, partition: int, tables: LmdbStore, damage: StoreUnreadable) -> None:
+        set_aside = partial(self.damaged_tables.set_aside, partition, damage.message)
+        self._open_replica(partition).repair(damage, partial(tables.start_over, set_aside))
 
     def _make_replica_ports(self) -> ReplicaPorts:
         cluster = self._cluster

@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 
+from perdure.core.errors import StoreUnreadable
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
 from perdure.core.limits import FRAME_BYTES_MAX, MESSAGE_BYTES_MAX
 from perdure.engine.commands.commands import Announce
@@ -66,7 +67,11 @@ class PartitionFactory:
         """Opens the partition's tables. Errors are those of ``check_tables``."""
         env, fingerprint = self._ports.open_env(partition), self._identity.fingerprint
         check_tables(env, fingerprint, partition, self._options.apply_version)
-        return PartitionStore(env, fingerprint, partition)
+        try:
+            return PartitionStore(env, fingerprint, partition)
+        except StoreUnreadable:
+            env.close()
+            raise
 
     def create(self, store: PartitionStore, partition: PartitionId) -> LocalPartition:
         """Creates processor and leader over the tables. Neither is started."""

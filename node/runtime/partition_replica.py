@@ -30,6 +30,7 @@ from perdure.core.errors import (
     LogDamaged,
     LogTrimmed,
     MetadataConflict,
+    StoreUnreadable,
 )
 from perdure.core.executor import Executor
 from perdure.core.invariant import InvariantViolation, invariant
@@ -57,6 +58,8 @@ class ReplicaObserver(Protocol):
     def on_gap(self, partition: int) -> None: ...
 
     def on_broken(self, partition: int, reason: str) -> None: ...
+
+    def on_repaired(self, partition: int) -> None: ...
 
 
 class ReplicaPorts(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,6 +127,7 @@ class PartitionReplica:
         self.takeover_wait: Wait | None = None  # what blocks the current takeover
         self._has_unfinished_claim = False  # the register may be newer than this node knows
         self.digest = (0, 0)  # of the tables: the LSN of the last comparison, and its digest
+        self._repair: asyncio.Task[None] | None = None
         parts.processor.leader = parts.leader
 
     # --- What leadership asks for ---------------------------------------------------------------
@@ -265,6 +269,8 @@ class PartitionReplica:
 
     def close(self) -> None:
         """Stops following and leading the partition."""
+        if self._repair is not None:
+            self._repair.cancel()
         self._stop_following()
         self._leader.step_down()
         self._log = None
@@ -383,7 +389,34 @@ class PartitionReplica:
         self._notification.start_soon(callback, self._partition)
 
     def _report_broken(self, reason: str) -> None:
-        self._loop.call_soon(self._ports.observer().on_broken, self._partition, reason)
+        if self._repair is None:
+            self._loop.call_soon(self._ports.observer().on_broken, self._partition, reason)
+
+    # --- Damaged tables -------------------------------------------------------------------------
+
+    def repair(self, damage: StoreUnreadable, empty_file: Callable[[], bool]) -> None:
+        """Gives up the damaged tables, and gets the partition again as a new replica would.
+
+        ``empty_file`` is as for ``TableDownload.start_over``.
+        """
+        if self._repair is None:
+            self._repair = self._loop.create_task(
+                self._start_over(damage, empty_file), name=f"partition.{self._partition}.repair"
+            )
+
+    async def _start_over(self, damage: StoreUnreadable, empty_file: Callable[[], bool]) -> None:
+        observer = self._ports.observer()
+        self._processor.halt_for_repair(damage)
+        observer.on_broken(self._partition, str(damage))
+        self._stop_following()
+        self.digest = (0, 0)
+        try:
+            await self._download.start_over(empty_file)
+        except Exception as failure:  # bulkhead: as in ``_follow``
+            observer.on_broken(self._partition, f"setting the tables aside failed: {failure!r}")
+            return
+        self._repair = None
+        observer.on_repaired(self._partition)
 
     # --- Leading --------------------------------------------------------------------------------
 

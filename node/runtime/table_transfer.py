@@ -157,6 +157,19 @@ class TableDownload:
             store.reload()
             self._first_lsn = None  # the log may be enough, and there may be no other source
 
+    async def start_over(self, empty_file: Callable[[], bool]) -> None:
+        """Continues with empty tables, after the processor has halted on damaged ones.
+
+        ``empty_file`` returns False while the damaged file is still in use.
+        """
+        store = self._processor.store
+        async with self._quiet():
+            while not empty_file():  # noqa: ASYNC110 (readers on other threads give no signal)
+                await asyncio.sleep(TABLES_RETRY_MS / 1000)
+            store.reset()
+            store.reload()
+            self._processor.halted = None
+
     @asynccontextmanager
     async def _quiet(self) -> AsyncGenerator[None]:
         """Waits until nothing else writes to the tables, and holds back flushes."""

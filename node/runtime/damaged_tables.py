@@ -1,0 +1,42 @@
+"""Sets a replica's damaged table file aside, so that the partition can be copied again.
+
+The file is kept for inspection, and in case no other copy is left. Each partition keeps only its
+latest one, until an operator deletes it or an erasure does.
+"""
+
+from perdure.core.structured_logging import logger
+from perdure.storage.data_directory import PARTITIONS_FOLDER
+from perdure.storage.disk import Disk
+
+log = logger("partition")
+
+
+def damaged_file(partition: int | str) -> str:
+    """Returns where a partition's damaged file is kept, relative to the data directory."""
+    return f"{PARTITIONS_FOLDER}/{partition}/data.mdb.damaged"
+
+
+class DamagedTables:
+    """The table files that this node has set aside, in this process or in an earlier one."""
+
+    def __init__(self, disk: Disk, partition_count: int) -> None:
+        self._disk = disk
+        self._known = {each for each in range(partition_count) if disk.exists(damaged_file(each))}
+
+    def partitions(self) -> frozenset[int]:
+        """Returns the partitions whose damaged file still exists."""
+        return frozenset(each for each in self._known if self._disk.exists(damaged_file(each)))
+
+    def set_aside(self, partition: int, reason: str) -> None:
+        """Renames a partition's file, which must be closed."""
+        folder, file = f"{PARTITIONS_FOLDER}/{partition}", damaged_file(partition)
+        self._disk.rename(f"{folder}/data.mdb", file)
+        self._disk.sync_folder(folder)
+        self._known.add(partition)
+        log.error("partition.tables.damaged", partition=partition, file=file, reason=reason)
+
+    def delete(self, partition: int) -> None:
+        """Deletes a partition's damaged file, if there is one."""
+        if self._disk.exists(damaged_file(partition)):
+            self._disk.remove(damaged_file(partition))
+            self._disk.sync_folder(f"{PARTITIONS_FOLDER}/{partition}")
