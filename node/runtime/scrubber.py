@@ -90,6 +90,11 @@ class Scrubber:
         }
         self._scrubbed |= self._read(_PROGRESS_FILE, dict[ScrubTarget, _Lsns]) or {}
         self._adopted = self._read(_ADOPTED_FILE, dict[int, Scrub]) or {}
+        self._forced = None
+        if self._cluster is not None and snapshots is not None:
+            from perdure.node.runtime.forced_snapshots import ForcedSnapshots
+
+            self._forced = ForcedSnapshots(self._cluster.plane, self._replace_snapshots)
 
     def start(self) -> None:
         """Resumes pending scrubs, and watches the tables for new ones."""
@@ -102,6 +107,8 @@ class Scrubber:
         self._is_closed = True
         self._timer.cancel()
         await cancel_and_wait(*self._tasks.values())
+        if self._forced is not None:
+            await self._forced.aclose()
 
     async def adopt(self, lsns: _Lsns, delay_ms: int) -> None:
         """Schedules a scrub for partitions whose records this node doesn't apply.
@@ -225,6 +232,10 @@ class Scrubber:
                         f"the tables of partition {partition} are being replaced"
                     )
                 await asyncio.sleep(_CHECK_S)
+        if self._cluster is not None:
+            for partition in due:  # a damaged file can't be rewritten
+                delete = partial(self._cluster.damaged_tables.delete, partition)
+                await run_in_executor(self._ports.storage_thread, delete)
         compactor.request_rewrite(map(PartitionId, due))
         folders = [f"{PARTITIONS_FOLDER}/{each}" for each in sorted(compactor.rewrites)]
         while compactor.rewrites:
@@ -265,6 +276,12 @@ class Scrubber:
             pause_s = 0 if self._runtime.gateway.leads(PartitionId(0)) else _OTHERS_WAIT_S
             await self._renew_snapshots("snapshots", partial(snapshots.delete_before, due), pause_s)
 
+    async def _replace_snapshots(self) -> None:
+        assert self._snapshots is not None
+        for _ in range(self._snapshots.retain):
+            await schedule_scrub(self._runtime.gateway, None)
+            await self._snapshots.create()
+
     async def _renew_snapshots(
         self, scrub_target: ScrubTarget, is_gone: Callable[[], Awaitable[bool]], pause_s: float
     ) -> None:
@@ -274,12 +291,7 @@ class Scrubber:
         scrub takes the snapshots itself, which shortens their retention. It does so only while
         that is urgent: a node that joins months later finds the same row in its tables.
         """
-        snapshots, loop, done = (
-            self._snapshots,
-            asyncio.get_running_loop(),
-            self._scrubbed[scrub_target],
-        )
-        assert snapshots is not None
+        loop, done = asyncio.get_running_loop(), self._scrubbed[scrub_target]
         next_at, forced_lsn, rounds_left = loop.time() + pause_s, 0, 0
         while not await is_gone():
             while True:
@@ -294,10 +306,12 @@ class Scrubber:
                     break
             if loop.time() < next_at or await is_gone():
                 continue
-            for _ in range(snapshots.retain if rounds_left else 1):
+            if not rounds_left:
                 await schedule_scrub(self._runtime.gateway, None)
-                if rounds_left:
-                    await snapshots.create()
+            elif self._forced is not None:
+                await self._forced.replace()
+            else:
+                await self._replace_snapshots()
             self.failing.pop(scrub_target, None)
             rounds_left = max(rounds_left - 1, 0)
             pause_s = min(max(2 * pause_s, 2 * _OTHERS_WAIT_S), SCRUB_PAUSE_MS_MAX / 1000)

@@ -1,4 +1,4 @@
-"""Messages between nodes that take a set of snapshots together: 0x040D to 0x0411."""
+"""Messages between nodes that take a set of snapshots together."""
 
 from perdure.cluster.protocol.message_codec import Message, Request
 from perdure.node.snapshots.consistent_cut import MessageCounters
@@ -36,3 +36,11 @@ class ReleaseCut(Message, frozen=True, tag=0x0411):
     """Ends a cut that failed, so that the receiver resumes."""
 
     token: int
+
+
+class SnapshotsReplaced(Message, frozen=True, tag=0x04F0):
+    """Response to ``ReplaceSnapshots``."""
+
+
+class ReplaceSnapshots(Request[SnapshotsReplaced], frozen=True, tag=0x04F1):
+    """Asks the controller to replace all retained snapshots, because they contain erased data."""

@@ -79,3 +79,11 @@ class ReleaseCut(_message.Message):
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     token: int
     def __init__(self, token: _Optional[int] = ...) -> None: ...
+
+class ReplaceSnapshots(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SnapshotsReplaced(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...

@@ -65,6 +65,7 @@ async def play(cluster: ClusterServers, folders: list[Path], has_snapshots: bool
         lambda found: f"{found}" + "".join(node.log_tail(15) for node in cluster.nodes),
     )
     assert files_with(_STREET, *folders) == []
+    assert not [node for node in cluster.nodes if "another snapshot" in node.log_path.read_text()]
     # Only the audit log of the node that was down needs the request again.
     assert [Path(each).parent for each in files_with(_CUSTOMER, *folders)] == [third.data / "audit"]
     again = await admin(first, "POST", _AT, {"label": body["label"]})

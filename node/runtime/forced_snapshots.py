@@ -1,0 +1,62 @@
+"""Replaces all retained snapshots for a forced scrub, on one node of the cluster.
+
+Every node scrubs its own files, but a snapshot set covers all partitions, and only one can be taken
+at a time. The nodes therefore ask the controller, which also takes the scheduled sets.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+
+from perdure.cluster.control.control_plane import ControlPlane
+from perdure.cluster.control.controller import view
+from perdure.cluster.protocol.controller import controller
+from perdure.cluster.transport.deferred_responses import DeferredResponses
+from perdure.core.errors import PerdureError
+from perdure.core.task_set import cancel_and_wait
+from perdure.node.snapshots.cluster_snapshot import SNAPSHOT_STORE_MS
+from perdure.node.snapshots.messages import ReplaceSnapshots, SnapshotsReplaced
+
+
+class ForcedSnapshots:
+    """``replace_here`` takes the snapshots on this node."""
+
+    def __init__(
+        self, plane: ControlPlane, replace_here: Callable[[], Coroutine[None, None, None]]
+    ) -> None:
+        self._plane = plane
+        self._replace_here = replace_here
+        self._round: asyncio.Task[None] | None = None
+        self._replies = DeferredResponses()
+        plane.transport.serve(
+            ReplaceSnapshots, lambda _peer, _, respond: self._replies.start(self._join(), respond)
+        )
+
+    async def replace(self) -> None:
+        """Has the controller replace the snapshots, or waits for its current round.
+
+        Raises:
+            PerdureError: the controller can't be reached, or a snapshot failed.
+        """
+        plane = self._plane
+        seen, me = view(plane.membership, plane.detector), plane.membership.me.node
+        node = (controller(seen) if seen is not None else None) or me
+        nodes = plane.membership.nodes
+        # A controller with another release may not know the request.
+        if node == me or nodes[node].software != nodes[me].software:
+            await self._join()
+        else:
+            await plane.transport.request(node, ReplaceSnapshots(), SNAPSHOT_STORE_MS / 1000)
+
+    async def aclose(self) -> None:
+        """Cancels the current round."""
+        self._replies.close()
+        if self._round is not None and not self._round.done():
+            with suppress(PerdureError):
+                await cancel_and_wait(self._round)
+
+    async def _join(self) -> SnapshotsReplaced:
+        if self._round is None or self._round.done():
+            self._round = asyncio.create_task(self._replace_here(), name="scrub.round")
+        await asyncio.shield(self._round)
+        return SnapshotsReplaced()
