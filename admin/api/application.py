@@ -93,6 +93,7 @@ from perdure.admin.api.triggers import (
     subscriptions,
     webhooks,
 )
+from perdure.admin.maintenance.cluster_status import NODE_NUMBER
 from perdure.admin.ui.csrf import browser_guard
 from perdure.admin.ui.site import Site
 from perdure.core.errors import BodyTooLarge, PerdureError, TooManyRequests
@@ -329,7 +330,7 @@ class AdminApplication:
                 exchange, match, partial(self._handle_or_forward, match, request, exchange)
             )
         except PerdureError as error:
-            response = error_response(error)
+            response = self._error_response(error)
         if response.chunks is None:
             self._respond(exchange, response)
         else:
@@ -378,10 +379,16 @@ class AdminApplication:
             response = await respond(match.route, self._context, request)
             return self._warnings.attach(match.route, response, request.warnings)
         except PerdureError as error:
-            return error_response(error)
+            return self._error_response(error)
         except Exception as error:  # bulkhead: one request's bug must not take the node down
             log.error("admin.request.failed", cause=error, target=forwarded.target)
             return error_response(PerdureError("internal error: see the node's log"))
+
+    def _error_response(self, error: PerdureError) -> Response:
+        """Returns the response for an error, with nodes given by name."""
+        if NODE_NUMBER.search(error.message) and self._context.cluster.control_plane is not None:
+            error.message = self._context.cluster.status().with_names(error.message)
+        return error_response(error)
 
     def _check_invocation(self, caller: Caller, match: Match[Endpoint]) -> None:
         """Checks the rights of a caller with limits for the invocation that the path names.

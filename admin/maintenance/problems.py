@@ -73,7 +73,9 @@ def detect_problems(status: ClusterStatus) -> list[Problem]:
     own += [*_of_access_files(status), *certificate_problems(status), *_of_snapshots(status)]
     own += handler_problems(status.findings.handlers, name)
     own += part_problems(status.findings.failing)
-    return detected + [replace(each, is_of_node=True) for each in own]
+    return detected + [
+        replace(each, what=status.with_names(each.what), is_of_node=True) for each in own
+    ]
 
 
 def _of_this_release(status: ClusterStatus) -> frozenset[str]:

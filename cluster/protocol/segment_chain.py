@@ -270,4 +270,4 @@ def freeze(meta: PartitionMeta, is_frozen: bool) -> PartitionMeta:
 
 
 def _replica_list(meta: PartitionMeta) -> str:
-    return ", ".join(str(node) for node in meta.replicas.all_nodes) or "none yet"
+    return ", ".join(f"node {node}" for node in meta.replicas.all_nodes) or "none yet"
