@@ -111,3 +111,15 @@ def test_each_page_names_what_keeps_the_cluster_from_working(
     bar = page.get_by_role("alert").filter(has_text="rejected until this is resolved")
     bar.get_by_role("link").click()
     page.get_by_role("table", name="Nodes").wait_for()
+
+
+def test_consequences_are_listed_below_their_cause(servers: ClusterServers, page: "Page") -> None:
+    node = servers.nodes[2]
+    node.kill()
+    try:
+        cause = page.locator(".problems li").filter(has_text="n3 is dead")
+        cause.locator(".consequence").filter(has_text="2 of 3 metadata voters").wait_for()
+        assert "perdure nodes replace n3" in cause.inner_text()
+        assert page.locator(".problems li").filter(has_text="metadata voters").count() == 1
+    finally:
+        node.start()
