@@ -380,8 +380,10 @@ def _is_moving(seen: View, partition: int, leaderless_ms: int) -> bool:
     opened = segment_chain.open_segment(seen.partitions[partition])
     if opened is None or (report is not None and report.role is Role.LEADER):
         return False
-    has_failed = seen.detector.is_gone(opened.writer) and not seen.detector.has_left(opened.writer)
-    return not has_failed and leaderless_ms < HAND_OVER_MS
+    detector = seen.detector
+    has_failed = detector.is_gone(opened.writer) and not detector.has_left(opened.writer)
+    is_cut_off = detector.is_isolated or not detector.hears_majority
+    return not has_failed and not is_cut_off and leaderless_ms < HAND_OVER_MS
 
 
 def _replica(
