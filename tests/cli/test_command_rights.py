@@ -202,6 +202,7 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             "pending": {},
             "problem": None,
             "published": {},
+            "restart_blockers": [],
             "rows": [],
             "server_version": "0.6.0",
             "services": [],

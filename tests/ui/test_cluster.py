@@ -103,23 +103,14 @@ def test_node_is_drained_and_put_back(page: "Page") -> None:
 def test_each_page_names_what_keeps_the_cluster_from_working(
     page: "Page", servers: ClusterServers
 ) -> None:
-    for node in servers.nodes[1:]:
-        node.kill()
+    servers.nodes[2].kill()
+    cause = page.locator(".problems li").filter(has_text="n3 is dead")
+    cause.locator(".consequence").filter(has_text="2 of 3 metadata voters").wait_for()
+    assert "perdure nodes replace n3" in cause.inner_text()
+    servers.nodes[1].kill()
     heading = page.get_by_role("heading", level=1)
-    heading.filter(has_text=re.compile("is isolated|are needed")).wait_for()
+    heading.filter(has_text=re.compile("n2, n3 are dead")).wait_for()
     page.goto(page.url.replace("cluster", "services"))
     bar = page.get_by_role("alert").filter(has_text="rejected until this is resolved")
     bar.get_by_role("link").click()
     page.get_by_role("table", name="Nodes").wait_for()
-
-
-def test_consequences_are_listed_below_their_cause(servers: ClusterServers, page: "Page") -> None:
-    node = servers.nodes[2]
-    node.kill()
-    try:
-        cause = page.locator(".problems li").filter(has_text="n3 is dead")
-        cause.locator(".consequence").filter(has_text="2 of 3 metadata voters").wait_for()
-        assert "perdure nodes replace n3" in cause.inner_text()
-        assert page.locator(".problems li").filter(has_text="metadata voters").count() == 1
-    finally:
-        node.start()

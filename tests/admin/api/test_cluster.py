@@ -394,3 +394,30 @@ def test_halted_partition_of_single_node_is_critical(
         assert any("partition 1 is broken" in each["what"] for each in document["problems"])
     finally:
         single.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_restart_is_safe_only_while_the_cluster_is_whole(seed: int) -> None:
+    async def scenario(cluster: SimulatedLeadership) -> None:
+        await wait_until_balanced(cluster)
+        for node, other in zip(cluster.nodes, cluster.nodes[1:], strict=False):
+            await (node.kill() if cluster.dice.random() < 0.5 else node.stop())
+            await asyncio.sleep(cluster.dice.uniform(3, 20))
+            assert (await Operator(other).get("/perdure/cluster"))["restart_blockers"]
+            await node.start()
+            await Operator(other).wait_for("/perdure/cluster", lambda s: not s["restart_blockers"])
+            assert cluster.is_led()
+        alone, *others = cluster.nodes
+        for other in others:
+            cluster.network.cut(alone.host, other.host)
+            cluster.network.cut(other.host, alone.host)
+        for _ in range(8):
+            await asyncio.sleep(5)
+            views = [await Operator(node).get("/perdure/cluster") for node in cluster.nodes]
+            assert all(view["restart_blockers"] for view in views)
+            assert not any(part.get("is_moving") for part in views[0]["partitions"])
+        assert views[1]["problems"] == views[2]["problems"]
+        cluster.heal()
+
+    play(scenario, seed)

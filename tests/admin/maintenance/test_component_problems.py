@@ -229,7 +229,7 @@ def break_audit_head(node: RunningNode, port: int) -> str:
 def break_read_only(node: RunningNode, port: int) -> str:
     """Stands in for a restart with the setting. tests/process/test_split.py has a real one."""
     force_setattr(node.node.config, "read_only", True)
-    return "is in read-only mode"
+    return "read-only mode is enabled"
 
 
 def break_issuers(node: RunningNode, port: int) -> str:
