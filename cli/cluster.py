@@ -9,6 +9,7 @@ from urllib.parse import quote
 import click
 
 from perdure.cli.admin_client import Document, rows_of
+from perdure.cli.cluster_recover import recover
 from perdure.cli.cluster_wait import wait
 from perdure.cli.cluster_zones import continue_in_zone, zone_quorum
 from perdure.cli.config_options import settings_options
@@ -210,6 +211,7 @@ def voters(context: CliContext, names: tuple[str, ...], auto: bool) -> None:
 cluster.add_command(wait)
 cluster.add_command(zone_quorum)
 cluster.add_command(continue_in_zone)
+cluster.add_command(recover)
 
 
 def emit_nodes(rows: Iterable[Document]) -> None:

@@ -25,6 +25,7 @@ PERMISSIONS = {
     "auth trust": "`own`",
     "check": "`look` and `read`",
     "cluster continue-in-zone": "`own` (none with --offline)",
+    "cluster recover": "`own` (none on a surviving machine)",
     "cluster status": "`look`",
     "cluster voters": "`look` to show the voters, `own` to change them",
     "cluster wait": "`look`",

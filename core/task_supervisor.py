@@ -17,6 +17,10 @@ log = logger("tasks")
 T = TypeVar("T")
 
 
+class RestartRequested(Exception):
+    """Given to ``Supervisor.fail``, makes a node stop and start again."""
+
+
 class Supervisor:
     """Holds named tasks until ``aclose``."""
 

@@ -5,6 +5,8 @@ everything that was acknowledged, and the next start replays it.
 """
 
 import asyncio
+import os
+import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -16,8 +18,8 @@ from perdure.core import structured_logging
 from perdure.core.clock import SystemClock
 from perdure.core.errors import NodeReplaced, PerdureError
 from perdure.core.limits import REPEATED_SIGNAL_MS
-from perdure.core.output_queue import queue_stderr
-from perdure.core.task_supervisor import Supervisor
+from perdure.core.output_queue import flush_output, queue_stderr
+from perdure.core.task_supervisor import RestartRequested, Supervisor
 from perdure.node.config.logging_setup import start_logging
 from perdure.node.config.model import Config
 from perdure.node.process_setup import (
@@ -63,7 +65,11 @@ def run(
     set_up_process()
     load_native_codec()
     tune_garbage_collection()
-    return uvloop.run(_run_until_stopped(config, on_ready, sibling_sockets, handlers, machine))
+    code = uvloop.run(_run_until_stopped(config, on_ready, sibling_sockets, handlers, machine))
+    if code is None and not sibling_sockets and machine is None:
+        flush_output()
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])
+    return 1 if code is None else code  # an engine process is restarted by its supervisor
 
 
 async def _run_until_stopped(
@@ -72,7 +78,8 @@ async def _run_until_stopped(
     sibling_sockets: tuple[Path, ...],
     handlers: HandlerOptions | None = None,
     machine: "MachineStatus | None" = None,
-) -> int:
+) -> int | None:
+    """Returns the exit code, or None if the node wants to be restarted."""
     loop = asyncio.get_running_loop()
     supervisor = Supervisor()
     loop.set_exception_handler(partial(on_unhandled_exception, supervisor))
@@ -101,6 +108,10 @@ async def _run_until_stopped(
     failure = failed.result() if failed.done() else None
     if isinstance(failure, NodeReplaced) and failure.is_planned:
         log.info("node.removed", reason=failure.message)
+    elif isinstance(failure, RestartRequested):
+        log.warning("node.restarting", reason=str(failure))
+        if info is not None:
+            node.end_drain()  # callers would wait in vain
     elif failure is not None:
         signalled.cancel()
         log.error("node.failed", cause=failure)
@@ -117,6 +128,8 @@ async def _run_until_stopped(
     await node.stop(is_clean=info is not None)
     await supervisor.aclose()
     log.info("node.stopped")
+    if isinstance(failure, RestartRequested):
+        return 0 if stopped.is_set() else None
     return EXIT_REMOVED if failure is not None and machine is not None else 0
 
 

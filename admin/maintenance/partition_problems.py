@@ -19,7 +19,7 @@ from perdure.cluster.protocol.segment_recovery import Wait
 from perdure.cluster.protocol.table_digests import TablesComparison
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.core.durations import format_duration
-from perdure.core.errors import HistoryForsaken, StoreUnreadable
+from perdure.core.errors import StoreUnreadable
 from perdure.core.limits import REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
 from perdure.node.runtime.damaged_tables import damaged_file
 
@@ -64,13 +64,10 @@ def replica_problems(status: ClusterStatus) -> Iterator[Problem]:
         yield _of_waiting(status, partitions, waiting)
     name = status.name_of(status.seen_by)
     for reason, partitions in broken.items():
-        is_forsaken = reason.startswith(f"[{HistoryForsaken.code}]")
         yield Problem(
             Severity.CRITICAL,
             f"{list_partitions(partitions)} {_be(partitions)} broken on {name}: {reason}",
-            f"start {name} with an empty data directory, and run: perdure nodes replace {name}"
-            if is_forsaken
-            else "keep a copy of the data directory and report a bug, then restart the node",
+            "keep a copy of the data directory and report a bug, then restart the node",
             nodes=(name,),
         )
 

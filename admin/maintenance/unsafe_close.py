@@ -43,11 +43,17 @@ class UnsafeCloser:
         self._verifier = Verifier(server, transport)
 
     async def examine(
-        self, partition: int, meta: PartitionMeta, nodes: Nodes, tables: Mapping[NodeId, int]
+        self,
+        partition: int,
+        meta: PartitionMeta,
+        nodes: Nodes,
+        tables: Mapping[NodeId, int],
+        applied_epoch: int = 0,
     ) -> UnsafeCloseAssessment:
         """Finds out what is left of the partition's open segment.
 
-        ``tables`` has the last applied LSN of each living node.
+        ``tables`` has the last applied LSN of each living node, and ``applied_epoch`` the latest
+        epoch among them.
 
         Raises:
             UnsafeCloseRefused: the partition has no open segment.
@@ -61,7 +67,7 @@ class UnsafeCloser:
         holes = await self._find_holes(partition, meta, nodes) if is_short else []
         if is_short and meta.witnesses:  # completing the chain may have moved the log's start
             holes.append((0, meta.trim_lsn))
-        return examine(opened, states, given_up, tables, holes)
+        return examine(opened, states, given_up, tables, holes, applied_epoch)
 
     async def allow(
         self, membership: Membership, partition: int, examined: UnsafeCloseAssessment, by: str

@@ -66,6 +66,7 @@ class ReplicaPositions(msgspec.Struct, frozen=True):
     stalled_ms: int = 0
     digest_lsn: int = 0
     digest: int = 0
+    applied_epoch: int = 0
 
 
 class Replica(Protocol):
@@ -277,11 +278,7 @@ class PartitionLeaderships:
 
     def _report(self, own: Report) -> None:
         sent = self._detector.report_of(self._detector.me.node)
-        replicas = tuple(
-            _with_digest(slot.core.report(positions.applied_lsn, positions.durable_lsn), positions)
-            for _, slot in sorted(self._slots.items())
-            for positions in (slot.replica.positions(),)
-        )
+        replicas = tuple(_report_of(slot) for _, slot in sorted(self._slots.items()))
         report = replace(own, replicas=replicas, clock_ms=self._clock.now_ms())
         self._detector.set_report(report)
         if list(map(_news, replicas)) != list(map(_news, sent.replicas)):
@@ -384,7 +381,11 @@ def _news(report: ReplicaReport) -> tuple[int, ...]:
     return report.partition, report.role, report.epoch, report.digest_lsn
 
 
-def _with_digest(report: ReplicaReport, positions: ReplicaPositions) -> ReplicaReport:
+def _report_of(slot: _Slot) -> ReplicaReport:
+    positions = slot.replica.positions()
+    report = slot.core.report(positions.applied_lsn, positions.durable_lsn)
+    if slot.core.meta.witnesses:
+        report = replace(report, applied_epoch=positions.applied_epoch)
     if not positions.digest_lsn:
         return report
     return replace(report, digest_lsn=positions.digest_lsn, digest=positions.digest)

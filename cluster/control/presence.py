@@ -5,6 +5,9 @@ it is running and has probably continued without us.
 """
 
 import asyncio
+from collections.abc import Sequence
+
+import msgspec
 
 from perdure.cluster.control.membership import Identify
 from perdure.cluster.protocol.fencing import CompareRemovals, Removals
@@ -12,34 +15,47 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.membership import Nodes
 from perdure.cluster.protocol.message_codec import GUEST
 from perdure.cluster.transport.interface import Transport
-from perdure.core.errors import MembershipRefused, PerdureError, Unreachable
+from perdure.core.errors import MembershipRefused, PerdureError, ResponseLost, Unreachable
 
 _TIMEOUT_S = 3.0
 
 
-async def check_silent(transport: Transport, nodes: Nodes) -> None:
+class AbsentNode(msgspec.Struct, frozen=True):
+    """A node that an operator believes to be lost."""
+
+    node: NodeId
+    name: str
+    address: str
+
+
+def absent_nodes(nodes: Nodes) -> tuple[AbsentNode, ...]:
+    return tuple(AbsentNode(n, each.name, each.addresses.fabric) for n, each in nodes.items())
+
+
+async def check_silent(transport: Transport, nodes: Sequence[AbsentNode]) -> None:
     """Checks that none of these nodes responds. An empty disk at a node's address doesn't count.
 
     Raises:
         MembershipRefused: one of them does.
     """
-    asked = sorted(nodes.items())
-    probes = (_probe(transport, node, value.addresses.fabric) for node, value in asked)
-    for (_, value), response in zip(asked, await asyncio.gather(*probes), strict=True):
+    probes = (_probe(transport, each.node, each.address) for each in nodes)
+    for each, response in zip(nodes, await asyncio.gather(*probes), strict=True):
         if response:
             raise MembershipRefused(
-                f"node {value.name!r} is not dead: it {response} at {value.addresses.fabric}. Run "
-                "`perdure cluster status` there. If that side works, repair the network and change "
-                "nothing here. Otherwise, stop the node first"
+                f"node {each.name!r} is not dead: it {response} at {each.address}. Run `perdure "
+                "cluster status` there. If that side works, repair the network and change nothing "
+                "here. Otherwise, stop the node first"
             )
 
 
-async def _probe(transport: Transport, node: NodeId, address: str) -> str:
+async def _probe(transport: Transport, node: NodeId, address: str, retries: int = 2) -> str:
     """Returns how the node responds, or an empty string."""
     try:
         found = (await transport.request_at(address, Identify(), _TIMEOUT_S)).node
     except Unreachable:
         return ""
+    except ResponseLost:  # perhaps on a session from before the loss, which is about to time out
+        return await _probe(transport, node, address, retries - 1) if retries else "is connected"
     except PerdureError as refusal:
         return f"refuses this connection ({refusal.message})"
     if found == GUEST:  # a process that is still starting

@@ -145,7 +145,7 @@ def check_history(partition: int, meta: PartitionMeta, applied_lsn: int, epoch: 
         raise HistoryForsaken(
             f"partition {partition} has applied record {applied_lsn} here; {close.by} closed its "
             f"log unsafely before record {close.tail_lsn}. These tables therefore contain records "
-            "that no longer exist: replace the node with `perdure nodes replace`"
+            "that no longer exist, and are replaced by those of another node"
         )
 
 
@@ -278,7 +278,9 @@ class _ChainRegister:
                 return extended
             close = self._unsafe
             if known.witnesses:  # it also removes any later segments that only lost disks had
-                close = msgspec.structs.replace(close, epoch=own_claim.epoch - 1)
+                close = msgspec.structs.replace(
+                    close, epoch=own_claim.epoch - 1, kept_epoch=close.epoch
+                )
             return segment_chain.record_unsafe_close(extended, close, recovered.holes_below)
 
         register = await self._edit(extend)

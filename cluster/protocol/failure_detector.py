@@ -75,6 +75,7 @@ class ReplicaReport(msgspec.Struct, frozen=True, array_like=True):
     """A node's report on its replica of one partition.
 
     ``digest``: of its tables as of record ``digest_lsn``; 0 if it has computed none.
+    ``applied_epoch``: of record ``applied_lsn``; 0 unless the partition's register has witnesses.
     """
 
     partition: int
@@ -84,6 +85,7 @@ class ReplicaReport(msgspec.Struct, frozen=True, array_like=True):
     durable_lsn: int
     digest_lsn: int = 0
     digest: int = 0
+    applied_epoch: int = 0
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True):

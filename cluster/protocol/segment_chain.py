@@ -92,6 +92,8 @@ class UnsafeClose(msgspec.Struct, frozen=True, array_like=True):
     ``counted`` are the replicas that were left, ``by`` is the operator. ``tail_lsn`` is the
     segment's exclusive end; while the close is only permitted, it is the lowest end that is
     allowed. Records below ``begins_lsn`` may be missing, so the log begins there after the close.
+    ``kept_epoch``: the segment's own epoch, if the close also covers later segments that only lost
+    disks had; otherwise 0.
     """
 
     segment: int
@@ -101,6 +103,7 @@ class UnsafeClose(msgspec.Struct, frozen=True, array_like=True):
     counted: tuple[Member, ...]
     by: str
     at_ms: int
+    kept_epoch: int = 0
 
 
 class PartitionMeta(msgspec.Struct, frozen=True, array_like=True):
@@ -216,10 +219,13 @@ def close_that_cut_off(
     """Returns the unsafe close that removed records which these tables have applied, or None.
 
     Records carry their segment's epoch (I-13). A record at or beyond the tail of the closed segment
-    was therefore removed, unless its epoch is a later one.
+    was therefore removed, unless its epoch is a later one. So was a record of a lost later segment,
+    even below that tail, unless the log begins right after it.
     """
     for close in meta.unsafe:
-        if applied_lsn >= close.tail_lsn and applied_epoch <= close.epoch:
+        is_start = applied_lsn + 1 == close.tail_lsn == close.begins_lsn
+        is_unlisted = 0 < close.kept_epoch < applied_epoch and not is_start
+        if (applied_lsn >= close.tail_lsn or is_unlisted) and applied_epoch <= close.epoch:
             return close
     return None
 

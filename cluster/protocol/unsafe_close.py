@@ -72,12 +72,14 @@ def examine(
     lost: Collection[Member],
     tables: Mapping[NodeId, int],
     holes: Iterable[tuple[int, int]],
+    applied_epoch: int = 0,
 ) -> UnsafeCloseAssessment:
     """Examines an open segment.
 
     ``states`` has the state of each replica that responds and may vote, or None if it has nothing
     of the segment. ``tables`` has the applied LSNs of live nodes. ``holes`` are half-open LSN
-    ranges of committed records that no surviving replica has, in the whole log.
+    ranges of committed records that no surviving replica has, in the whole log. ``applied_epoch``
+    is the latest epoch in any tables.
     """
     base_lsn = segment.base_lsn
     counted = tuple(
@@ -87,6 +89,10 @@ def examine(
     )
     responding = {replica.member for replica in counted}
     unavailable = [member for member in segment.nodeset if member not in responding]
+    if applied_epoch > segment.epoch:
+        # The tables have followed a later segment that only lost disks had. Its records have the
+        # same LSNs as the uncommitted end of this one, so only the tables count.
+        counted = ()
     committed = max((replica.committed_lsn for replica in counted), default=base_lsn)
     held = max((replica.tail_lsn for replica in counted), default=base_lsn)
     applied = max(tables.values(), default=0)

@@ -176,11 +176,23 @@ def continue_in_zone(
             "nodes of one of them. If they are all lost, run `perdure cluster zone-quorum disable` "
             "and `perdure nodes mark-lost`, then follow `perdure cluster status`"
         )
-    continued = replace(cluster, zone_quorum=ZoneQuorum.AUTO, continued_in=zone)
-    if storing < cluster.replication:
-        continued = replace(continued, replication=storing, full_replication=cluster.replication)
     removed = {node: give_up(value, now_ms) for node, value in outside.items()}
-    return Continuation(removed, continued)
+    return Continuation(removed, shrink_to(cluster, {**nodes, **removed}))
+
+
+def shrink_to(cluster: ClusterMeta, nodes: Nodes) -> ClusterMeta:
+    """Lets the remaining nodes commit, with fewer zones and copies if necessary.
+
+    ``advance`` restores both once there are enough nodes again.
+    """
+    storing = [value for value in nodes.values() if value.may_store]
+    zones = {value.zone for value in storing} - {""}
+    if cluster.zone_quorum is ZoneQuorum.ON and len(zones) < 2:
+        cluster = replace(cluster, zone_quorum=ZoneQuorum.AUTO, continued_in="".join(zones))
+    if 0 < len(storing) < cluster.replication:
+        full = cluster.full_replication or cluster.replication
+        cluster = replace(cluster, replication=len(storing), full_replication=full)
+    return cluster
 
 
 def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:

@@ -22,6 +22,8 @@ REDACTED = "redact_audit_line"
 ERASED_TEXT = "(erased)"
 SHOWN_VALUE_MAX = 200
 """Longer values of a request's fields are cut off in the subject."""
+PENDING_FILE = "pending-audit"
+"""In the data directory: an ``AuditedRequest`` that is recorded at the node's next start."""
 REJECTED = "refused"
 """Stands for the operation of a refused request, whose subject is the code of the error."""
 

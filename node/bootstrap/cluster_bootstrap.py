@@ -72,6 +72,7 @@ from perdure.node.bootstrap.promotion import (
     read_plan,
     write_plan,
 )
+from perdure.node.bootstrap.recovery_server import RecoveryServer
 from perdure.node.bootstrap.wait_reasons import WaitReasons, WaitReporter
 from perdure.node.config.model import Config
 from perdure.node.runtime.cluster_runtime import ClusterPorts, identity_of
@@ -179,6 +180,7 @@ class ClusterBootstrap:
             lambda: self._fabric,
             self._make_member_network,
         )
+        self._recovery = RecoveryServer(self._metadata_member, disk, entropy, supervisor)
 
     async def run(self) -> BootstrapResult:
         """Waits for the metadata and joins. This has no timeout: other nodes may start much later.
@@ -218,6 +220,7 @@ class ClusterBootstrap:
         self._fabric = fabric
         if not self._config.etcd.endpoints:
             self._metadata_member.serve(fabric)
+            self._recovery.serve(fabric)
             self._metadata_member.check_published_state(joined.value.metadata)
         self._fencing.serve(fabric)
         self._supervisor.start("fencing", self._fencing.run(fabric, self.make_guest_fabric))
@@ -232,6 +235,7 @@ class ClusterBootstrap:
         # Starting nodes need answers from each other, so all of them listen before they wait.
         member.serve(guest)
         self._fencing.serve(guest)
+        self._recovery.serve(guest)
         await guest.listen()
         await member.adopt_restored_quorum(partial(self._fencing.ask, guest))
         if self._member_number is not None and member.quorums.current is None:

@@ -25,6 +25,7 @@ import msgspec
 
 from perdure.cluster.metadata.raft.client import MemberConnection, MemberUnreachable, RaftMetadata
 from perdure.cluster.metadata.raft.configuration import (
+    FIRST,
     QUORUM_KEY,
     Quorum,
     Quorums,
@@ -410,6 +411,27 @@ class MetadataMember:
             if path.name != folder_of(number) or self.state is MemberState.STANDBY:
                 shutil.rmtree(path)
 
+    # --- Recovery from the loss of a majority ---------------------------------------------------
+
+    def newest_storage(self) -> tuple[int, Disk] | None:
+        """Returns the latest quorum that this node has used and has storage for, if any."""
+        latest = (self.quorums.following or self.quorums).number
+        folders = self._root.glob("metadata-[0-9]*")
+        numbers = [FIRST, *(int(path.name.rpartition("-")[2]) for path in folders)]
+        stored = [each for each in numbers if each <= latest and self._identity(each) is not None]
+        return (max(stored), self._storage(max(stored))) if stored else None
+
+    def doubt(self) -> None:
+        """Stops vouching for the current quorum to starting nodes, until it responds again."""
+        self._is_confirmed = False
+
+    def replace_quorum(self, quorum: Quorum, base: bytes | None) -> None:
+        """Uses a restored quorum from the next start on. Its member needs the first registers."""
+        if base is not None:
+            create_only_member(self._disk, self._root, quorum, base, self._entropy)
+        failpoint("recovery.stored")
+        self.save(Quorums(quorum))
+
     # --- Members with new addresses -------------------------------------------------------------
 
     def _latest_addresses(self, members: Mapping[str, str]) -> dict[str, str]:
@@ -512,6 +534,18 @@ class MetadataMember:
             return await self._get_fabric().request_at(address, request, timeout_s)
         except PerdureError:
             return None
+
+
+def create_only_member(
+    disk: Disk, root: Path, quorum: Quorum, base: bytes, entropy: Entropy
+) -> None:
+    """Creates the storage of a restored quorum, which has a single member."""
+    folder = folder_of(quorum.number)
+    if disk.exists(folder):
+        shutil.rmtree(root / folder)  # an earlier attempt crashed before it switched
+    disk.make_folder(folder)
+    identity = MemberIdentity(quorum.cluster, 1, quorum.storages, quorum.number)
+    provision(OsDisk(root / folder), identity, entropy, base=base)
 
 
 def with_member_state(node: NodeMeta | None, members: Container[str]) -> NodeMeta | None:

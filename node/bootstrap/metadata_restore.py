@@ -11,7 +11,6 @@ vote again.
 """
 
 import asyncio
-import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -30,10 +29,8 @@ from perdure.cluster.metadata.raft.member_process import folder_of
 from perdure.cluster.metadata.raft.member_storage import (
     decode_backup,
     draw_storages,
-    provision,
     read_identity,
 )
-from perdure.cluster.metadata.raft.peer_connection import MemberIdentity
 from perdure.cluster.metadata.raft.state_machine import encode_registers
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.cluster.protocol.log_types import NodeId
@@ -54,7 +51,7 @@ from perdure.core.failpoint import failpoint
 from perdure.core.ids import PartitionId
 from perdure.core.limits import METADATA_MESSAGE_BYTES_MAX
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.node.bootstrap.metadata_quorum import with_member_state
+from perdure.node.bootstrap.metadata_quorum import create_only_member, with_member_state
 from perdure.node.bootstrap.promotion import find_data_directory
 from perdure.node.bootstrap.quorum_file import read_quorums, write_quorums
 from perdure.node.config.model import Config
@@ -296,30 +293,42 @@ def _create_quorum(
 ) -> Quorum:
     """Creates the new member's storage from the backup, and then switches to it in one step."""
     disk = open_disk(folder)
-    name, number = config.node_name, 1
+    name = config.node_name
+    voter = name, dict(config.cluster.members)[name], marker.storage_uuid
+    quorum, base = plan_restored_quorum(backup, voter, [read_quorums(disk)], clock, entropy, fenced)
+    create_only_member(disk, folder, quorum, base, entropy)
+    failpoint("metadata.restored")
+    write_quorums(disk, Quorums(quorum))
+    return quorum
+
+
+def plan_restored_quorum(
+    backup: Backup,
+    voter: tuple[str, str, str],
+    seen: Iterable[Quorums],
+    clock: Clock,
+    entropy: Entropy,
+    fenced: tuple[str, ...],
+) -> tuple[Quorum, bytes]:
+    """Returns a quorum that follows all in ``seen``, and its encoded first registers.
+
+    ``voter``: the name, address and disk of its only member.
+    """
+    name, address, disk = voter
     proposed = Quorum(
         number=0,
         cluster=backup.fingerprint,
-        members={name: dict(config.cluster.members)[name]},
-        storages=draw_storages([number], entropy),
-        disks={number: marker.storage_uuid},
+        members={name: address},
+        storages=draw_storages([1], entropy),
+        disks={1: disk},
         fenced=fenced,
     )
     stored = backup.registers.get(QUORUM_KEY)
     copied = decode_quorums(stored.value) if stored is not None else Quorums()
     nodes = decode_nodes(_with_prefix(backup.registers, NODES_PREFIX)).values()
     names = [value.name for value in nodes if not value.is_removed]
-    quorum = make_restored_quorum(proposed, (copied, read_quorums(disk)), clock.now_ms(), names)
-    storage = folder_of(quorum.number)
-    if disk.exists(storage):
-        shutil.rmtree(folder / storage)  # an earlier attempt crashed before it switched
-    disk.make_folder(storage)
-    identity = MemberIdentity(quorum.cluster, number, quorum.storages, quorum.number)
-    base = encode_registers(_with_quorum(backup.registers, quorum))
-    provision(OsDisk(folder / storage), identity, entropy, base=base)
-    failpoint("metadata.restored")
-    write_quorums(disk, Quorums(quorum))
-    return quorum
+    quorum = make_restored_quorum(proposed, (copied, *seen), clock.now_ms(), names)
+    return quorum, encode_registers(_with_quorum(backup.registers, quorum))
 
 
 def _with_quorum(registers: dict[str, Versioned], quorum: Quorum) -> dict[str, Versioned]:

@@ -1,8 +1,9 @@
-"""Continues a cluster in one zone after the other was lost with the majority of the metadata.
+"""Continues a cluster without nodes that were lost with the majority of the metadata.
 
-The registers come from the storage of a metadata member in the remaining zone, and are restored
-like a backup (metadata_restore). They may be slightly outdated, so they are marked: nodes may have
-been started since, and partitions look for later segments (``cluster/protocol/stale_chain.py``).
+The registers come from the storage of a surviving member, and are restored like a backup
+(metadata_restore). They may be outdated, so they are marked: nodes may have been started since, and
+partitions look for later segments (``cluster/protocol/stale_chain.py``). ``quorum_recovery`` does
+this with running nodes, and ``continue-in-zone --offline`` with stopped ones.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ from perdure.cluster.metadata.raft.member_process import folder_of
 from perdure.cluster.metadata.raft.member_storage import read_identity
 from perdure.cluster.metadata.raft.stored_registers import read_stored_registers
 from perdure.cluster.metadata.register_store import Versioned
+from perdure.cluster.protocol.log_types import Member
 from perdure.cluster.protocol.membership import (
     CLUSTER_KEY,
     NODES_PREFIX,
@@ -23,8 +25,19 @@ from perdure.cluster.protocol.membership import (
     StorageState,
     node_key,
 )
+from perdure.cluster.protocol.recovery import (
+    could_commit_alone,
+    may_lose_records,
+    partitions_at_risk,
+)
+from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.protocol.stale_chain import mark_stale
-from perdure.cluster.protocol.zone_quorum import check_zone_has_log, continue_in_zone
+from perdure.cluster.protocol.zone_quorum import (
+    check_zone_has_log,
+    continue_in_zone,
+    give_up,
+    shrink_to,
+)
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import InvalidConfiguration, MembershipRefused
@@ -41,11 +54,15 @@ _AUTHORITATIVE = (StorageState.READ_WRITE, StorageState.READ_ONLY)
 
 
 class Continued(msgspec.Struct, frozen=True):
-    """The changed registers, the names of the removed nodes, and the copies of a record."""
+    """The changed registers, the names of the removed nodes, and the copies of a record.
+
+    ``at_risk``: the partitions that may lose records.
+    """
 
     registers: dict[str, Versioned]
     removed: tuple[str, ...]
     replication: int
+    at_risk: tuple[int, ...]
 
 
 def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) -> Continued:
@@ -70,7 +87,7 @@ def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) 
         )
     if not continued.removed:
         raise MembershipRefused(f"the cluster has no nodes outside zone {zone!r}: start its nodes")
-    asyncio.run(metadata_restore.check_nodes_stopped(config, _nodes(stored.registers).values()))
+    asyncio.run(metadata_restore.check_nodes_stopped(config, nodes_in(stored.registers).values()))
     backup = Backup(stored.fingerprint, continued.registers)
     metadata_restore.restore_to_node(
         config, backup, clock, entropy, is_replacing=True, fenced=continued.removed
@@ -84,34 +101,61 @@ def continue_registers(registers: dict[str, Versioned], zone: str, now_ms: int =
     Raises:
         MembershipRefused: the zone may lack acknowledged records.
     """
-    cluster = msgspec.msgpack.decode(registers[CLUSTER_KEY].value, type=ClusterMeta)
-    nodes = _nodes(registers)
-    plan = continue_in_zone(cluster, nodes, zone, now_ms)
-    partitions = {
-        partition: decode_meta(registers.get(partition_key(partition)))
-        for partition in range(cluster.partition_count)
-    }
-    check_zone_has_log(nodes, partitions, zone)
-    values: dict[str, object] = {CLUSTER_KEY: plan.cluster}
-    witnesses = []
+    cluster, nodes = _cluster_in(registers), nodes_in(registers)
+    plan = continue_in_zone(cluster, nodes, zone)
+    check_zone_has_log(nodes, _partitions_in(registers), zone)
+    return recover_registers(registers, {node: nodes[node] for node in plan.removed}, now_ms)
+
+
+def recover_registers(registers: dict[str, Versioned], lost: Nodes, now_ms: int) -> Continued:
+    """Returns the registers without the ``lost`` nodes, from a copy that may be outdated.
+
+    Raises:
+        MembershipRefused: a partition's tables were all on lost nodes.
+    """
+    before = _cluster_in(registers)
+    nodes = {**nodes_in(registers), **{node: give_up(each, now_ms) for node, each in lost.items()}}
+    cluster = shrink_to(before, nodes)
+    values: dict[str, object] = {CLUSTER_KEY: cluster}
+    surviving: list[Member] = []
     for node, value in nodes.items():
-        if node in plan.removed:
-            values[node_key(node)] = plan.removed[node]
+        if node in lost:
+            values[node_key(node)] = value
         elif not value.is_removed:
             values[node_key(node)] = msgspec.structs.replace(value, may_be_outdated=True)
             if value.storage in _AUTHORITATIVE:
-                witnesses.append(value.member(node))
-    for partition, meta in partitions.items():
-        values[partition_key(partition)] = mark_stale(meta, witnesses)
+                surviving.append(value.member(node))
+    disks = [value.member(node) for node, value in lost.items()]
+    partitions: dict[int, PartitionMeta] = {}
+    for partition, meta in _partitions_in(registers).items():
+        # A lost witness makes the takeover wait for an unsafe close. That must also outlast
+        # another recovery.
+        is_at_risk = could_commit_alone(before, lost) or may_lose_records(nodes, meta)
+        witnesses = dict.fromkeys([*surviving, *((*meta.witnesses, *disks) if is_at_risk else ())])
+        unpermitted = msgspec.structs.replace(meta, allowed=None)
+        values[partition_key(partition)] = partitions[partition] = mark_stale(
+            unpermitted, witnesses
+        )
     changed = dict(registers)
     for key, register in values.items():
         version = registers[key].version if key in registers else 0
         changed[key] = Versioned(version + 1, msgspec.msgpack.encode(register))
-    removed = tuple(sorted(value.name for value in plan.removed.values()))
-    return Continued(changed, removed, plan.cluster.replication)
+    removed = tuple(sorted(value.name for value in lost.values()))
+    at_risk = tuple(partitions_at_risk(nodes, partitions))
+    return Continued(changed, removed, cluster.replication, at_risk)
 
 
-def _nodes(registers: dict[str, Versioned]) -> Nodes:
+def _cluster_in(registers: dict[str, Versioned]) -> ClusterMeta:
+    return msgspec.msgpack.decode(registers[CLUSTER_KEY].value, type=ClusterMeta)
+
+
+def _partitions_in(registers: dict[str, Versioned]) -> dict[int, PartitionMeta]:
+    count = _cluster_in(registers).partition_count
+    return {number: decode_meta(registers.get(partition_key(number))) for number in range(count)}
+
+
+def nodes_in(registers: dict[str, Versioned]) -> Nodes:
+    """Decodes the nodes' registers in a copy of all registers."""
     return decode_nodes(
         {k: stored for k, stored in registers.items() if k.startswith(NODES_PREFIX)}
     )

@@ -30,10 +30,12 @@ from perdure.core.errors import (
     LogDamaged,
     LogTrimmed,
     MetadataConflict,
+    PartitionUnavailable,
     StoreUnreadable,
 )
 from perdure.core.executor import Executor
 from perdure.core.invariant import InvariantViolation, invariant
+from perdure.core.structured_logging import logger
 from perdure.core.timer import Timer
 from perdure.engine.commands.apply_version import check_known
 from perdure.engine.commands.commands import Announce
@@ -44,6 +46,8 @@ from perdure.node.partition.processor import Proposed
 from perdure.node.runtime.table_transfer import TableDownload
 from perdure.node.snapshots.snapshot_source import SnapshotSource
 from perdure.storage.wal_format import Record
+
+log = logger("partition")
 
 
 class ReplicaObserver(Protocol):
@@ -177,14 +181,13 @@ class PartitionReplica:
             is_lost=ports.is_lost,
             applied_epoch=self._processor.store.applied_epoch,
         )
-        takeover = await take_over(
-            self._partition,
-            ports.metadata,
-            ports.log_server,
-            ports.me,
-            self._processor.store.applied_lsn,
-            plan,
-        )
+        applied_lsn = self._processor.store.applied_lsn
+        try:
+            takeover = await take_over(
+                self._partition, ports.metadata, ports.log_server, ports.me, applied_lsn, plan
+            )
+        except HistoryForsaken as failure:  # the follower finds that too, and copies the tables
+            raise PartitionUnavailable(failure.message) from failure
         self._has_unfinished_claim = False
         ports.on_opened(self._partition, takeover)
         # The new segment continues the log, so all closed segments must be applied first.
@@ -240,7 +243,9 @@ class PartitionReplica:
     def positions(self) -> ReplicaPositions:
         store = self._processor.store
         stalled_ms = self._log.stalled_ms() if self._log is not None else 0
-        return ReplicaPositions(store.applied_lsn, store.durable_lsn, stalled_ms, *self.digest)
+        return ReplicaPositions(
+            store.applied_lsn, store.durable_lsn, stalled_ms, *self.digest, store.applied_epoch
+        )
 
     def replace_tables(self, sources: tuple[NodeId, ...], lsn: int) -> None:
         """Copies the tables of another node, because those here are wrong as of ``lsn``.
@@ -300,7 +305,12 @@ class PartitionReplica:
         except LogTrimmed as gap:
             self._download.require(gap.lsn)
             self._notify(self._ports.observer().on_gap)
-        except (HistoryForsaken, LogDamaged) as failure:
+        except HistoryForsaken as failure:
+            log.error("partition.tables.forsaken", partition=self._partition, reason=failure)
+            self.digest = (0, 0)
+            self._download.require_copy((), ports.first_lsn(self._partition) - 1)
+            self._notify(ports.observer().on_gap)
+        except LogDamaged as failure:
             self._report_broken(str(failure))
         except (Exception, InvariantViolation) as failure:  # bulkhead: a failed replica is reported
             self._report_broken(f"following the log failed: {failure!r}")

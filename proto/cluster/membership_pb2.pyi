@@ -92,7 +92,7 @@ class Report(_message.Message):
     def __init__(self, loop_lag_ms: _Optional[int] = ..., is_disk_unfit: _Optional[bool] = ..., replicas: _Optional[_Iterable[_Union[ReplicaReport, _Mapping]]] = ..., apply_version: _Optional[int] = ..., clock_ms: _Optional[int] = ..., busy_percent: _Optional[int] = ..., is_read_only: _Optional[bool] = ...) -> None: ...
 
 class ReplicaReport(_message.Message):
-    __slots__ = ("partition", "role", "epoch", "applied_lsn", "durable_lsn", "digest_lsn", "digest")
+    __slots__ = ("partition", "role", "epoch", "applied_lsn", "durable_lsn", "digest_lsn", "digest", "applied_epoch")
     PARTITION_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
@@ -100,6 +100,7 @@ class ReplicaReport(_message.Message):
     DURABLE_LSN_FIELD_NUMBER: _ClassVar[int]
     DIGEST_LSN_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_EPOCH_FIELD_NUMBER: _ClassVar[int]
     partition: int
     role: Role
     epoch: int
@@ -107,7 +108,8 @@ class ReplicaReport(_message.Message):
     durable_lsn: int
     digest_lsn: int
     digest: int
-    def __init__(self, partition: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., epoch: _Optional[int] = ..., applied_lsn: _Optional[int] = ..., durable_lsn: _Optional[int] = ..., digest_lsn: _Optional[int] = ..., digest: _Optional[int] = ...) -> None: ...
+    applied_epoch: int
+    def __init__(self, partition: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., epoch: _Optional[int] = ..., applied_lsn: _Optional[int] = ..., durable_lsn: _Optional[int] = ..., digest_lsn: _Optional[int] = ..., digest: _Optional[int] = ..., applied_epoch: _Optional[int] = ...) -> None: ...
 
 class Nominated(_message.Message):
     __slots__ = ("partition", "epoch")

@@ -391,3 +391,59 @@ class Removals(_message.Message):
     name: str
     removed: _containers.ScalarMap[int, int]
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[int] = ..., name: _Optional[str] = ..., removed: _Optional[_Mapping[int, int]] = ...) -> None: ...
+
+class GetSurvey(_message.Message):
+    __slots__ = ("absent",)
+    ABSENT_FIELD_NUMBER: _ClassVar[int]
+    absent: _containers.RepeatedCompositeFieldContainer[AbsentNode]
+    def __init__(self, absent: _Optional[_Iterable[_Union[AbsentNode, _Mapping]]] = ...) -> None: ...
+
+class AbsentNode(_message.Message):
+    __slots__ = ("node", "name", "address")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    node: int
+    name: str
+    address: str
+    def __init__(self, node: _Optional[int] = ..., name: _Optional[str] = ..., address: _Optional[str] = ...) -> None: ...
+
+class Survey(_message.Message):
+    __slots__ = ("cluster", "node", "disk", "quorums", "storage", "term", "index", "registers")
+    CLUSTER_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    DISK_FIELD_NUMBER: _ClassVar[int]
+    QUORUMS_FIELD_NUMBER: _ClassVar[int]
+    STORAGE_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    REGISTERS_FIELD_NUMBER: _ClassVar[int]
+    cluster: str
+    node: int
+    disk: str
+    quorums: Quorums
+    storage: int
+    term: int
+    index: int
+    registers: bytes
+    def __init__(self, cluster: _Optional[str] = ..., node: _Optional[int] = ..., disk: _Optional[str] = ..., quorums: _Optional[_Union[Quorums, _Mapping]] = ..., storage: _Optional[int] = ..., term: _Optional[int] = ..., index: _Optional[int] = ..., registers: _Optional[bytes] = ...) -> None: ...
+
+class AdoptQuorum(_message.Message):
+    __slots__ = ("known", "quorum", "base", "by", "lost")
+    KNOWN_FIELD_NUMBER: _ClassVar[int]
+    QUORUM_FIELD_NUMBER: _ClassVar[int]
+    BASE_FIELD_NUMBER: _ClassVar[int]
+    BY_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    known: Quorums
+    quorum: Quorum
+    base: bytes
+    by: str
+    lost: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, known: _Optional[_Union[Quorums, _Mapping]] = ..., quorum: _Optional[_Union[Quorum, _Mapping]] = ..., base: _Optional[bytes] = ..., by: _Optional[str] = ..., lost: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class QuorumAdopted(_message.Message):
+    __slots__ = ("is_restarting",)
+    IS_RESTARTING_FIELD_NUMBER: _ClassVar[int]
+    is_restarting: bool
+    def __init__(self, is_restarting: _Optional[bool] = ...) -> None: ...

@@ -2,17 +2,23 @@
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Protocol
+
+import msgspec
 
 from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.metadata.register_store import MetadataStore
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
+from perdure.core.errors import AuditUnwritable
 from perdure.core.executor import Executor
+from perdure.node.access.audit import PENDING_FILE, AuditedRequest
 from perdure.node.access.audit_file import AuditFiles
 from perdure.node.access.audit_log import AuditLog, HeadRegister
 from perdure.node.config.enums import AuditDestination
 from perdure.node.config.model import Config
+from perdure.storage.disk import OsDisk
 
 _FOLDER = "audit"
 
@@ -39,7 +45,19 @@ async def open_audit_log(
     folder = config.base_dir / config.node_name / _FOLDER
     files = AuditFiles(folder, config.node_name, head, echo)
     threads = process.make_thread("audit"), process.make_thread("audit-reader")
-    return AuditLog(files, threads, process.clock, register)
+    audit = AuditLog(files, threads, process.clock, register)
+    await _record_pending(audit, OsDisk(folder.parent))
+    return audit
+
+
+async def _record_pending(audit: AuditLog, disk: OsDisk) -> None:
+    """Records a change that was made without metadata, which the log needs in order to open."""
+    if not disk.exists(PENDING_FILE):
+        return
+    audited = msgspec.json.decode(disk.read_file(PENDING_FILE), type=AuditedRequest)
+    with suppress(AuditUnwritable):  # the status reports that, and the next start tries again
+        audit.end(audited, await audit.begin(audited), 200)
+        disk.remove(PENDING_FILE)
 
 
 def _write_to_stderr(line: bytes) -> None:

@@ -110,6 +110,7 @@ USES = {
     "cluster zone-quorum enable": ("",),
     "cluster zone-quorum disable": ("--yes",),
     "cluster continue-in-zone": ("a --yes",),
+    "cluster recover": ("--lost n2 --yes",),
     "nodes list": ("",),
     "nodes describe": ("n1",),
     "nodes drain": ("n1",),

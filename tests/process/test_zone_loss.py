@@ -23,7 +23,7 @@ pytestmark = pytest.mark.long
 _SECONDS = 120.0
 _PORTS_EACH = 5
 _KEYS = 16
-_PROGRAM = """
+COUNTER_PROGRAM = """
 from perdure import Object, handler, state
 
 class Counter(Object):
@@ -146,7 +146,7 @@ async def _play(cluster: TwoZones, service: ManagedProcess, lost_zone: str, zone
 @pytest.mark.parametrize(("lost", "left"), [("b", "a"), ("a", "b")])
 def test_cluster_continues_in_one_of_two_zones(tmp_path: Path, lost: str, left: str) -> None:
     cluster = TwoZones(tmp_path)
-    (tmp_path / "counter.py").write_text(_PROGRAM)
+    (tmp_path / "counter.py").write_text(COUNTER_PROGRAM)
     program, port = str(tmp_path / "counter.py"), str(cluster.service_port)
     arguments = [sys.executable, "-m", "perdure", "run", program, "--port", port]
     service = ManagedProcess("service", arguments, tmp_path / "service.log", {})

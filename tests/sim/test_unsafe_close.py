@@ -1,7 +1,7 @@
 """Two of three disks of a log are lost for good, with records that only they had.
 
 An operator closes the log with the remaining records, and the cluster continues. A lost node that
-returns with its old disk is rejected.
+returns with its old disk copies the tables again.
 """
 
 from functools import partial
@@ -21,7 +21,7 @@ from tests.sim.simulated_node import PARTITIONS
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.leadership import ReplicaState
 from perdure.cluster.protocol.membership import mark_lost
-from perdure.core.errors import HistoryForsaken, UnsafeCloseRefused
+from perdure.core.errors import UnsafeCloseRefused
 from perdure.engine.commands.actions import Accepted
 from perdure.node.partition.processor import Processor
 
@@ -96,24 +96,21 @@ def test_unsafe_close_after_losing_two_disks(seed: int) -> None:
         assert problems_with(left, "closed without a quorum") != []
         for number in range(3, 12):
             await world.add_until_accepted(number)
-        await _restart_lost(world, lost[0], done.tail_lsn)
+        await _restart_lost(world, lost[0])
         for life in world.lives():
             await life.machine.end("kill")
 
     run(seed, main)
 
 
-async def _restart_lost(world: SimulatedDataLoss, machine: Machine, tail_lsn: int) -> None:
-    """Restarts a lost machine: it is rejected with its old disk, and accepted with an empty one."""
+async def _restart_lost(world: SimulatedDataLoss, machine: Machine) -> None:
+    """Restarts a lost machine: it copies the tables, with its old disk or an empty one."""
     await machine.start()
     returned = machine.life
     assert returned is not None
-    state, core = returned.host.plane.leaderships.state, returned.host.plane.leaderships.core
-    await world.eventually(lambda: state(PARTITION) is ReplicaState.BROKEN)
-    reason = core(PARTITION).broken_reason
-    assert reason is not None and reason.startswith(f"[{HistoryForsaken.code}]")
-    assert f"before record {tail_lsn}" in reason
-    assert "perdure nodes replace" in problems_with(returned, "is broken")[0].advice
+    store = returned.host.partitions[PARTITION].processor.store
+    (close,) = world.meta().unsafe
+    await world.eventually(lambda: store.applied_epoch > close.epoch)
     await machine.end("power")
     machine.get_disk()
     await machine.start()

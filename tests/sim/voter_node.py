@@ -11,7 +11,7 @@ from tests.sim.voter_machine import JOURNAL_BYTES, Machine, Process, SimFolder, 
 from perdure.admin.api.cluster import voters
 from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.cluster_status import ClusterStatus, NodeStatus
-from perdure.cluster.control.membership import Membership
+from perdure.cluster.control.membership import Identify, Membership
 from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.metadata.raft.client import RaftMetadata
 from perdure.cluster.metadata.raft.member import MemberPorts, RaftMember, Sizes, Timing
@@ -42,6 +42,14 @@ class VoterNode(Process):
     async def run(self) -> None:
         """Runs the node until something fails."""
         supervisor = Supervisor()
+        starting = asyncio.ensure_future(self._start(supervisor))
+        failed = asyncio.ensure_future(supervisor.wait_failed())
+        await asyncio.wait((starting, failed), return_when=asyncio.FIRST_COMPLETED)
+        if starting.done():
+            starting.result()
+        raise await failed
+
+    async def _start(self, supervisor: Supervisor) -> None:
         formation = ClusterBootstrap(
             self._config,
             SimFolder(self.machine, ""),
@@ -54,13 +62,14 @@ class VoterNode(Process):
         membership = Membership(formed.registers, formed.joined.peer(), self.entropy)
         fabric = formed.fabric
         membership.on_nodes(lambda: fabric.set_directory(membership.directory()))
+        membership.on_nodes(lambda: formed.fencing.on_nodes(membership.nodes))
         await retry_until_available(membership.refresh, "the registers", self.clock, self.entropy)
+        fabric.serve(Identify, lambda _, probe, respond: respond(fabric.me), guests=True)
         await fabric.listen()
         supervisor.start("membership", membership.run())
         self.membership, self.registers = membership, formed.registers
         supervisor.start("client", self._use(self.registers))
         self.on_started(fabric, supervisor)
-        raise await supervisor.wait_failed()
 
     def on_started(self, fabric: Fabric, supervisor: Supervisor) -> None:
         """Lets a subclass start further parts of the node."""

@@ -5,6 +5,7 @@ allows a takeover to do without lost replicas.
 """
 
 import asyncio
+from typing import TYPE_CHECKING
 
 from perdure.admin.api.cluster.log_json import (
     LogDetail,
@@ -25,11 +26,16 @@ from perdure.admin.api.http.requests import Request, Response, json_response
 from perdure.admin.api.http.routes import Success
 from perdure.admin.maintenance.cluster_status import PartitionStatus
 from perdure.admin.maintenance.log_maintenance import LogMaintenance
+from perdure.admin.maintenance.recovery import replica_reports
 from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.protocol.segment_chain import open_segment, unsafe_close_of
+from perdure.cluster.protocol.unsafe_close import UnsafeCloseAssessment
 from perdure.core.errors import BadRequest, MembershipRefused, NotFound, PartitionUnavailable
 from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
 from perdure.node.access.permissions import Permission
+
+if TYPE_CHECKING:
+    from perdure.cluster.control.control_plane import ControlPlane
 
 _SEGMENT_MAX = (1 << 32) - 1
 _NAME_MAX = 100
@@ -136,8 +142,7 @@ async def examine_unsafe_close(context: Context, request: Request) -> LogUnsafeC
     """Inspect what remains of an open segment after disk loss, and whether it can be closed."""
     plane = plane_of(context)
     logs, part = await _refreshed(context, request)
-    nodes = plane.membership.nodes
-    examination = await logs.unsafe_closer.examine(part.partition, part.meta, nodes, _tables(part))
+    examination = await _examine(plane, logs, part)
     return unsafe_close_json(part, examination, context.cluster.status())
 
 
@@ -161,8 +166,7 @@ async def close_log_unsafely(context: Context, request: Request) -> Response:
     if segment is None or opened is None or opened.index != segment:
         index = opened.index if opened is not None else "none"
         raise BadRequest(f"query parameter 'segment' must be the open segment, which is {index}")
-    nodes = plane.membership.nodes
-    examination = await logs.unsafe_closer.examine(part.partition, part.meta, nodes, _tables(part))
+    examination = await _examine(plane, logs, part)
     by = (request.get(BY) or "an operator")[:_NAME_MAX]
     await logs.unsafe_closer.allow(plane.membership, part.partition, examination, by)
     deadline = context.clock.monotonic() + HAND_OVER_MS / 1000
@@ -174,6 +178,15 @@ async def close_log_unsafely(context: Context, request: Request) -> Response:
             return json_response(200 if is_done else 202, row)
         await asyncio.sleep(FD_TICK_MS / 1000)
         plane.membership.notify_partition_changed(part.partition)
+
+
+async def _examine(
+    plane: "ControlPlane", logs: LogMaintenance, part: PartitionStatus
+) -> UnsafeCloseAssessment:
+    reports = replica_reports(plane, part.partition).values()
+    epoch = max((each.applied_epoch for each in reports if each is not None), default=0)
+    nodes = plane.membership.nodes
+    return await logs.unsafe_closer.examine(part.partition, part.meta, nodes, _tables(part), epoch)
 
 
 def _tables(part: PartitionStatus) -> dict[NodeId, int]:

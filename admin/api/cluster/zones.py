@@ -8,10 +8,11 @@ from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count
 from perdure.admin.api.http.requests import Request
-from perdure.cluster.control.presence import check_silent
+from perdure.admin.maintenance.recovery import remove_lost
+from perdure.cluster.control.presence import absent_nodes, check_silent
 from perdure.cluster.protocol import zone_quorum
 from perdure.cluster.protocol.failure_detector import NodeState
-from perdure.cluster.protocol.membership import ClusterMeta, MemberState
+from perdure.cluster.protocol.membership import ClusterMeta, MemberState, Nodes
 from perdure.cluster.protocol.voter_placement import can_vote
 from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailable
 from perdure.node.access.permissions import Permission
@@ -70,30 +71,32 @@ async def continue_in_zone(context: Context, request: Request) -> ZoneContinued:
     try:
         await membership.refresh()
     except MetadataUnavailable as failure:
+        nodes = membership.nodes.values()
+        lost = [each.name for each in nodes if not each.is_removed and each.zone != zone]
         raise MetadataUnavailable(
-            "the metadata is unavailable. If its quorum was lost, stop the nodes in zone "
-            f"{zone!r} and run `perdure cluster continue-in-zone {zone} --offline` on a metadata "
-            "voter"
+            "the metadata is unavailable. If its quorum was lost, run `perdure cluster recover "
+            f"--lost {','.join(lost)}` on a machine in zone {zone!r}"
         ) from failure
     assert membership.cluster is not None
     plan = zone_quorum.continue_in_zone(membership.cluster, membership.nodes, zone)
     zone_quorum.check_zone_has_log(membership.nodes, membership.partitions, zone)
     names = [value.name for value in plan.removed.values()]
-    await check_silent(plane.transport, plan.removed)
+    await check_silent(plane.transport, absent_nodes(plan.removed))
     for node, value in plan.removed.items():
         if plane.detector.state(node) is not NodeState.DEAD:
             raise MembershipRefused(
                 f"node {value.name!r} is outside zone {zone!r} and is not dead: stop it first"
             )
-    if any(membership.nodes[node].metadata is MemberState.VOTER for node in plan.removed):
+    await give_up_nodes(context, plan.removed)
+    return ZoneContinued(zone, names, membership.cluster.replication)
+
+
+async def give_up_nodes(context: Context, lost: Nodes) -> None:
+    """Moves the metadata off dead nodes, and removes them by force."""
+    plane = plane_of(context)
+    if any(plane.membership.nodes[node].metadata is MemberState.VOTER for node in lost):
         await _move_metadata(context)
-    now_ms = context.clock.now_ms()
-    for node in plan.removed:
-        await membership.edit_node(node, lambda known: zone_quorum.give_up(known, now_ms))
-    changed = await membership.edit_cluster(
-        lambda known: zone_quorum.continue_in_zone(known, membership.nodes, zone).cluster
-    )
-    return ZoneContinued(zone, names, changed.replication)
+    await remove_lost(plane, lost, context.clock.now_ms())
 
 
 async def _move_metadata(context: Context) -> None:
@@ -107,7 +110,7 @@ async def _move_metadata(context: Context) -> None:
         raise MembershipRefused("no running node can be a metadata voter: undrain one first")
     by_host = list({node.value.host_name: node for node in reversed(running)}.values())[::-1]
     if not await move_voters(context, by_host[: _VOTERS if len(by_host) >= _VOTERS else 1]):
-        raise MetadataUnavailable("the metadata is still moving to this zone: repeat the command")
+        raise MetadataUnavailable("the metadata is still moving: repeat the command")
 
 
 def _changed(context: Context, cluster: ClusterMeta) -> ZoneQuorumChanged:

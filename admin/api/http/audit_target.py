@@ -80,6 +80,7 @@ _QUERY = frozenset(
         "force",
         "from",
         "handlers",
+        "lost",
         "mode",
         "names",
         "pattern",

@@ -90,7 +90,7 @@ _SECTIONS = {
     "logs": (
         "Logs",
         "Use an unsafe close only if a log's disks are permanently lost. See "
-        "[Disaster recovery](disaster-recovery.md#recovering-a-log-after-losing-several-disks).",
+        "[Disaster recovery](disaster-recovery.md#recovering-a-cluster).",
     ),
     "metadata": ("Metadata", ""),
     "access": (

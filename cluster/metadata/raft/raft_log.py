@@ -86,9 +86,14 @@ class DurableJournal:
     """Implements the journal interface of the library, including its method names."""
 
     def __init__(
-        self, disk: Disk, entropy: Entropy, file_bytes: int = METADATA_JOURNAL_BYTES
+        self,
+        disk: Disk,
+        entropy: Entropy,
+        file_bytes: int = METADATA_JOURNAL_BYTES,
+        *,
+        is_read_only: bool = False,
     ) -> None:
-        """Reads the log from disk.
+        """Reads the log from disk. ``is_read_only``: repairs nothing, as its member may be running.
 
         Raises:
             DataDirectoryDamaged: the file is missing or damaged.
@@ -105,9 +110,9 @@ class DurableJournal:
         self._sequence = 0
         if not disk.exists(NAME):
             raise storage_damaged(f"the file {NAME} is missing")
-        if disk.exists(_TEMPORARY):
+        if disk.exists(_TEMPORARY) and not is_read_only:
             disk.remove(_TEMPORARY)
-        self._recover()
+        self._recover(is_read_only)
 
     # --- Interface of the library -----------------------------------------------------------------
 
@@ -239,7 +244,7 @@ class DurableJournal:
             self._end, self._sequence = end, sequence
         return content
 
-    def _recover(self) -> None:
+    def _recover(self, is_read_only: bool) -> None:
         content = self._open()
         for _, sequence, payload in _groups(content, self._salt):
             try:
@@ -257,6 +262,8 @@ class DurableJournal:
             if _parse(rest, position, self._salt) is not None:
                 raise storage_damaged(f"the file {NAME} is invalid after group {self._sequence}")
             position = rest.find(_GROUP_MAGIC, position + 1)
+        if is_read_only:
+            return
         # Parts of a torn group must not be read later.
         self._file.write([bytes(len(rest))], self._end)
         self._file.sync_data()

@@ -1,4 +1,4 @@
-"""Reads the registers from the files of a stopped metadata member."""
+"""Reads the registers from the files of a metadata member, without changing them."""
 
 import msgspec
 
@@ -11,7 +11,20 @@ from perdure.core.entropy import Entropy
 from perdure.storage.disk import Disk
 
 
+class StoredCopy(msgspec.Struct, frozen=True):
+    """A member's registers, and the term and index of the last entry that they include."""
+
+    registers: dict[str, Versioned]
+    term: int
+    index: int
+
+
 def read_stored_registers(disk: Disk, entropy: Entropy) -> dict[str, Versioned]:
+    """Returns the registers of ``read_stored_copy``."""
+    return read_stored_copy(disk, entropy).registers
+
+
+def read_stored_copy(disk: Disk, entropy: Entropy) -> StoredCopy:
     """Returns the registers after the last entry of the member's log.
 
     A member doesn't store which entries are committed. So the result may lack the latest writes,
@@ -20,15 +33,15 @@ def read_stored_registers(disk: Disk, entropy: Entropy) -> dict[str, Versioned]:
     Raises:
         DataDirectoryDamaged: the log or the snapshot is damaged.
     """
-    journal = DurableJournal(disk, entropy)
+    journal = DurableJournal(disk, entropy, is_read_only=True)
     entries = journal[:]
     journal.close()
-    state, applied = RegisterMap(), 0
+    state, applied, term = RegisterMap(), 0, 0
     try:
         if disk.exists(NAME):
             dump = decode_dump(disk.read_file(NAME))
             state.load(dump.state)
-            applied = dump.last[1]
+            _, applied, term = dump.last
             if dump.last not in entries:
                 entries = []  # the snapshot came from the leader and replaces this log
         elif (base := read_base(disk)) is not None:
@@ -40,4 +53,5 @@ def read_stored_registers(disk: Disk, entropy: Entropy) -> dict[str, Versioned]:
     for command, index, _ in entries:
         if index > applied and command.startswith(COMMAND_PREFIX):
             state.apply(command.removeprefix(COMMAND_PREFIX))
-    return state.registers
+    _, index, term = entries[-1] if entries else (b"", applied, term)
+    return StoredCopy(state.registers, term, index)

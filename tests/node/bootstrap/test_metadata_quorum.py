@@ -103,7 +103,7 @@ def start_with(folder: Path, *others: CurrentQuorum, has_run: bool = True) -> Qu
             _no_network,
         )
         try:
-            await member.adopt_restored_quorum()
+            await member.adopt_restored_quorum(_find_none_fenced)
         finally:
             for fabric in fabrics:
                 await fabric.aclose()
@@ -253,3 +253,7 @@ def test_storage_is_created_only_on_named_disk(
 
     monkeypatch.setattr(MetadataMember, "_fetch_initial_registers", fetch)
     run(1, main)
+
+
+async def _find_none_fenced(addresses: object) -> tuple[str, ...]:
+    return ()

@@ -1,0 +1,75 @@
+"""/perdure/cluster/recover: continues without nodes that are permanently lost."""
+
+import asyncio
+
+import msgspec
+
+from perdure.admin.api.cluster.nodes import plane_of
+from perdure.admin.api.cluster.zones import give_up_nodes
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.json_types import Count
+from perdure.admin.api.http.requests import Request
+from perdure.admin.maintenance.recovery import RecoveryPlan, plan_recovery, reopen_logs
+from perdure.core.errors import BadRequest
+from perdure.node.access.permissions import Permission
+
+LOST = parameters.text("lost", "The lost nodes or hosts, separated by commas.")
+ACCEPT = parameters.flag("accept_data_loss", "Continue even if acknowledged records may be lost.")
+ROUTES = Routes("cluster")
+_AT = "/perdure/cluster/recover"
+_WAIT_S = 10.0
+_RETRY_S = 0.3
+
+
+class ClusterRecovery(msgspec.Struct):
+    """The nodes to remove, and the partitions that may lose records.
+
+    `replication` is the present number of copies of each new record. `waiting_for` is empty once
+    the recovery is complete.
+    """
+
+    removed: list[str]
+    partitions_at_risk: list[Count]
+    replication: Count
+    waiting_for: str = ""
+
+
+@ROUTES.add("GET", _AT, permission=Permission.OWN, query=(LOST,), errors=(400, 409, 503))
+async def examine_recovery(context: Context, request: Request) -> ClusterRecovery:
+    """Check whether the cluster can continue without some nodes, and what it may lose."""
+    return _recovery(context, await _plan(context, request))
+
+
+@ROUTES.add("PATCH", _AT, permission=Permission.OWN, query=(LOST, ACCEPT), errors=(400, 409, 503))
+async def recover_cluster(context: Context, request: Request) -> ClusterRecovery:
+    """Permanently remove lost nodes, and continue every log without them.
+
+    Repeat the request until `waiting_for` is empty. It needs a metadata quorum, which
+    `perdure cluster recover` restores first if necessary.
+    """
+    plane, logs = plane_of(context), context.cluster.logs
+    assert logs is not None
+    plan = await _plan(context, request)
+    plan.check_accepted(request.get(ACCEPT))
+    await give_up_nodes(context, plan.lost)
+    deadline = context.clock.monotonic() + _WAIT_S
+    while True:
+        waiting_for = await reopen_logs(plane, logs.unsafe_closer, plan, request.caller.name)
+        if not waiting_for or context.clock.monotonic() >= deadline:
+            return _recovery(context, plan, waiting_for)
+        await asyncio.sleep(_RETRY_S)
+
+
+async def _plan(context: Context, request: Request) -> RecoveryPlan:
+    plane = plane_of(context)
+    if not (names := [name for name in (request.get(LOST) or "").split(",") if name]):
+        raise BadRequest("specify the lost nodes with ?lost=NODE,NODE")
+    return await plan_recovery(plane, names)
+
+
+def _recovery(context: Context, plan: RecoveryPlan, waiting_for: str = "") -> ClusterRecovery:
+    cluster = plane_of(context).membership.cluster
+    assert cluster is not None
+    names = sorted(each.name for each in plan.lost.values())
+    return ClusterRecovery(names, plan.at_risk, cluster.replication, waiting_for)

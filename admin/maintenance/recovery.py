@@ -1,0 +1,145 @@
+"""The second half of ``perdure cluster recover``, which needs working metadata.
+
+It removes the lost nodes, and permits an unsafe close of every log that can't continue otherwise.
+Each step is derived from the registers, so a recovery can be interrupted and repeated.
+"""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from perdure.admin.maintenance.unsafe_close import UnsafeCloser
+from perdure.cluster.control.presence import absent_nodes, check_silent
+from perdure.cluster.protocol import zone_quorum
+from perdure.cluster.protocol.failure_detector import NodeState, ReplicaReport, Role
+from perdure.cluster.protocol.log_types import NodeId
+from perdure.cluster.protocol.membership import Nodes, StorageState
+from perdure.cluster.protocol.recovery import (
+    describe_loss,
+    find_lost,
+    may_lose_records,
+    partitions_at_risk,
+)
+from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment
+from perdure.cluster.protocol.unsafe_close import is_permanently_lost
+from perdure.core.errors import MembershipRefused
+
+if TYPE_CHECKING:  # a single node starts sooner without it
+    from perdure.cluster.control.control_plane import ControlPlane
+
+
+class RecoveryPlan(msgspec.Struct, frozen=True):
+    """The nodes that are still to be removed, and the partitions that may lose records."""
+
+    lost: Nodes
+    at_risk: list[int]
+
+    def check_accepted(self, is_accepted: bool) -> None:
+        """Raises MembershipRefused if data may be lost, and the operator hasn't accepted that."""
+        if self.at_risk and not is_accepted:
+            raise MembershipRefused(
+                f"{describe_loss(self.at_risk)}. If you can't get one of the disks back, add "
+                "--accept-data-loss"
+            )
+
+
+async def plan_recovery(plane: "ControlPlane", names: Sequence[str]) -> RecoveryPlan:
+    """Checks that the cluster can continue without the named nodes, and changes nothing.
+
+    Raises:
+        MembershipRefused: a lost node responds, a survivor doesn't, or too much is lost.
+        MetadataUnavailable: the registers can't be read.
+    """
+    membership, state = plane.membership, plane.detector.state
+    await membership.refresh()
+    present = {node for node in membership.members() if state(node) is not NodeState.DEAD}
+    lost = find_lost(membership.nodes, names, present)
+    if running := [value.name for node, value in lost.items() if node in present]:
+        raise MembershipRefused(f"node {running[0]!r} is not dead: stop it first")
+    await check_silent(plane.transport, absent_nodes(lost))
+    for node in membership.members() if lost else ():
+        value = membership.nodes[node]
+        has_data = not value.is_disk_lost and value.storage is not StorageState.PROVISIONING
+        if has_data and node not in present and node not in lost:
+            raise MembershipRefused(
+                f"{value.name} must take part in the recovery, but is down: start it, or add it "
+                "to --lost"
+            )
+    after = membership.nodes | {node: zone_quorum.give_up(each) for node, each in lost.items()}
+    return RecoveryPlan(lost, partitions_at_risk(after, membership.partitions))
+
+
+async def remove_lost(plane: "ControlPlane", lost: Nodes, now_ms: int) -> None:
+    """Removes nodes by force, and lets the remaining ones commit without them."""
+    membership = plane.membership
+    for node in lost:
+        await membership.edit_node(node, lambda known: zone_quorum.give_up(known, now_ms))
+    await membership.edit_cluster(lambda known: zone_quorum.shrink_to(known, membership.nodes))
+
+
+async def reopen_logs(
+    plane: "ControlPlane", closer: UnsafeCloser, plan: RecoveryPlan, by: str
+) -> str:
+    """Permits the unsafe closes that are possible now.
+
+    Returns what the recovery is waiting for, or an empty string once all partitions have a leader.
+    """
+    membership = plane.membership
+    await membership.refresh()
+    reasons: list[str] = []
+    for partition in plan.at_risk:
+        meta = membership.partitions[partition]
+        is_open = meta.allowed is None and may_lose_records(membership.nodes, meta)
+        if is_open and (reason := await _permit_close(plane, closer, partition, meta, by)):
+            reasons.append(f"partition {partition}: {reason}")
+    if reasons:
+        return reasons[0]
+    vacant = [str(number) for number in sorted(membership.partitions) if not _is_led(plane, number)]
+    return f"these partitions have no leader yet: {', '.join(vacant)}" if vacant else ""
+
+
+def replica_reports(plane: "ControlPlane", partition: int) -> dict[NodeId, ReplicaReport | None]:
+    """Returns the report of each remaining replica of a partition; None if it hasn't sent one."""
+    nodes, detector = plane.membership.nodes, plane.detector
+    return {
+        node: detector.replica_report(writer, partition) if writer is not None else None
+        for node in plane.membership.partitions[partition].replicas.all_nodes
+        if not nodes[node].is_disk_lost
+        for writer in (detector.writer(node),)
+    }
+
+
+def _is_led(plane: "ControlPlane", partition: int) -> bool:
+    opened = open_segment(plane.membership.partitions[partition])
+    if opened is None or plane.detector.is_gone(opened.writer):
+        return False
+    report = plane.detector.replica_report(opened.writer, partition)
+    return report is not None and (report.role, report.epoch) == (Role.LEADER, opened.epoch)
+
+
+async def _permit_close(
+    plane: "ControlPlane", closer: UnsafeCloser, partition: int, meta: PartitionMeta, by: str
+) -> str:
+    """Permits the unsafe close of one log. Returns why that isn't possible yet, if it isn't."""
+    nodes, opened = plane.membership.nodes, open_segment(meta)
+    lost = {each for each in meta.witnesses if is_permanently_lost(nodes, each)}
+    is_complete = opened is not None and opened.replication == 1 and lost <= {*opened.nodeset}
+    if meta.witnesses and not is_complete:
+        return "the survivors are still comparing their logs"
+    reports = replica_reports(plane, partition)
+    if silent := [nodes[node].name for node, report in reports.items() if report is None]:
+        return f"the tables on {', '.join(silent)} haven't been reported yet"
+    # After an earlier close, a replica without usable tables may have applied what it cut off.
+    usable = {
+        node: report
+        for node, report in reports.items()
+        if report is not None and not (meta.unsafe and report.role is Role.ABSENT)
+    }
+    tables = {node: report.applied_lsn for node, report in usable.items()}
+    epoch = max((report.applied_epoch for report in usable.values()), default=0)
+    examined = await closer.examine(partition, meta, nodes, tables, epoch)
+    if examined.refusal is not None:
+        return examined.refusal
+    await closer.allow(plane.membership, partition, examined, by)
+    return ""

@@ -1,0 +1,210 @@
+"""The first half of ``perdure cluster recover``: replaces a metadata quorum without a majority.
+
+It runs in the command's process and connects to the survivors as a guest. The newest copy of the
+registers starts a quorum with a single voter, as in ``zone_continuation``. The voter switches last,
+so the new quorum answers only once no survivor follows the old one. Until then every copy is
+intact, and an interrupted recovery simply starts over.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import TypeVar
+
+import msgspec
+
+from perdure.cluster.control.presence import absent_nodes, check_silent
+from perdure.cluster.metadata.raft.configuration import Quorum, Quorums
+from perdure.cluster.metadata.raft.member_storage import decode_backup
+from perdure.cluster.protocol.membership import CLUSTER_KEY, NodeMeta, Nodes
+from perdure.cluster.protocol.message_codec import Message, Request
+from perdure.cluster.protocol.recovery import find_lost
+from perdure.cluster.protocol.voter_placement import can_vote
+from perdure.cluster.transport.interface import Transport
+from perdure.core.clock import Clock
+from perdure.core.entropy import Entropy
+from perdure.core.errors import MembershipRefused, PerdureError
+from perdure.core.task_supervisor import run_together
+from perdure.node.bootstrap.metadata_restore import Backup, plan_restored_quorum
+from perdure.node.bootstrap.recovery_messages import AdoptQuorum, GetSurvey, Survey
+from perdure.node.bootstrap.zone_continuation import nodes_in, recover_registers
+
+R = TypeVar("R", bound=Message)
+
+_REQUEST_S = 10.0
+_RETRY_S = 0.3
+# A survivor may be restarting when it is first asked, for example after an interrupted recovery.
+_SURVEY_S = 15.0
+# A leader that stops without metadata first waits for its hand-overs to time out.
+_RESTART_S = 120.0
+
+
+class QuorumPlan(msgspec.Struct, frozen=True):
+    """How a quorum is replaced. ``survivors`` are in the order of their switch, the voter last."""
+
+    lost: tuple[str, ...]
+    at_risk: tuple[int, ...]
+    survivors: tuple[tuple[NodeMeta, Quorums], ...]
+    quorum: Quorum
+    base: bytes
+
+
+def has_quorum(surveys: Mapping[str, Survey], seeds: Collection[str]) -> bool:
+    """True if the surveyed nodes can run the latest quorum, and finish a move that has begun."""
+
+    def has_majority(quorum: Quorum | None, *, needs_storage: bool) -> bool:
+        names, number = (quorum.members, quorum.number) if quorum else (seeds, Quorums().number)
+        found = [surveys[name] for name in names if name in surveys]
+        return 2 * sum(not needs_storage or each.storage >= number for each in found) > len(names)
+
+    latest = max(
+        (each.quorums for each in surveys.values()),
+        key=lambda known: (known.restored_at_ms, known.number, known.following is not None),
+    )
+    if latest.following is None:
+        return has_majority(latest.current, needs_storage=True)
+    return has_majority(latest.following, needs_storage=True) or (
+        has_majority(latest.current, needs_storage=True)
+        and has_majority(latest.following, needs_storage=False)
+    )
+
+
+def newest_copy(surveys: Collection[Survey]) -> Backup:
+    """Returns the most recent copy of the registers, by the rule that Raft uses in elections.
+
+    Raises:
+        MembershipRefused: no survivor has one.
+    """
+    newest = max(surveys, key=lambda each: (each.storage, each.term, each.index))
+    copy = Backup(*decode_backup(newest.registers)) if newest.storage else None
+    if copy is None or CLUSTER_KEY not in copy.registers:
+        raise MembershipRefused(
+            "no running survivor was a metadata voter: start one that was. If all voters are lost, "
+            "use `perdure metadata restore`, or restore the cluster from its snapshots"
+        )
+    return copy
+
+
+class QuorumRecovery:
+    """Surveys the survivors and switches them to a new quorum. ``seeds`` is ``cluster.members``."""
+
+    def __init__(
+        self, guest: Transport, seeds: Mapping[str, str], clock: Clock, entropy: Entropy
+    ) -> None:
+        self._guest = guest
+        self._seeds = seeds
+        self._clock = clock
+        self._entropy = entropy
+
+    async def plan(self, me: str, address: str, names: Sequence[str]) -> QuorumPlan | None:
+        """Plans a recovery from the node ``me``, and changes nothing. None: the quorum is intact.
+
+        Raises:
+            MembershipRefused: a lost node responds, a survivor doesn't, or too much is lost.
+        """
+        if me in names:
+            raise MembershipRefused(f"{me} is this node: run the command on a survivor")
+        own = await self._request(me, address, GetSurvey(), _SURVEY_S)
+        surveys = {me: own} | await self._survey_voters(own, {me, *names})
+        if has_quorum(surveys, self._seeds):
+            return None
+        nodes = nodes_in(newest_copy(surveys.values()).registers)
+        surveys = await self._survey_survivors(own.cluster, nodes, find_lost(nodes, names))
+        if has_quorum(surveys, self._seeds):
+            return None
+        copy = newest_copy(surveys.values())
+        nodes = nodes_in(copy.registers)
+        lost = find_lost(nodes, names)
+        survivors = [each for n, each in nodes.items() if not each.is_removed and n not in lost]
+        if {each.name for each in survivors} != surveys.keys() or me not in surveys:
+            raise MembershipRefused(
+                f"the cluster's nodes changed just before the loss, and {me} doesn't know them "
+                "all: run the command on a surviving metadata voter"
+            )
+        # Nodes with an empty disk look for the metadata in cluster.members.
+        survivors.sort(key=lambda each: (can_vote(each), each.name in self._seeds, each.name))
+        recovered = recover_registers(copy.registers, lost, self._clock.now_ms())
+        voter = survivors[-1]
+        quorum, base = plan_restored_quorum(
+            Backup(copy.fingerprint, recovered.registers),
+            (voter.name, voter.addresses.fabric, voter.storage_uuid),
+            [each.quorums for each in surveys.values()],
+            self._clock,
+            self._entropy,
+            recovered.removed,
+        )
+        known = tuple((each, surveys[each.name].quorums) for each in survivors)
+        return QuorumPlan(recovered.removed or tuple(names), recovered.at_risk, known, quorum, base)
+
+    async def switch(self, plan: QuorumPlan, by: str, report: Callable[[str], None]) -> None:
+        """Restarts all survivors with the new quorum.
+
+        Raises:
+            MembershipRefused: a survivor stopped responding, or another recovery is under way.
+        """
+
+        async def adopt(node: NodeMeta, request: AdoptQuorum) -> None:
+            address = node.addresses.fabric
+            deadline = self._clock.monotonic() + _RESTART_S
+            while (await self._request(node.name, address, request, _RESTART_S)).is_restarting:
+                if self._clock.monotonic() >= deadline:
+                    raise MembershipRefused(
+                        f"{node.name} doesn't stop: restart it, then repeat the command"
+                    )
+                await asyncio.sleep(_RETRY_S)
+
+        async def restart(node: NodeMeta, known: Quorums, base: bytes | None = None) -> None:
+            report(f"Restarting {node.name} with the recovered metadata")
+            await adopt(node, AdoptQuorum(known, plan.quorum, base, by, plan.lost))
+
+        # Otherwise the first survivor to restart would take the others for a fork.
+        await run_together(*(adopt(node, AdoptQuorum(known)) for node, known in plan.survivors))
+        *others, voter = plan.survivors
+        await run_together(*(restart(*each) for each in others))
+        await restart(*voter, plan.base)
+
+    async def _survey_voters(self, own: Survey, skipped: Collection[str]) -> dict[str, Survey]:
+        """Surveys the nodes that may have a copy. Those that are silent are left out."""
+        addresses = dict(self._seeds)
+        for quorum in (own.quorums.current, own.quorums.following):
+            addresses |= quorum.members if quorum is not None else {}
+
+        async def survey(address: str) -> Survey | None:
+            try:
+                return await self._guest.request_at(address, GetSurvey(), _REQUEST_S)
+            except PerdureError:
+                return None
+
+        names = [name for name in addresses if name not in skipped]
+        found = zip(names, await run_together(*(survey(addresses[n]) for n in names)), strict=True)
+        return {name: each for name, each in found if each and each.cluster == own.cluster}
+
+    async def _survey_survivors(self, cluster: str, nodes: Nodes, lost: Nodes) -> dict[str, Survey]:
+        """Surveys every node that isn't lost. None of them may hear from a lost one."""
+        request = GetSurvey(absent_nodes(lost))
+        await check_silent(self._guest, request.absent)
+
+        async def survey(node: NodeMeta) -> tuple[str, Survey]:
+            found = await self._request(node.name, node.addresses.fabric, request, _SURVEY_S)
+            if (found.cluster, found.disk) != (cluster, node.storage_uuid):
+                raise MembershipRefused(
+                    f"{node.name} no longer has its disk: stop it, and add it to --lost"
+                )
+            return node.name, found
+
+        left = (each for node, each in nodes.items() if not each.is_removed and node not in lost)
+        return dict(await run_together(*map(survey, left)))
+
+    async def _request(self, name: str, address: str, request: Request[R], patience_s: float) -> R:
+        deadline = self._clock.monotonic() + patience_s
+        while True:
+            try:
+                return await self._guest.request_at(address, request, _REQUEST_S)
+            except MembershipRefused as refusal:
+                raise MembershipRefused(f"{name} reports: {refusal.message}") from refusal
+            except PerdureError as failure:
+                if self._clock.monotonic() >= deadline:
+                    raise MembershipRefused(
+                        f"{name} must take part in the recovery, but doesn't ({failure.message}). "
+                        "Start it with release 0.7.0 or later, or add it to --lost"
+                    ) from failure
+            await asyncio.sleep(_RETRY_S)
