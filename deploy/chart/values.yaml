@@ -10,9 +10,11 @@ imagePullSecrets: []
 serviceAccount: { name: "", create: false, annotations: {} }
 
 # Run as user and group 10001. Set it to false on OpenShift, which assigns the user and the group of the volumes.
+# Anywhere else, the nodes would then be unable to read the cluster secret.
 fixedUser: true
 
-# Use at least three nodes. Drain a node before you remove it (see docs/kubernetes.md).
+# Use at least three nodes. Before you lower this number, run `perdure nodes remove NAME --drain` for the
+# highest-numbered pod (see docs/kubernetes.md).
 replicas: 3
 
 # Engine processes per pod. Each uses one CPU core, so raise `resources` to match. Before you lower this number, drain
@@ -39,12 +41,14 @@ resources:
 snapshots: {}
 
 # All other settings, as environment variables. Changing them triggers a rolling restart. For example:
-#   PERDURE_WORKER__TRIM_DELAY: 10s
+#   PERDURE_LOG_LEVEL: debug
+# Values are passed as text, so quote any that YAML would alter, such as "0123" and "1.10".
 settings: {}
 
 # The chart creates Secrets from these values. If you leave them empty, create the Secrets yourself: `perdure-cluster`
 # with the key `secret`, and `perdure-credentials`, whose keys are environment variables such as AWS_ACCESS_KEY_ID.
 # Changing `credentials` triggers a rolling restart. To rotate the cluster secret, see docs/security.md.
+# After changing a Secret that you created yourself, run `kubectl rollout restart statefulset/perdure`.
 secrets: { cluster: "", credentials: {} }
 
 # Exposes the ingress outside the Kubernetes cluster. Unless you require API keys, anyone who can reach the host can

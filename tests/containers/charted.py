@@ -4,13 +4,14 @@ import secrets
 
 from tests.containers import nodes
 from tests.containers.kubernetes import STORAGE_CLASS, kubectl
-from tests.containers.lab import run, say
-from tests.containers.nodes import perdure, wait_updated
+from tests.containers.lab import run, say, wait_for
+from tests.containers.nodes import wait_updated
 from tests.containers.pods import STORE_KEYS, STORE_SETTINGS
 from tests.containers.programs import IMAGE
 from tests.rooms import ROOT
 
 _CHART = (*("perdure", ROOT / "deploy" / "chart"), "--namespace", "perdure")
+_VOTERS_SECONDS = 400  # a cluster waits two minutes before it adds voters
 
 
 def run_chart() -> None:
@@ -44,7 +45,7 @@ def run_chart() -> None:
     say("adding two nodes")
     with nodes.calls("Shop"):
         _upgrade("replicas=5")
-        perdure("cluster", "voters", *(f"perdure-{number}" for number in range(5)))
+        wait_for("five voters", lambda: len(nodes.voters()) == 5, _VOTERS_SECONDS, pause=5)
         wait_updated()
 
 

@@ -1,4 +1,4 @@
-"""Runs deploy/compose.yaml under calls: a death, an upgrade, a new node, a restored cluster."""
+"""Runs deploy/compose.yaml under calls: a death, an upgrade, changes of nodes, a restore."""
 
 import json
 import re
@@ -71,6 +71,11 @@ class Stack:
         """Returns the output of a ``perdure`` command in the container of the second node."""
         return output(self.engine.client, "exec", *self._find("node-2"), "perdure", *arguments)
 
+    def operate(self, service: str, *arguments: str) -> None:
+        """Runs a ``perdure`` command that must succeed in a node's container."""
+        say(f"  perdure {' '.join(arguments)}")
+        run(self.engine.client, "exec", *self._find(service), "perdure", *arguments)
+
     def logs(self, service: str) -> str:
         return output(self.engine.client, "logs", *self._find(service))
 
@@ -128,7 +133,9 @@ def run_compose(engine: Engine, folder: Path, previous: str) -> None:
         assert registered.status == 201, registered
         _kill(stack)
         stack = _upgrade(stack)
+        _replace_volume(stack)
         stack = _add_node(stack, folder)
+        _remove_node(stack)
         _restore(stack, folder)
         _stop(stack)
     except BaseException:
@@ -159,7 +166,19 @@ def _upgrade(stack: Stack) -> Stack:
     ):
         for node in _NODES:
             new.start(node)
+            new.operate(node, "cluster", "wait", f"--timeout={_SECONDS:.0f}s")
     return new
+
+
+def _replace_volume(stack: Stack) -> None:
+    say("replacing a lost volume")
+    with Calls("clients that repeat requests", published, repeat=True):
+        stack.kill("node-3")
+        stack.remove("node-3")
+        run(stack.engine.client, "volume", "rm", f"{_PROJECT}_node-3")
+        stack.run("up", "--detach", "--no-deps", "node-3")
+        stack.operate("node-2", "nodes", "replace", "node-3", "--yes")
+        stack.wait_well()
 
 
 def _add_node(stack: Stack, folder: Path) -> Stack:
@@ -182,6 +201,16 @@ def _add_node(stack: Stack, folder: Path) -> Stack:
         new.start("node-4")
         assert "node-4" in new.status(), new.status()
     return new
+
+
+def _remove_node(stack: Stack) -> None:
+    say("removing it")
+    stack.find_addresses()
+    with Calls("at the containers' addresses", lambda: stack.addresses):
+        stack.operate("node-2", "nodes", "remove", "node-4", "--drain", "--yes")
+        stack.remove("node-4")
+        stack.wait_well()
+        assert "node-4" not in stack.status(), stack.status()
 
 
 def _restore(stack: Stack, folder: Path) -> None:

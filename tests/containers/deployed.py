@@ -1,9 +1,9 @@
 """Does on a real Kubernetes what docs/kubernetes.md says, under calls."""
 
-import json
 import shutil
 from pathlib import Path
 
+from tests.conformance.http_client import CallOptions
 from tests.containers import nodes, pods
 from tests.containers.charted import run_chart
 from tests.containers.components import run_components
@@ -42,6 +42,8 @@ def run_kubernetes(folder: Path) -> None:
         _read_stream()
         nodes.copy_metadata("copy")
         _change_number(manifests)
+        _replace_volume()
+        _restore(manifests)
         run_programs(manifests)
         run_components(manifests, folder)
         run_policies()
@@ -141,27 +143,43 @@ def _change_number(manifests: Manifests) -> None:
         assert "perdure-3" in status(), status()
     say("removing it")
     with nodes.calls():
-        perdure("nodes", "drain", "perdure-3")
-        wait_for("a node that only stores log", _only_stores_log, _SECONDS)
-        for _ in range(2):  # as many as are kept
-            perdure("snapshots", "create")
-        wait_for("a node that nothing needs", lambda: not _held_by(), _SECONDS)
+        perdure("nodes", "remove", "perdure-3", "--drain", "--yes")
         manifests.use_nodes(3)
-        kubectl("wait", "pod/perdure-3", "--for=delete", f"--timeout={_SECONDS}s")
-        perdure("nodes", "remove", "perdure-3", "--yes")
         kubectl("delete", "pvc", "data-perdure-3")
         wait_updated()
         assert "perdure-3" not in status(), status()
 
 
-def _only_stores_log() -> bool:
-    return all(each.endswith("until it is trimmed") for each in _held_by())
+def _replace_volume() -> None:
+    say("replacing a lost volume")
+    before = _call_once("before-replacement")
+    with nodes.calls(repeat=True):
+        kubectl("delete", "pvc", "data-perdure-1", "--wait=false")
+        kubectl("delete", "pod", "perdure-1", "--force")
+        perdure("nodes", "replace", "perdure-1", "--yes")
+        wait_updated()
+    assert len(nodes.voters()) == len(nodes.NODES), status()
+    assert _call_once("before-replacement") == before
 
 
-def _held_by() -> list[str]:
-    """Returns the reasons why the fourth node can't be removed yet."""
-    described = json.loads(perdure("nodes", "describe", "perdure-3", "--json"))
-    return list(described["held_by"])
+def _restore(manifests: Manifests) -> None:
+    say("restoring the cluster, after the loss of all volumes")
+    before = _call_once("before-restore")
+    perdure("snapshots", "create")
+    kubectl("delete", "statefulset", "perdure", "--cascade=foreground")
+    kubectl("delete", "pvc", *(f"data-{name}" for name in nodes.NODES))
+    manifests.use_setting("PERDURE_CLUSTER__RESTORE_FROM", "s3://my-bucket/perdure")
+    wait_updated()
+    assert _call_once("before-restore") == before
+    with nodes.calls():
+        perdure("snapshots", "create")
+
+
+def _call_once(key: str) -> str | None:
+    """Returns the id of the invocation with this idempotency key, which is new if it was lost."""
+    response = nodes.ingress().call("Greeter", "greet", "Ada", CallOptions(idempotency_key=key))
+    assert response.status == 200, response
+    return response.invocation_id
 
 
 def _keep_logs(folder: Path) -> None:

@@ -1,5 +1,6 @@
 """The nodes on Kubernetes: their manifests, their state, and commands for them."""
 
+import json
 import secrets
 import shutil
 from pathlib import Path
@@ -30,7 +31,6 @@ class Manifests:
         self._document["components"].append("../components/one-machine")
         settings = {
             "PERDURE_SNAPSHOTS__DESTINATION": "s3://my-bucket/perdure",
-            "PERDURE_WORKER__TRIM_DELAY": "10s",  # so that a node can be removed soon
             **STORE_SETTINGS,
         }
         self._document["configMapGenerator"][0]["literals"] = [
@@ -57,6 +57,11 @@ class Manifests:
         self._document["replicas"] = [{"name": "perdure", "count": count}]
         self._apply()
 
+    def use_setting(self, name: str, value: str) -> None:
+        """Begins to update the nodes with another setting."""
+        self._document["configMapGenerator"][0]["literals"].append(f"{name}={value}")
+        self._apply()
+
     def use_components(self, *names: str) -> None:
         """Begins to add components."""
         self._document["components"] += [f"../components/{name}" for name in names]
@@ -77,11 +82,18 @@ class Manifests:
 def wait_updated() -> None:
     """Waits until all nodes are ready and as their manifests say, and have no problems."""
     kubectl("rollout", "status", "statefulset/perdure", f"--timeout={_SECONDS}s")
+    perdure("cluster", "wait", f"--timeout={_SECONDS}s")
     wait_for("a cluster without problems", lambda: is_well(status()), _SECONDS)
 
 
 def status() -> str:
     return output("kubectl", "exec", "perdure-0", "--", "perdure", "cluster", "status")
+
+
+def voters() -> list[str]:
+    """Returns the names of the metadata voters."""
+    rows = json.loads(perdure("cluster", "status", "--json"))["nodes"]
+    return [row["name"] for row in rows if row["metadata"] == "voter"]
 
 
 def perdure(*arguments: str) -> str:
