@@ -36,6 +36,7 @@ from perdure.server.lock_wait import wait_until_unlocked
 from perdure.server.process import run
 from perdure.server.ready_info import ReadyInfo
 from perdure.storage.data_directory import lock_folder
+from perdure.storage.lmdb_build import check_lmdb_build
 
 if TYPE_CHECKING:  # only machines with several engine processes load it
     from perdure.server.machine_status import MachineStatus
@@ -58,6 +59,7 @@ def serve(
         PerdureError: they can't start.
     """
     _log_configuration(loaded)
+    check_lmdb_build()  # a supervisor would keep restarting engine processes that refuse to start
     config, mode = loaded.config, server_mode(loaded.config)
     exposure = Risk.DATA if _creates_data(config, mode) else Risk.NONE
     _warn(check_ignored(loaded, mode, exposure, has_program=handlers is not None))

@@ -1,6 +1,8 @@
 """A node refuses to start with an ``lmdb`` package that uses the system's LMDB."""
 
 import asyncio
+import subprocess
+import sys
 from pathlib import Path
 
 import lmdb
@@ -39,3 +41,13 @@ def test_node_refuses_to_start(unpatched: None, tmp_path: Path) -> None:
 
     with pytest.raises(UnsupportedLmdb, match="pip install"):
         asyncio.run(start())
+
+
+@pytest.mark.slow
+def test_server_exits_before_it_starts_engine_processes(tmp_path: Path) -> None:
+    program = "import lmdb, runpy; lmdb.version = lambda subpatch: (0, 9, 31, 0); "
+    program += "runpy.run_module('perdure', run_name='__main__')"
+    command = [sys.executable, "-c", program, "server", "--engine-processes", "2"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60)
+    assert done.returncode != 0 and UnsupportedLmdb.code in done.stderr
+    assert list(tmp_path.iterdir()) == []
