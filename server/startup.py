@@ -507,9 +507,11 @@ class Startup:
         self._shutdown.add(StopStep.RUNTIME, runtime.close, after_failure=runtime.abandon)
         # Subscribe before opening, because a leader starts its schedules and sources immediately.
         stores.registry.on_change(runtime.on_catalogue_change)
+        await self._wait_until_read(runtime.upgrade.load, "the state of the upgrade")
         if metadata.cluster is None:
             await runtime.open()
         else:
+            self._supervisor.start("upgrade", runtime.upgrade.follow())
             await self._wait_for_cluster(runtime.open())
         return runtime, programs
 

@@ -30,6 +30,7 @@ from perdure.admin.api.cluster import (
     nodes,
     recovery,
     snapshots,
+    upgrade,
     voters,
     zones,
 )
@@ -176,6 +177,7 @@ ROUTES: tuple[Route[Endpoint], ...] = (
     *voters.ROUTES,
     *zones.ROUTES,
     *recovery.ROUTES,
+    *upgrade.ROUTES,
     *hooks.ROUTES,
     *webhooks.ROUTES,
     *api_keys.ROUTES,

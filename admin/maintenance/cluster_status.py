@@ -17,7 +17,7 @@ from perdure.admin.maintenance.certificates import CertificateExpiry, Certificat
 from perdure.admin.maintenance.handler_problems import HandlerFindings
 from perdure.admin.maintenance.log_maintenance import Verification
 from perdure.admin.maintenance.metadata_inspection import MetadataStatus
-from perdure.admin.maintenance.pending_features import HeldBack, find_held_back
+from perdure.admin.maintenance.pending_features import HeldBack, find_held, find_held_back
 from perdure.cluster.control.controller import view
 from perdure.cluster.protocol import segment_chain
 from perdure.cluster.protocol.controller import View, acting_leader, controller
@@ -230,6 +230,9 @@ def read_cluster_status(
             tables_replaced=cluster.table_comparer.replaced_count,
             held_back=find_held_back(_apply_version(runtime), older_nodes),
         )
+    if held_version := runtime.upgrade.held_version:
+        members = [node.value for node in seen.nodes]
+        seen = replace(seen, held_back=find_held(held_version, members))
     return replace(
         seen,
         findings=findings or MaintenanceResults(),

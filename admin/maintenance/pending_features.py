@@ -1,11 +1,13 @@
-"""Features that wait until all nodes know them, during an upgrade. Pure."""
+"""Features that wait for an upgrade: until all nodes know them, or it is finalized. Pure."""
 
 from collections.abc import Callable, Iterator, Sequence
 
 import msgspec
 
 from perdure.admin.maintenance.problem_types import Problem, Severity, list_names
-from perdure.engine.commands.apply_version import VERSIONS
+from perdure.cluster.protocol.membership import NodeMeta
+from perdure.core.errors import MembershipRefused
+from perdure.engine.commands.apply_version import APPLY_VERSION, VERSIONS, version_of_release
 
 FEATURES = {
     2: ("signals sent before an invocation starts", "table verification"),
@@ -28,16 +30,55 @@ FEATURES = {
         "reusable workflow keys",
         "calls to a named host",
         "rate-limited retries",
+        "complete erasure",
     ),
 }
 """What began with each apply version, as users know it."""
 
 
 class HeldBack(msgspec.Struct, frozen=True):
-    """An apply version that no partition has yet, and the names of the nodes without it."""
+    """An apply version that no partition has yet, and the names of the nodes without it.
+
+    ``is_held``: the version also waits for an operator to finalize the upgrade.
+    """
 
     version: int
     nodes: tuple[str, ...]
+    is_held: bool = False
+
+
+def features_after(version: int) -> list[str]:
+    """Returns the features of all later apply versions."""
+    return [name for later, names in FEATURES.items() if later > version for name in names]
+
+
+def find_held(held_version: int, nodes: Sequence[NodeMeta]) -> tuple[HeldBack, ...]:
+    """Describes a hold. Held nodes announce the old version, so their registers are consulted."""
+    return (HeldBack(held_version + 1, _not_upgraded(nodes), is_held=True),)
+
+
+def check_finalizable(nodes: Sequence[tuple[NodeMeta, bool]]) -> None:
+    """Checks that all members run this release. Each comes with whether it is up.
+
+    Raises:
+        MembershipRefused: A member has an older release, or is down and may be getting one.
+    """
+    if older := _not_upgraded([node for node, _ in nodes]):
+        raise MembershipRefused(
+            f"the upgrade can't be finalized until all nodes run release "
+            f"{VERSIONS[APPLY_VERSION]}: upgrade {list_names(older)}"
+        )
+    if down := [node.name for node, is_up in nodes if not is_up and not node.is_removed]:
+        raise MembershipRefused(
+            f"the upgrade can't be finalized while a node is down: start or remove "
+            f"{list_names(down)}"
+        )
+
+
+def _not_upgraded(nodes: Sequence[NodeMeta]) -> tuple[str, ...]:
+    members = (node for node in nodes if not node.is_removed)
+    older = (node for node in members if version_of_release(node.software) < APPLY_VERSION)
+    return tuple(sorted(node.name for node in older))
 
 
 def find_held_back(
@@ -57,6 +98,9 @@ def held_back_problems(
     takes a moment.
     """
     for hold in held_back:
+        if hold.is_held:
+            yield _held_upgrade(hold)
+            continue
         if starting.issuperset(hold.nodes):
             continue
         release = VERSIONS[hold.version]
@@ -67,3 +111,13 @@ def held_back_problems(
             f"Not upgraded yet: {list_names(hold.nodes)}",
             f"upgrade {list_names(hold.nodes)}; a node that is down must be started at least once",
         )
+
+
+def _held_upgrade(hold: HeldBack) -> Problem:
+    first = f"upgrade {list_names(hold.nodes)}, then " if hold.nodes else ""
+    return Problem(
+        Severity.NOTE,
+        f"the upgrade to release {VERSIONS[APPLY_VERSION]} is held, so you can still roll back. "
+        f"Unavailable until it is finalized: {', '.join(features_after(hold.version - 1))}",
+        f"to keep this release, {first}run `perdure cluster finalize`",
+    )

@@ -61,7 +61,7 @@ class ControlPorts(msgspec.Struct, frozen=True, kw_only=True):
 
     ``clock`` is the machine's own. ``set_time_base`` gets the right wall time minus the monotonic
     time on each tick. ``open_replica`` creates this node's replica of a partition. The results of
-    ``is_disk_unfit`` and ``busy_percent`` and the ``apply_version`` are sent to the other nodes.
+    ``is_disk_unfit``, ``busy_percent`` and ``apply_version`` are sent to the other nodes.
     """
 
     store: Registers
@@ -72,7 +72,7 @@ class ControlPorts(msgspec.Struct, frozen=True, kw_only=True):
     open_replica: Callable[[int], Replica]
     is_disk_unfit: Callable[[], bool] = lambda: False
     busy_percent: Callable[[], int] = lambda: 0
-    apply_version: int = 1
+    apply_version: Callable[[], int] = lambda: 1
     is_read_only: bool = False
     set_time_base: Callable[[int | None], None] = lambda base_ms: None
 
@@ -379,7 +379,7 @@ class ControlPlane:
             Report(
                 loop_lag_ms=self.gossiper.loop_lag_ms,
                 is_disk_unfit=ports.is_disk_unfit(),
-                apply_version=ports.apply_version,
+                apply_version=ports.apply_version(),
                 busy_percent=ports.busy_percent(),
                 is_read_only=ports.is_read_only,
             )

@@ -25,7 +25,14 @@ from msgspec.structs import replace
 
 import perdure
 from perdure.cluster.control.cluster_register import read_cluster
-from perdure.cluster.control.membership import Identify, Joined, join, make_running_check, provision
+from perdure.cluster.control.membership import (
+    Identify,
+    Joined,
+    decode_nodes,
+    join,
+    make_running_check,
+    provision,
+)
 from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.metadata.raft.client import MemberConnection, RaftMetadata
 from perdure.cluster.metadata.raft.configuration import QUORUM_KEY, Quorum, Quorums, decode_quorums
@@ -34,7 +41,12 @@ from perdure.cluster.metadata.raft.member_storage import provision as make_stora
 from perdure.cluster.metadata.raft.peer_connection import MemberIdentity
 from perdure.cluster.metadata.raft.remote_member import RemoteMember
 from perdure.cluster.metadata.register_store import Registers, Versioned
-from perdure.cluster.protocol.membership import CLUSTER_FORMAT_VERSION, ClusterMeta, NodeRole
+from perdure.cluster.protocol.membership import (
+    CLUSTER_FORMAT_VERSION,
+    NODES_PREFIX,
+    ClusterMeta,
+    NodeRole,
+)
 from perdure.cluster.protocol.message_codec import GUEST, Peer
 from perdure.cluster.protocol.node_start import NodeProfile
 from perdure.cluster.transport.fabric import Fabric
@@ -54,6 +66,7 @@ from perdure.core.failpoint import failpoint
 from perdure.core.limits import FORMATION_RETRY_MS
 from perdure.core.structured_logging import logger
 from perdure.core.task_supervisor import Supervisor
+from perdure.engine.commands.apply_version import APPLY_VERSION
 from perdure.node.access.store import create_access
 from perdure.node.bootstrap.advertised_address import advertised_addresses, check_ports
 from perdure.node.bootstrap.bootstrap_messages import CreateStorage, StorageCreated
@@ -78,6 +91,7 @@ from perdure.node.config.model import Config
 from perdure.node.runtime.cluster_runtime import ClusterPorts, identity_of
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.snapshot_setup import open_store
+from perdure.node.runtime.upgrade_hold import oldest_version, place_hold
 from perdure.node.snapshots.restored_cluster import (
     check_destinations,
     find_document,
@@ -199,6 +213,9 @@ class ClusterBootstrap:
         try:
             registers = await self._open_registers(guest)
             await self._ensure_provisioned(registers)
+            if self._config.hold_upgrade:
+                hold = partial(_hold_upgrade, registers)
+                await retry_until_available(hold, "the upgrade hold", self._clock, self._entropy)
             profile = NodeProfile(
                 name=self._config.node_name,
                 addresses=advertised_addresses(self._config),
@@ -519,6 +536,12 @@ class ClusterBootstrap:
             allowed_names=self._config.cluster.tls_allowed_names,
             compresses=self._config.cluster.compression,
         )
+
+
+async def _hold_upgrade(registers: Registers) -> None:
+    """Runs before the node joins, while its own register still shows its previous release."""
+    nodes = decode_nodes(await registers.scan(NODES_PREFIX))
+    await place_hold(registers, oldest_version(nodes.values(), APPLY_VERSION), APPLY_VERSION)
 
 
 def _member_number_of(name: str, members: list[str]) -> int | None:

@@ -100,7 +100,7 @@ class Gateway(Protocol):
         ``version`` is the apply version that the feature began with.
 
         Raises:
-            NotImplementedHere: some nodes don't know the version yet.
+            NotImplementedHere: some nodes don't know the version yet, or the upgrade is held.
         """
         ...
 
@@ -190,6 +190,7 @@ class LocalGateway:
         self._partitions = partitions
         self.choose_partition_key = place
         self.advise: AdviseClient | None = None
+        self.check_hold: Callable[[int, str], None] = lambda _version, _feature: None
 
     @property
     def partition_count(self) -> int:
@@ -206,7 +207,8 @@ class LocalGateway:
         return [processor.partition for processor in processors if processor.halted is not None]
 
     def check_version(self, version: int, feature: str) -> None:
-        """Does nothing: a single node uses the latest version that it knows."""
+        """A single node uses the latest version that it knows, unless its upgrade is held."""
+        self.check_hold(version, feature)
 
     def propose(
         self,

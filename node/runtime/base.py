@@ -28,6 +28,7 @@ from perdure.node.runtime.disk_space import DiskSpace, DiskStatistics
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
 from perdure.node.runtime.partition_factory import PartitionFactory
+from perdure.node.runtime.upgrade_hold import UpgradeHold
 from perdure.node.schedules.statistics import NO_SCHEDULES, ScheduleStatistics
 from perdure.node.sources.statistics import NO_SOURCES, SourceStatistics
 from perdure.storage.wal import Wal, WalStatistics
@@ -54,6 +55,8 @@ class Runtime(ABC):
         self.clock = ports.clock
         self.partitions: list[LocalPartition] = []
         self.boot_statistics = BootStatistics(0, 0, None)
+        # Load this before ``open``, which may raise the apply version.
+        self.upgrade = UpgradeHold(ports.metadata, options.apply_version, self._reached_version)
         self._ports = ports
         self._options = options
         routes = (self._route_message, self._route_applied, self._route_dropped)
@@ -135,6 +138,9 @@ class Runtime(ABC):
     @abstractmethod
     def _on_durable(self, partition: PartitionId, lsn: int) -> None:
         """Called when a partition's tables have been flushed up to ``lsn``."""
+
+    def _reached_version(self) -> int:
+        return max((local.processor.store.apply_version for local in self.partitions), default=1)
 
     def _statistics(self, wal: Wal) -> "RuntimeStatistics":
         """Collects the statistics that both runtimes have."""

@@ -135,8 +135,7 @@ class ClusterRuntime(Runtime):
         self._transport.serve(LeaderStarted, self._on_leader_started)
         PartitionRpc(self.partitions, self._transport)
         TableServer([local.processor for local in self.partitions], self._transport)
-        cluster = self._cluster
-        ports, count = self._ports, self.identity.partition_count
+        cluster, ports, count = self._cluster, self._ports, self.identity.partition_count
         if cluster.snapshot_writer is not None:
             self._snapshot_barrier = SnapshotBarrier(
                 self.partitions, self._transport, cluster.snapshot_writer, count
@@ -151,7 +150,7 @@ class ClusterRuntime(Runtime):
             open_replica=self._open_replica,
             is_disk_unfit=lambda: self.is_disk_unfit,
             busy_percent=lambda: self.gateway.placement.busy_percent,
-            apply_version=self._options.apply_version,
+            apply_version=lambda: self.upgrade.announced_version,
             is_read_only=self._options.is_read_only,
         )
         self.plane = ControlPlane(cluster.joined, control)
@@ -164,6 +163,7 @@ class ClusterRuntime(Runtime):
         self.gateway = RoutedGateway(
             me, self.partitions, count, self, self._transport, self._options.slots
         )
+        self.gateway.check_hold = self.upgrade.check
         self._trimmer = self._make_trimmer()
         self.table_comparer = TableComparer(
             self.plane,
@@ -355,7 +355,7 @@ class ClusterRuntime(Runtime):
 
         def latest(node: NodeId) -> int:
             if (report := report_of(node)) == Report():
-                return version_of_release(nodes[node].software)
+                return self.upgrade.held_version or version_of_release(nodes[node].software)
             return report.apply_version
 
         return [nodes[n].name for n in self.plane.membership.members() if latest(n) < version]

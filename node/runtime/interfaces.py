@@ -50,7 +50,7 @@ class RuntimeOptions(msgspec.Struct, frozen=True, kw_only=True):
     ``slots``: maximum of concurrent attempts per partition. ``software``: version for
     announcements. ``apply_version``: the latest one that this node knows. ``comparison_ms``: how
     often the tables of replicas are compared, None for never. ``is_read_only``: leaders accept
-    no commands and do no work.
+    no commands and do no work. ``holds_upgrade``: a single node holds an earlier release's data.
     """
 
     slots: int
@@ -61,3 +61,4 @@ class RuntimeOptions(msgspec.Struct, frozen=True, kw_only=True):
     comparison_ms: int | None = 24 * 3600 * 1000
     journal_entries_max: int | None = None
     is_read_only: bool = False
+    holds_upgrade: bool = False

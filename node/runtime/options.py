@@ -17,5 +17,6 @@ def runtime_options(config: Config) -> RuntimeOptions:
         message_bytes_max=config.invoker.message_bytes_max,
         journal_entries_max=config.invoker.journal_entries_max,
         is_read_only=config.read_only,
+        holds_upgrade=config.hold_upgrade,
         comparison_ms=config.worker.log_verify_interval_ms,
     )

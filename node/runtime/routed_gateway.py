@@ -129,6 +129,7 @@ class RoutedGateway:
         self.placement = CallPlacement(partition_count, self.leads, slots)
         self.choose_partition_key = self.placement.choose_partition_key
         self.advise: AdviseClient | None = self.placement.advise
+        self.check_hold = self._local.check_hold
         self._tickets = count(1)
         self._tasks = TaskSet()
         self._early_results: dict[InvocationId, Result] = {}  # received along with the outcome
@@ -166,6 +167,7 @@ class RoutedGateway:
         stores = [local.processor.store for local in self._partitions.values()]
         if any(store.apply_version >= version for store in stores):
             return  # a partition has it only if all nodes know it
+        self.check_hold(version, feature)
         if older := self._leaders.older_nodes(version):
             nodes = ", ".join(older)
             raise NotImplementedHere(

@@ -25,6 +25,7 @@ from perdure.node.runtime.disk_space import DiskSpace
 from perdure.node.runtime.identity import Identity
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
 from perdure.node.runtime.recovery import Recovery
+from perdure.node.runtime.upgrade_hold import place_hold
 
 log = logger("node")
 
@@ -37,7 +38,9 @@ class SingleNodeRuntime(Runtime):
         self._recovery = Recovery(identity, ports, options.apply_version)
         self.disk_space = DiskSpace(ports, self.partitions)
         placement = CallPlacement(identity.partition_count, lambda _: True, options.slots)
-        self.gateway = LocalGateway(self.partitions, placement.choose_partition_key)
+        gateway = self.gateway = LocalGateway(self.partitions, placement.choose_partition_key)
+        gateway.check_hold = self.upgrade.check
+        self.upgrade.on_change(self._raise_apply_version)
 
     # --- Opening --------------------------------------------------------------------------------
 
@@ -55,6 +58,11 @@ class SingleNodeRuntime(Runtime):
             store = PartitionStore(env, self.identity.fingerprint, partition)
             self.partitions.append(self._factory.create(store, partition))
         self._replay()
+        is_new = not any(local.processor.store.applied_lsn for local in self.partitions)
+        if self._options.holds_upgrade and not is_new:
+            known = self._options.apply_version
+            await place_hold(self._ports.metadata, self._reached_version(), known)
+            await self.upgrade.load()
         self.disk_space.start(self.writer)
         await self._lead(recovery.takeovers)
         self.recycle()
@@ -82,8 +90,11 @@ class SingleNodeRuntime(Runtime):
         for local, takeover in zip(self.partitions, takeovers, strict=True):
             self._start_term(local, takeover, batcher, on_decided)
         await decided.wait()
+        self._raise_apply_version()
+
+    def _raise_apply_version(self) -> None:
         for local in self.partitions:
-            local.leader.raise_apply_version(self._options.apply_version)
+            local.leader.raise_apply_version(self.upgrade.announced_version)
 
     def _start_term(
         self,

@@ -106,6 +106,7 @@ USES = {
     "snapshots create": ("",),
     "cluster status": ("",),
     "cluster wait": ("--timeout 0",),
+    "cluster finalize": ("--yes",),
     "cluster voters": ("", "n1"),
     "cluster zone-quorum enable": ("",),
     "cluster zone-quorum disable": ("--yes",),

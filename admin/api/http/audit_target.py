@@ -77,6 +77,7 @@ _QUERY = frozenset(
         "accept_data_loss",
         "by",
         "deployment",
+        "dry_run",
         "force",
         "from",
         "handlers",

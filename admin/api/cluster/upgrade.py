@@ -1,0 +1,70 @@
+"""/perdure/cluster/upgrade and /perdure/cluster/finalize: an upgrade that is held, and its end."""
+
+import msgspec
+
+import perdure
+from perdure.admin.api.http import parameters
+from perdure.admin.api.http.context import Context, Routes
+from perdure.admin.api.http.requests import Request
+from perdure.admin.maintenance.pending_features import check_finalizable, features_after
+from perdure.engine.commands.apply_version import APPLY_VERSION
+from perdure.node.access.permissions import Permission
+
+DRY_RUN = parameters.flag("dry_run", "Only check that the upgrade can be finalized.")
+ROUTES = Routes("cluster")
+
+
+class Upgrade(msgspec.Struct):
+    """The state of the upgrade to this node's release.
+
+    `features` lists what the hold keeps unavailable. `is_complete` is true once all nodes have
+    agreed to the release's formats, and this node's partitions use them.
+    """
+
+    release: str
+    is_held: bool
+    is_complete: bool
+    features: list[str]
+
+
+@ROUTES.add("GET", "/perdure/cluster/upgrade", permission=Permission.LOOK, is_filtered=True)
+async def get_upgrade(context: Context, request: Request) -> Upgrade:
+    """Get the state of the upgrade, and the features that wait for it to be finalized."""
+    return _upgrade(context)
+
+
+@ROUTES.add(
+    "PATCH",
+    "/perdure/cluster/finalize",
+    permission=Permission.OWN,
+    query=(DRY_RUN,),
+    errors=(409, 503),
+)
+async def finalize_upgrade(context: Context, request: Request) -> Upgrade:
+    """End the hold on an upgrade. Earlier releases can't open the data afterwards."""
+    upgrade, plane = context.runtime.upgrade, context.cluster.control_plane
+    await upgrade.load()
+    if plane is not None and not _upgrade(context).is_complete:
+        await plane.membership.refresh()
+        status = context.cluster.status()
+        check_finalizable([(node.value, status.is_up(node)) for node in status.nodes])
+    if not request.get(DRY_RUN):
+        await upgrade.finalize()
+    return _upgrade(context)
+
+
+def _upgrade(context: Context) -> Upgrade:
+    runtime = context.runtime
+    held, cluster = runtime.upgrade.held_version, runtime.as_cluster()
+    is_agreed = cluster is None or not cluster.older_nodes(APPLY_VERSION)
+    is_applied = all(
+        local.processor.store.apply_version >= APPLY_VERSION
+        for local in runtime.partitions
+        if cluster is None or cluster.is_replica(local.processor.partition)
+    )
+    return Upgrade(
+        release=perdure.__version__,
+        is_held=bool(held),
+        is_complete=not held and is_agreed and is_applied,
+        features=features_after(held) if held else [],
+    )

@@ -1,0 +1,106 @@
+"""Holds an upgrade, so that the previous release can still open the data.
+
+Everything irreversible waits for the apply version, which rises once all nodes announce a later
+one. During a hold, they keep announcing the previous release's version. The ``hold-upgrade``
+setting stores the hold in a register, and only ``finalize`` clears it, so a node that is restarted
+without the setting can't end it by accident.
+"""
+
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from perdure.cluster.metadata.register_edits import edit_register
+from perdure.cluster.metadata.register_store import MetadataStore
+from perdure.cluster.metadata.watched_register import WatchedRegister
+from perdure.cluster.protocol.membership import NodeMeta
+from perdure.core.errors import NotImplementedHere
+from perdure.core.structured_logging import logger
+from perdure.engine.commands.apply_version import VERSIONS, version_of_release
+
+KEY = "upgrade"
+
+log = logger("node")
+
+
+class _Hold(msgspec.Struct, frozen=True):
+    """The value of the register: the apply version to stay at, or 0 after ``finalize``."""
+
+    version: int
+
+
+class UpgradeHold(WatchedRegister[_Hold]):
+    """This node's view of the hold.
+
+    ``known`` is the latest apply version of this release. ``reached`` returns the highest version
+    among this node's tables.
+    """
+
+    def __init__(self, metadata: MetadataStore, known: int, reached: Callable[[], int]) -> None:
+        super().__init__(metadata, KEY)
+        self._known = known
+        self._reached = reached
+        self._stored = 0
+
+    @property
+    def held_version(self) -> int:
+        """The apply version at which the upgrade is held, or 0 if it isn't.
+
+        A hold that came too late has no effect, because tables never return to an earlier version.
+        """
+        version = self._stored and max(self._stored, self._reached())
+        return version if version < self._known else 0
+
+    @property
+    def announced_version(self) -> int:
+        """The highest apply version that this node agrees to."""
+        return self.held_version or self._known
+
+    def check(self, version: int, feature: str) -> None:
+        """Raises ``NotImplementedHere`` if the hold keeps a feature unavailable."""
+        if 0 < self.held_version < version:
+            raise NotImplementedHere(
+                f"{feature} are unavailable while the upgrade to release {VERSIONS[version]} is "
+                "held: run `perdure cluster finalize`"
+            )
+
+    async def finalize(self) -> None:
+        """Ends the hold, if there is one.
+
+        Raises:
+            MetadataConflict, MetadataUnavailable: as ``edit_register``.
+        """
+        edited = await edit_register(
+            self._metadata, KEY, _Hold, lambda known: _Hold(0) if known and known.version else None
+        )
+        if edited is not None and edited.is_changed:
+            log.info("upgrade.finalized", release=VERSIONS[self._known])
+        await self.load()
+
+    def _decode(self, encoded: bytes) -> _Hold:
+        return msgspec.msgpack.decode(encoded, type=_Hold)
+
+    def _apply(self, value: _Hold) -> None:
+        self._stored = value.version
+
+    def _report_stale(self, failure: Exception) -> None:
+        log.debug("upgrade.hold.stale", reason=str(failure))
+
+
+def oldest_version(nodes: Iterable[NodeMeta], known: int) -> int:
+    """Returns the apply version of the oldest release that a member last ran."""
+    releases = (node.software for node in nodes if not node.is_removed)
+    return min(map(version_of_release, releases), default=known)
+
+
+async def place_hold(metadata: MetadataStore, version: int, known: int) -> None:
+    """Holds the data at ``version``, unless it is held already or this isn't an upgrade.
+
+    Raises:
+        MetadataConflict, MetadataUnavailable: as ``edit_register``.
+    """
+    if version < known:
+        await edit_register(
+            metadata, KEY, _Hold, lambda hold: None if hold and hold.version else _Hold(version)
+        )
+        log.info("upgrade.held", release=VERSIONS[known])

@@ -1,0 +1,153 @@
+"""Tries an upgrade under load, as docs/upgrading.md describes it, with the real previous release.
+
+All nodes are upgraded with a hold, rolled back, and upgraded again. Then the upgrade is finalized.
+Every acknowledged call must have taken effect exactly once, in order.
+"""
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+from tests.process.calls import request
+from tests.process.cluster import ClusterRun, ClusterServers
+from tests.process.crash import load, run_round
+from tests.process.driver import CrashRun, RunOptions
+from tests.process.processes import EXIT_START, ROOT, ServerProcess
+from tests.process.programs import CELL
+from tests.process.test_restore import perdure
+
+pytestmark = pytest.mark.long
+
+_PREVIOUS_COMMIT = "a4e39efb"  # release 0.6.0
+_CURRENT = (sys.executable, "-m", "perdure")
+_HOLD = "PERDURE_HOLD_UPGRADE"
+_DEADLINE_SECONDS = 90.0
+
+
+@pytest.fixture(scope="module")
+def previous(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+    """The command of the previous release."""
+    if command := os.environ.get("PREVIOUS_PERDURE"):
+        return (command,)
+    folder = tmp_path_factory.mktemp("previous")
+    archive = subprocess.run(
+        ["git", "-C", ROOT, "archive", _PREVIOUS_COMMIT], capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip("the previous release isn't in this checkout's history")
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    return ("env", f"PYTHONPATH={folder}/src", *_CURRENT)
+
+
+def _install(node: ServerProcess, release: Sequence[str], *, holds: bool = False) -> None:
+    node.command = [*release, *node.command[node.command.index("server") :]]
+    node.environment.pop(_HOLD, None)
+    if holds:
+        node.environment[_HOLD] = "true"
+
+
+class Trial:
+    """The operator's steps."""
+
+    def __init__(self, run: CrashRun, nodes: Sequence[ServerProcess], old: Sequence[str]) -> None:
+        self._run = run
+        self._nodes = nodes
+        self._old = old
+
+    async def run(self) -> None:
+        for node in self._nodes:
+            await self._restart(node, _CURRENT, holds=True)
+            if node is not self._nodes[-1]:
+                with pytest.raises(AssertionError, match=": upgrade n"):
+                    await self._command("cluster", "finalize", "--yes")
+        await self._restart(self._nodes[0], _CURRENT)  # the hold outlasts the setting
+        await self._command("cluster", "finalize", "--dry-run")
+        await self._check_held()
+        await self._command("snapshots", "create")
+        for node in self._nodes:
+            await self._restart(node, self._old)
+        for node in self._nodes:
+            await self._restart(node, _CURRENT, holds=True)
+        await self._check_held()
+        for _ in range(2):
+            assert json.loads(await self._command("cluster", "finalize", "--yes"))["is_complete"]
+        await self._check_final(self._nodes[-1])
+
+    async def _check_held(self) -> None:
+        for node in self._nodes:
+            status = (await request(node.admin_port, "GET", "/perdure/cluster")).json()
+            notes = [each for each in status["problems"] if "is held" in each["what"]]
+            assert [each["severity"] for each in notes] == ["note"], status["problems"]
+            assert "reusable workflow keys" in notes[0]["what"]
+
+    async def _check_final(self, node: ServerProcess) -> None:
+        assert await asyncio.to_thread(node.terminate) == 0
+        _install(node, self._old)
+        node.start()
+        assert await asyncio.to_thread(node.wait_exit) == EXIT_START
+        assert "DIR0003" in node.log_tail()
+        _install(node, _CURRENT, holds=True)  # too late to hold anything
+        node.start()
+        await node.wait_healthy(_DEADLINE_SECONDS)
+        upgrade = await request(node.admin_port, "GET", "/perdure/cluster/upgrade")
+        assert not upgrade.json()["is_held"]
+        assert (await self._run.get(f"/{CELL}/a/read")).status == 200
+
+    async def _restart(
+        self, node: ServerProcess, release: Sequence[str], *, holds: bool = False
+    ) -> None:
+        assert await asyncio.to_thread(node.terminate) == 0
+        _install(node, release, holds=holds)
+        node.start()
+        await node.wait_healthy(_DEADLINE_SECONDS)
+        if isinstance(self._run, ClusterRun):
+            await self._run.cluster.wait_alive(_DEADLINE_SECONDS)
+            if holds:
+                await self._command("cluster", "wait")
+        count = len(self._run.submissions) + 5
+        async with asyncio.timeout(_DEADLINE_SECONDS):
+            while len(self._run.submissions) < count:
+                await self._run.wait_briefly()
+
+    async def _command(self, *arguments: str) -> str:
+        where = ("--json", "--admin-url", f"http://127.0.0.1:{self._nodes[0].admin_port}")
+        return await asyncio.to_thread(perdure, *arguments, *where)
+
+
+def _settings(folder: Path) -> dict[str, str]:
+    # Some clients wait for awakeables, which can't be resolved while a single node stops.
+    return {
+        "PERDURE_SNAPSHOTS__DESTINATION": f"file://{folder}/snapshots",
+        "PERDURE_SHUTDOWN_TIMEOUT": "100ms",
+    }
+
+
+def test_single_node(tmp_path: Path, previous: tuple[str, ...]) -> None:
+    server = ServerProcess(tmp_path, command=previous)
+    server.environment |= _settings(tmp_path)
+    options = RunOptions(seed=71, kills=0, clients=4)
+    asyncio.run(run_round(tmp_path, options, server, lambda run: Trial(run, [server], previous)))
+
+
+def test_cluster(tmp_path: Path, previous: tuple[str, ...]) -> None:
+    cluster = ClusterServers(tmp_path, _settings(tmp_path))
+    for node in cluster.nodes:
+        _install(node, previous)
+    run = ClusterRun(tmp_path, RunOptions(seed=72, kills=0, clients=4), cluster)
+
+    async def main() -> None:
+        await run.start()
+        await load(run, Trial(run, cluster.nodes, previous))
+        run.check(await run.read_cells())
+        await run.attach_all()
+
+    try:
+        asyncio.run(main())
+    finally:
+        run.close()
+    assert not run.violations
