@@ -104,7 +104,9 @@ def _of_lost(status: ClusterStatus, lost: Sequence[NodeStatus]) -> Problem:
     if needs_recovery(status):
         down = [node for node in status.nodes if not status.is_up(node) and node not in lost]
         start = f"start {list_names(node.value.name for node in down)} if you can. Otherwise, "
-        advice = f"{start * bool(down)}run: {recover_command(status)}"
+        running = [node.value.name for node in lost if status.is_up(node)]
+        stop = f"stop {list_names(running)}, and "  # a recovery refuses while lost nodes respond
+        advice = f"{start * bool(down)}{stop * bool(running)}run: {recover_command(status)}"
     else:
         is_empty = status.is_up(lost[0]) and not lost[0].value.is_disk_lost
         start = f"start {names[0]} with an empty data directory, and "

@@ -367,6 +367,8 @@ def test_lost_majority_of_metadata_has_advice_that_works() -> None:
     for two in (node(TWO, NodeState.DEAD), lost(TWO, NodeState.DEAD)):
         for found in problems(cluster(node(ONE), two, lost(THREE, NodeState.DEAD))):
             assert found.advice.endswith("perdure cluster recover --lost node-2,node-3")
+    (found,) = problems(cluster(node(ONE), lost(TWO), lost(THREE)))
+    assert found.advice.startswith("stop node-2, node-3, and run: perdure cluster recover")
 
 
 def test_log_that_waits_for_lost_disks_has_advice() -> None:
