@@ -99,6 +99,8 @@ class _MemberProxy:
         self._owner = owner
 
     async def request(self, request: MemberRequest, timeout_s: float) -> MemberResponse:
+        if self._owner.is_withdrawn:
+            raise MemberUnreachable("the cluster is being recovered")
         current = self._owner.quorums.current
         if self._owner.own_member.inner is None and current is not None:
             return Redirect(msgspec.msgpack.encode(Quorums(None, current)))
@@ -147,6 +149,7 @@ class MetadataMember:
         self._are_roles_published = True
         # Whether the registers have confirmed ``quorums`` since this process started.
         self._is_confirmed = False
+        self.is_withdrawn = False
         # Members whose address has changed since the quorum was named.
         self._new_addresses: dict[str, str] = {}
 
@@ -273,7 +276,8 @@ class MetadataMember:
         def send_current(_: Peer, request: GetCurrentQuorum, respond: Respond) -> None:
             marker = read_marker(self._disk)
             cluster = marker.fingerprint if marker is not None else ""
-            respond(CurrentQuorum(cluster, self.quorums, self._is_confirmed))
+            is_certain = self._is_confirmed and not self.is_withdrawn
+            respond(CurrentQuorum(cluster, self.quorums, is_certain))
 
         serve_metadata_requests(transport, _MemberProxy(self))
         self._ports.serve(transport)
@@ -421,9 +425,12 @@ class MetadataMember:
         stored = [each for each in numbers if each <= latest and self._identity(each) is not None]
         return (max(stored), self._storage(max(stored))) if stored else None
 
-    def doubt(self) -> None:
-        """Stops vouching for the current quorum to starting nodes, until it responds again."""
-        self._is_confirmed = False
+    def withdraw(self) -> None:
+        """Stops offering the current quorum to other nodes, until this process restarts.
+
+        It may still respond, for example if the lost nodes are frozen but their members aren't.
+        """
+        self.is_withdrawn = True
 
     def replace_quorum(self, quorum: Quorum, base: bytes | None) -> None:
         """Uses a restored quorum from the next start on. Its member needs the first registers."""

@@ -156,7 +156,7 @@ class QuorumRecovery:
             report(f"Restarting {node.name} with the recovered metadata")
             await adopt(node, AdoptQuorum(known, plan.quorum, base, by, plan.lost))
 
-        # Otherwise the first survivor to restart would take the others for a fork.
+        # Otherwise the first survivor to restart would join the old quorum, or see a fork.
         await run_together(*(adopt(node, AdoptQuorum(known)) for node, known in plan.survivors))
         *others, voter = plan.survivors
         await run_together(*(restart(*each) for each in others))

@@ -38,7 +38,7 @@ class QuorumAdopted(Message, frozen=True, tag=0x0335):
 class AdoptQuorum(Request[QuorumAdopted], frozen=True, tag=0x0334):
     """Makes a node restart with a new quorum, if it still uses the ``known`` one.
 
-    Without ``quorum``, the node only stops vouching for its present one. ``base`` has the first
+    Without ``quorum``, the node only stops offering its present one. ``base`` has the first
     registers, for the node that becomes the voter. ``by`` and ``lost`` are for the audit log.
     """
 

@@ -70,7 +70,7 @@ class RecoveryServer:
                 "the metadata voters have changed during the recovery: check that nobody else is "
                 "recovering the cluster, then repeat the command"
             )
-        member.doubt()
+        member.withdraw()
         if quorum is None:
             return QuorumAdopted(False)
         lost = ",".join(request.lost)

@@ -149,7 +149,7 @@ async def _lose_one_of_two_zones(folder: Path) -> None:
     cluster = TwoZones(folder)
     n1, n2, n3, n4 = cluster.nodes
     async with _under_load(folder, cluster, n4) as ledger:
-        for node in (n1, n2):
+        for node in (n1, n2):  # their metadata members keep running
             node.signal(signal.SIGSTOP)
         done = await _succeed(n4, "cluster recover --lost n1,n2 --yes")
         assert (done["voter"], done["partitions_at_risk"]) == ("n3", [])
