@@ -59,6 +59,7 @@ from perdure.core.errors import (
     DataDirectoryForeign,
     InvalidConfiguration,
     MetadataNotEmpty,
+    MetadataUnavailable,
     PerdureError,
 )
 from perdure.core.executor import PoolExecutor, run_in_executor
@@ -274,8 +275,8 @@ class ClusterBootstrap:
         created: asyncio.Future[MemberIdentity] = asyncio.get_running_loop().create_future()
 
         def create(_: Peer, request: CreateStorage, respond: Respond) -> None:
-            if created.cancelled():
-                raise DataDirectoryForeign("it has found an existing cluster")
+            if created.cancelled():  # not final: the sender is about to find that cluster too
+                raise MetadataUnavailable("it has found an existing cluster")
             identity = MemberIdentity(request.cluster, number, request.storages)
             make_storage(disk, identity, self._entropy)  # raises if there is another storage
             if not created.done():
