@@ -187,6 +187,8 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             return 404, {"message": "it has ended"}
         if method == "GET" and path.startswith("/perdure/streams/"):
             return 204, None
+        if "/replacement" in path or "/removal" in path:
+            return 200, {"steps": ["a step"], "is_done": method == "PATCH"}
         return 200, {
             "admin_url": "http://127.0.0.1:1/",
             "calls": {},
