@@ -62,7 +62,7 @@ SECTIONS = {
         "snapshots": "Back up and restore data with snapshots.",
         "disk": "Show disk usage and compact tables.",
         "cluster": "Inspect and configure a cluster.",
-        "nodes": "Inspect, drain and remove cluster nodes.",
+        "nodes": "Inspect, replace and remove cluster nodes.",
         "partitions": "Inspect partitions and control their leaders.",
         "log": "Inspect, verify and repair the partitions' logs.",
         "metadata": "Inspect, back up and restore the cluster's metadata.",

@@ -26,7 +26,7 @@ PERMISSIONS = {
     "check": "`look` and `read`",
     "cluster continue-in-zone": "`own` (none with --offline)",
     "cluster recover": "`own` (none on a surviving machine)",
-    "cluster finalize": "`own`",
+    "cluster finalize": "`look` and `own`",
     "cluster status": "`look`",
     "cluster voters": "`look` to show the voters, `own` to change them",
     "cluster wait": "`look`",

@@ -198,6 +198,7 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             "failures": [],
             "invocations": [{"id": ID}],
             "is_accepted": True,
+            "is_complete": True,
             "is_ended": True,
             "is_sound": True,
             "key": "pdk_",
