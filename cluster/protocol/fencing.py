@@ -26,7 +26,7 @@ class Removals(Message, frozen=True, tag=0x0331):
 
 
 class CompareRemovals(Request[Removals], frozen=True, tag=0x0330):
-    """Sends a node's removals, and asks for those of the receiver."""
+    """Exchanges known removals with another node."""
 
     removals: Removals
 
