@@ -172,10 +172,8 @@ def _temporary_copy(content: bytes) -> Iterator[Path]:
             path.write_bytes(content)
             yield path
         return
-    descriptor = None
-    if sys.platform == "linux" and hasattr(os, "memfd_create"):
-        descriptor = os.memfd_create("pem")
-    with TemporaryFile() if descriptor is None else open(descriptor, "w+b") as copy:
+    memfd_create = getattr(os, "memfd_create", None)
+    with open(memfd_create("pem"), "w+b") if memfd_create else TemporaryFile() as copy:
         copy.write(content)
         copy.flush()
         copy.seek(0)
