@@ -7,6 +7,7 @@ import functools
 import threading
 from collections.abc import Callable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 from msgspec.structs import replace
@@ -16,11 +17,15 @@ from perdure.admin.api.http.json_types import to_document
 from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.config_options import settings_options
 from perdure.cli.options import CliContext, CommandGroup, admin_options
-from perdure.cli.output import emit_facts, emit_json, emit_rows, print_message, style
-from perdure.core.errors import InvalidConfiguration
+from perdure.cli.output import emit_facts, emit_json, emit_rows, print_message, print_warning, style
+from perdure.core.errors import InvalidConfiguration, ObjectStoreRefused
 from perdure.node.config.resolution import ResolvedConfig
 from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
 from perdure.storage.object_store import ObjectStore
+
+if TYPE_CHECKING:
+    from perdure.node.snapshots.generations import Generation
+    from perdure.node.snapshots.takeover import Takeover
 
 _POLL_SECONDS = 0.5
 _PROGRESS_INTERVAL_MS = 2_000
@@ -57,17 +62,19 @@ def destination_options(command: Callable[..., int | None]) -> Callable[..., int
 @snapshots.command("list")
 @destination_options
 def list_(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
-    """List snapshot sets, newest first."""
-    from perdure.node.snapshots.snapshot_files import list_sets, read_owner
+    """List the snapshot sets of all generations, newest first.
 
-    owner = read_owner(store)
-    found = list(list_sets(store, owner.fingerprint)) if owner is not None else []
-    rows = [to_document(set_json(document)) for document in found]
+    BYTES is what a restore would download. Uploads are usually much smaller.
+    """
+    from perdure.node.snapshots.generations import read_generations
+
+    generations = read_generations(store)
+    rows = [row for generation in generations for row in _list_generation(store, generation)]
     if as_json:
         emit_json(
             {
-                "cluster": owner.name if owner is not None else None,
-                "fingerprint": owner.fingerprint if owner is not None else None,
+                "cluster": _cluster_name(store, generations[0]) if generations else None,
+                "fingerprint": generations[0].fingerprint if generations else None,
                 "sets": rows,
             }
         )
@@ -77,6 +84,7 @@ def list_(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
             {
                 "SET": "name",
                 "CREATED": "created_at",
+                "GENERATION": "generation",
                 "PARTITIONS": lambda row: len(rows_of(row, "partitions")),
                 "BYTES": "size",
                 "CLUSTER": "cluster",
@@ -143,49 +151,68 @@ def verify(store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_
 
     SET defaults to the newest set.
     """
-    from perdure.node.snapshots.restore import find_set, verify_set
+    from perdure.node.snapshots.restore import find_backup, verify_set
 
-    document = find_set(store, set_name)
-    verify_set(store, document, _progress(document, "checked"))
+    backup = find_backup(store, set_name)
+    document = backup.document
+    verify_set(backup.store, document, _progress(document, "checked"))
     _emit_result(document, as_json, f"{document.name} is complete and intact.")
 
 
 @snapshots.command()
 @click.argument("set_name", metavar="[SET]", required=False)
+@click.option(
+    "--accept-data-loss",
+    is_flag=True,
+    help="Restore the set even though the node's destination holds a newer one.",
+)
+@click.option("--dry-run", is_flag=True, help="Show what would be restored, and change nothing.")
 @destination_options
 def restore(
-    store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_json: bool
+    store: ObjectStore,
+    loaded: ResolvedConfig,
+    set_name: str | None,
+    *,
+    accept_data_loss: bool,
+    dry_run: bool,
+    as_json: bool,
 ) -> None:
     """Restore a snapshot set to a single node's data directory.
 
     SET defaults to the newest set. Select the directory with --base-dir and --node-name; it must be
-    empty. The restored node is a new cluster that contains the old state, so give it a different
-    `snapshots.destination`.
+    empty. This command only reads the destination. The node takes it over when it first starts
+    without `read-only`, and continues there in a new generation.
     """
     from perdure.core.entropy import SystemEntropy
-    from perdure.node.snapshots.restore import Target, find_set
+    from perdure.node.snapshots.restore import Target, check_empty, check_members, find_backup
     from perdure.node.snapshots.restore import restore as restore_set
     from perdure.node.snapshots.saved_registers import PORTS_CLOSED
     from perdure.server.engine_processes.config import check_not_for_engine_processes
 
     config = loaded.config
+    folder = config.base_dir / config.node_name
     check_not_for_engine_processes(config.base_dir)  # a single node couldn't start there
-    document = find_set(store, set_name or config.cluster.restore_set)
-    target = Target(
-        folder=config.base_dir / config.node_name,
-        cluster=config.cluster_name,
-        node=config.node_name,
-    )
-    restore_set(store, document, target, SystemEntropy(), _progress(document, "restored"))
+    check_empty(folder.absolute())
+    backup = find_backup(store, set_name or config.cluster.restore_set)
+    document, created_at = backup.document, set_json(backup.document).created_at
+    check_members(document)
+    takeover = _plan_takeover(store, loaded, document, accepts_loss=accept_data_loss)
     if document.registers is None:
         print_message(f"{style('note:', 'yellow', bold=True)} {PORTS_CLOSED}.")
+    if dry_run:
+        words = f"Would restore {folder} to the state of {created_at} (set {document.name})."
+        _emit_result(document, as_json, f"{words} Anything recorded after that time would be lost.")
+        return
+    target = Target(
+        folder=folder, cluster=config.cluster_name, node=config.node_name, takeover=takeover
+    )
+    restore_set(backup.store, document, target, SystemEntropy(), _progress(document, "restored"))
     _emit_result(
         document,
         as_json,
-        f"Restored {target.folder} to the state of {set_json(document).created_at}. Nothing "
-        "recorded after that time is included. Before you start the node, make sure that the "
-        "old node never runs again, and set snapshots.destination to another prefix. To "
-        "inspect the data before anything runs, start the node with --set read-only=true.",
+        f"Restored {folder} to the state of {created_at}. Nothing recorded after that time is "
+        "included. Make sure that the old node never runs again, then start this one with its "
+        "usual settings. To inspect the data before anything runs, add --set read-only=true.",
     )
 
 
@@ -226,19 +253,62 @@ def split(
     """
     from perdure.core.entropy import SystemEntropy
     from perdure.node.runtime.snapshot_split import SplitTarget, split_set
-    from perdure.node.snapshots.restore import find_set
+    from perdure.node.snapshots.restore import find_backup
 
-    document = find_set(store, set_name)
+    backup = find_backup(store, set_name)
     target = SplitTarget(
         store=_store(loaded, to, "--to"), partition_count=partitions, work_folder=work_dir
     )
-    result = split_set(store, document, target, SystemEntropy(), _throttled_progress())
+    result = split_set(
+        backup.store, backup.document, target, SystemEntropy(), _throttled_progress()
+    )
     _emit_result(
         result,
         as_json,
         f"Wrote the state of {set_json(result).created_at} to {to}, in {partitions} "
         "partitions. Restore it with `perdure snapshots restore` or cluster.restore-from.",
     )
+
+
+def _list_generation(destination: ObjectStore, generation: "Generation") -> list[Document]:
+    from perdure.node.snapshots.generations import list_all_sets, read_generations
+
+    try:
+        found = list(list_all_sets(destination, [generation]))
+    except ObjectStoreRefused as error:  # such as a key that is no longer in use
+        if generation == read_generations(destination)[0]:
+            raise
+        print_warning(f"generation {generation.number} can't be listed: {error.message}")
+        return []
+    return [to_document(set_json(each)) | {"generation": generation.number} for _, each in found]
+
+
+def _cluster_name(destination: ObjectStore, generation: "Generation") -> str | None:
+    from perdure.node.snapshots.generations import open_folder
+    from perdure.node.snapshots.snapshot_files import read_owner
+
+    owner = read_owner(open_folder(destination, generation.folder))
+    return owner.name if owner is not None else None
+
+
+def _plan_takeover(
+    source: ObjectStore, loaded: ResolvedConfig, document: SnapshotSet, *, accepts_loss: bool
+) -> "Takeover":
+    """Returns which of the source and the configured destination the node may take over."""
+    from perdure.node.snapshots import takeover
+
+    surveys = [takeover.survey(source)]
+    if (url := loaded.config.snapshots.destination) is not None:
+        surveys.append(takeover.survey(_store(loaded, None)))
+        if not accepts_loss:
+            advice = "Restore the newer set, or repeat the command with --accept-data-loss"
+            takeover.check_nothing_newer(document, surveys[-1], url, advice)
+    replaced = [each for each in surveys if accepts_loss or not each.newer_than(document)]
+    if newer := surveys[-1].newer_than(document) or surveys[0].newer_than(document):
+        consequence = "Without --accept-data-loss, the node will need another snapshots.destination"
+        loss = takeover.describe_loss(document, newer)
+        print_warning(loss if accepts_loss else f"{loss}. {consequence}")
+    return takeover.plan_takeover(document, replaced)
 
 
 def _store(

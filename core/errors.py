@@ -111,6 +111,11 @@ class DataDirectoryUnwritable(PerdureError):
     title = "the data directory can't be created or written"
 
 
+class DataDirectoryEmpty(PerdureError):
+    code = "DIR0007"
+    title = "the data directory is empty, but the snapshot destination isn't"
+
+
 # --- Log ----------------------------------------------------------------------------------------
 
 
@@ -329,6 +334,12 @@ class SnapshotsUnavailable(PerdureError):
     title = "a snapshot can't be taken at the moment"
     http_status = 503
     retriable = True
+
+
+class NewerSnapshotsExist(PerdureError):
+    code = "SNAP0005"
+    title = "the destination holds newer snapshots than the set to restore"
+    http_status = 409
 
 
 # --- Registration (codes known to the clients of the admin API) -----------------------------------

@@ -42,7 +42,7 @@ from perdure.node.runtime.single_node_runtime import SingleNodeRuntime
 from perdure.node.tracing.tracer_type import Tracer
 from perdure.node.webhooks.endpoints import NodeWebhooks
 from perdure.node.workers.workers import Workers
-from perdure.server.first_start import needs_restore, restore_single_node
+from perdure.server.first_start import needs_preparation, prepare_single_node
 from perdure.server.host_process import HostProcess
 from perdure.server.listeners import HttpListeners
 from perdure.server.ready_info import ReadyInfo, report_ready
@@ -264,14 +264,14 @@ class Startup:
 
     async def _open_storage(self) -> "tuple[Disk, EngineProcess | None, MetricsEndpoint | None]":
         """Locks the data directory, restoring it first if necessary, and opens the health port."""
-        if not needs_restore(self._config):
+        if not isinstance(self._storage, FolderStorage) or not needs_preparation(self._config):
             disk = self._storage.open()
             engine_process = self._join_machine()
             return disk, engine_process, await self._serve_metrics(engine_process)
         # The port opens first, so that a liveness probe doesn't interrupt a long restore.
         metrics = await self._serve_metrics(None)
         show_progress = self._health.report_progress
-        await self._wait_for_cluster(restore_single_node(self._config, show_progress))
+        await self._wait_for_cluster(prepare_single_node(self._config, show_progress))
         show_progress("")
         return self._storage.open(), None, metrics
 

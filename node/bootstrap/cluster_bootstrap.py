@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import Protocol, TypeVar
 
 import msgspec
-from msgspec.structs import replace
 
 import perdure
 from perdure.cluster.control.cluster_register import read_cluster
@@ -62,7 +61,6 @@ from perdure.core.errors import (
     MetadataUnavailable,
     PerdureError,
 )
-from perdure.core.executor import PoolExecutor, run_in_executor
 from perdure.core.failpoint import failpoint
 from perdure.core.limits import FORMATION_RETRY_MS
 from perdure.core.structured_logging import logger
@@ -91,13 +89,10 @@ from perdure.node.bootstrap.wait_reasons import WaitReasons, WaitReporter
 from perdure.node.config.model import Config
 from perdure.node.runtime.cluster_runtime import ClusterPorts, identity_of
 from perdure.node.runtime.identity import Identity
-from perdure.node.runtime.snapshot_setup import open_store
+from perdure.node.runtime.restore_setup import check_first_start, plan_restore
+from perdure.node.runtime.snapshot_setup import wait_for_store
 from perdure.node.runtime.upgrade_hold import oldest_version, place_hold
-from perdure.node.snapshots.restored_cluster import (
-    check_destinations,
-    find_document,
-    restored_registers,
-)
+from perdure.node.snapshots.restored_cluster import restored_registers
 from perdure.storage.data_directory import MEMBER_FOLDER, check_owner, check_promoted, read_marker
 from perdure.storage.disk import Disk, OsDisk
 
@@ -487,6 +482,8 @@ class ClusterBootstrap:
             partition_replicas=cluster.partition_replicas,
         )
         if cluster.restore_from is None:
+            if (destination := self._config.snapshots.destination) is not None:
+                await wait_for_store(partial(check_first_start, self._config), destination)
             await create_access(registers)
             await provision(registers, proposed)
         else:
@@ -494,17 +491,11 @@ class ClusterBootstrap:
 
     async def _restore(self, registers: OpenRegisters, source: str, proposed: ClusterMeta) -> None:
         """Creates the cluster from a set of snapshots."""
-        snapshots = self._config.snapshots
-        check_destinations(source, snapshots.destination)
-        store = open_store(replace(snapshots, destination=source))
-        assert store is not None
-        thread = PoolExecutor("restore", 1)
-        name = self._config.cluster.restore_set
-        try:
-            document = await run_in_executor(thread, lambda: find_document(store, name))
-        finally:
-            thread.close()
-        await registers.import_registers(restored_registers(source, document, proposed))
+        backup, takeover = await wait_for_store(partial(plan_restore, self._config), source)
+        document, folder = backup.document, backup.generation.folder
+        await registers.import_registers(
+            restored_registers(source, document, proposed, folder, takeover)
+        )
         failpoint("restore.filled")
         if (self._config.worker.partition_count or 0) > len(document.members):
             log.warning(

@@ -175,14 +175,21 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
         SERVERS.guarding(Risk.DATA),
         "Restore a new node or cluster from the snapshots at `s3://bucket/prefix` or "
         "`file:///directory`. Use the same value on every node, and configure access to the store "
-        "under `snapshots`. This setting is read only if there is no data yet. Because the result "
-        "is a new cluster, `snapshots.destination` must be a different location.",
+        "under `snapshots`. This setting is read only if there is no data yet. It is usually the "
+        "same as `snapshots.destination`. If that holds a newer set, the node refuses to start.",
     )
     restore_set: str | None = setting(
         None,
         optional(NAME, "newest"),
         SERVERS.given("cluster.restore-from").guarding(Risk.DATA),
         "The name of the snapshot set that `cluster.restore-from` restores.",
+    )
+    restore_discard: str | None = setting(
+        None,
+        optional(NAME, "none"),
+        SERVERS.given("cluster.restore-from"),
+        "Accept the data loss of restoring an older set, by naming the newest set in "
+        "`snapshots.destination`. The setting has no effect once there is a newer one.",
     )
 
 

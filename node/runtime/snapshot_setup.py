@@ -1,9 +1,12 @@
 """Sets up a node's snapshots from its configuration: destination, writer, schedule and source."""
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 from urllib.parse import unquote, urlsplit
 
 import msgspec
@@ -15,10 +18,11 @@ from perdure.cluster.metadata.register_store import MetadataStore, Registers
 from perdure.cluster.protocol.trim_policy import DurabilityMode, TrimPolicy
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy, SystemEntropy
-from perdure.core.errors import InvalidConfiguration
-from perdure.core.executor import PoolExecutor
+from perdure.core.errors import InvalidConfiguration, ObjectStoreUnavailable
+from perdure.core.executor import PoolExecutor, run_in_executor
 from perdure.core.ids import PartitionId
 from perdure.core.limits import SNAPSHOT_TRANSFERS_MAX, TRIM_DELAY_MS, TRIM_NEW_REPLICA_MS
+from perdure.core.structured_logging import logger
 from perdure.core.task_set import TaskSet
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.config.model import Config, SnapshotsConfig
@@ -26,10 +30,11 @@ from perdure.node.partition.processor import Processor
 from perdure.node.runtime.base import Runtime
 from perdure.node.runtime.compaction_policy import reserve_bytes
 from perdure.node.runtime.identity import Identity
-from perdure.node.snapshots.generations import OwnGeneration
+from perdure.node.snapshots.generations import OwnGeneration, open_folder
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.restored_cluster import RestoredFrom, read_origin
+from perdure.node.snapshots.saved_registers import TAKEOVER_KEY
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
 from perdure.node.snapshots.snapshot_files import SnapshotOwner
 from perdure.node.snapshots.snapshot_source import SnapshotSource, SnapshotStore
@@ -39,6 +44,7 @@ from perdure.node.snapshots.table_backup import (
     TableBackup,
     UnpackedTables,
 )
+from perdure.node.snapshots.takeover import Takeover, take_over
 from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
 from perdure.storage.data_directory import COPIES_FOLDER
 from perdure.storage.disk import Disk
@@ -50,6 +56,13 @@ from perdure.storage.s3_store import S3Options, S3Store
 if TYPE_CHECKING:  # a single node starts sooner without them
     from perdure.node.runtime.cluster_runtime import ClusterPorts
 
+log = logger("snapshots")
+
+# Pause between the attempts of a starting node to reach the object store.
+STORE_AWAITED_RETRY_MS = 1_000
+
+
+T = TypeVar("T")
 _WITH_SNAPSHOTS = (DurabilityMode.SNAPSHOT, DurabilityMode.BALANCED, DurabilityMode.BOTH)
 
 
@@ -126,7 +139,53 @@ async def open_snapshots(
         context.clock,
         context.entropy,
     )
-    return NodeSnapshots(config, context, origin)
+    is_copy = await retry_until_available(
+        lambda: _take_over_destination(config, metadata, context),
+        "the snapshot destination of the restored cluster",
+        context.clock,
+        context.entropy,
+    )
+    return NodeSnapshots(config, context, origin, is_copy=is_copy)
+
+
+async def wait_for_store(job: Callable[[], T], destination: str | None) -> T:
+    """Runs a blocking step without which a node can't start, until the object store responds."""
+    reason = None
+    with closing(PoolExecutor("restore", 1)) as thread:
+        while True:
+            try:
+                return await run_in_executor(thread, job)
+            except ObjectStoreUnavailable as error:
+                if str(error) != reason:
+                    reason = str(error)
+                    log.warning("snapshots.store.awaited", destination=destination, reason=reason)
+            await asyncio.sleep(STORE_AWAITED_RETRY_MS / 1000)
+
+
+async def _take_over_destination(
+    config: Config, metadata: MetadataStore, context: SnapshotContext
+) -> bool:
+    """Starts a restored cluster's generation, before anything runs. Later starts skip this.
+
+    Returns True if the node is a read-only copy, which leaves the destination alone.
+    """
+    url = config.snapshots.destination
+    stored = await metadata.get(TAKEOVER_KEY) if url is not None else None
+    takeover = msgspec.msgpack.decode(stored.value, type=Takeover | None) if stored else None
+    if stored is None or takeover is None:
+        return False
+    if config.read_only:
+        return True
+    destination, owner = open_store(config.snapshots), _owner_of(context.identity)
+    assert destination is not None
+    generation = await wait_for_store(
+        partial(take_over, destination, takeover, owner, context.clock.now_ms()), url
+    )
+    if generation is not None:
+        log.info("snapshots.generation.started", destination=url, generation=generation.number)
+    # If this write is lost, the next start finds the generation and tries again.
+    await metadata.cas(TAKEOVER_KEY, stored.version, msgspec.msgpack.encode(None))
+    return False
 
 
 def _owner_of(identity: Identity) -> SnapshotOwner:
@@ -142,14 +201,21 @@ class NodeSnapshots:
     """Takes snapshots in the background from ``start`` to ``stop``, and provides tables from them.
 
     ``origin``: the set of snapshots that the cluster was created from, if any. It provides tables,
-    too. ``scheduler``: None without a destination.
+    too. ``scheduler``: None without a destination. ``is_copy``: True for a restored node that is
+    still read-only, and schedules no snapshots.
     """
 
     def __init__(
-        self, config: Config, context: SnapshotContext, origin: RestoredFrom | None
+        self,
+        config: Config,
+        context: SnapshotContext,
+        origin: RestoredFrom | None,
+        *,
+        is_copy: bool = False,
     ) -> None:
         self.scheduler: SnapshotScheduler | None = None
         self.origin = origin
+        self._is_copy = is_copy
         self._config = config
         self._context = context
         self._copies_folder = context.folder / COPIES_FOLDER
@@ -205,7 +271,8 @@ class NodeSnapshots:
         config = self._config.snapshots
         policy = SnapshotPolicy(interval_ms=config.interval_ms, records=config.records)
         self.scheduler = SnapshotScheduler(ports, policy, config.destination or "")
-        self._tasks.add(supervisor.start("snapshots", self.scheduler.run()))
+        if not self._is_copy:
+            self._tasks.add(supervisor.start("snapshots", self.scheduler.run()))
 
     async def stop(self) -> None:
         """Stops taking snapshots. One that is in progress is abandoned."""
@@ -258,7 +325,7 @@ class NodeSnapshots:
             assert store is not None
             sources.append(
                 SnapshotStore(
-                    store=store,
+                    store=open_folder(store, origin.folder),
                     fingerprint=origin.document.fingerprint,
                     document=origin.document,
                 )

@@ -1,8 +1,8 @@
 """Creates a node's data directory from a set of snapshots, after its disk was lost.
 
 The result is a new cluster with the old state. It has its own fingerprint, and its log begins after
-the snapshots. So it can't be confused with remains of the old cluster, even if they still run. Its
-own snapshots need another destination.
+the snapshots. So it can't be confused with remains of the old cluster, even if they still run. A
+restore never writes to the destination: the node takes that over later (``takeover.py``).
 """
 
 import asyncio
@@ -29,16 +29,22 @@ from perdure.core.failpoint import failpoint
 from perdure.core.invariant import invariant
 from perdure.core.limits import LMDB_MAP_BYTES_INITIAL
 from perdure.engine.tables.meta import META_KEY, Meta
-from perdure.node.snapshots.saved_registers import registers_to_restore
+from perdure.node.snapshots.generations import (
+    Generation,
+    list_all_sets,
+    open_folder,
+    read_generations,
+)
+from perdure.node.snapshots.saved_registers import TAKEOVER_KEY, registers_to_restore
 from perdure.node.snapshots.snapshot_files import (
     get_image,
     install_snapshot,
     list_sets,
-    read_owner,
     read_set,
     read_usable_manifest,
 )
 from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
+from perdure.node.snapshots.takeover import Takeover
 from perdure.storage.data_directory import (
     DIRECTORY_FORMAT_VERSION,
     PARTITIONS_FOLDER,
@@ -56,34 +62,52 @@ _LOCK = "LOCK"
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):
-    """The data directory to create. ``folder`` must be empty or not exist."""
+    """The data directory to create. ``folder`` must be empty or not exist.
+
+    ``takeover``: which destinations the node may take over.
+    """
 
     folder: Path
     cluster: str
     node: str
+    takeover: Takeover | None = None
 
 
-def find_set(store: ObjectStore, name: str | None) -> SnapshotSet:
-    """Returns the set of this name, or the newest one.
+class Backup(msgspec.Struct, frozen=True):
+    """A set and its generation. ``store``: the objects of that generation."""
+
+    store: ObjectStore
+    generation: Generation
+    document: SnapshotSet
+
+
+def find_backup(destination: ObjectStore, name: str | None) -> Backup:
+    """Returns the set of this name in any generation, or the newest one.
 
     Raises:
         SnapshotNotFound: there is none.
         SnapshotDamaged, SnapshotForeign: it can't be read.
     """
-    owner = read_owner(store)
-    if owner is None:
+    generations = read_generations(destination)
+    if not generations:
         raise SnapshotNotFound("the destination has no snapshots: is it the right one?")
+    for generation in generations:
+        store, fingerprint = open_folder(destination, generation.folder), generation.fingerprint
+        if name is None:
+            document = next(list_sets(store, fingerprint), None)
+        else:
+            document = read_set(store, name, fingerprint)
+        if document is not None:
+            return Backup(store, generation, document)
     if name is None:
-        for document in list_sets(store, owner.fingerprint):
-            return document
         raise SnapshotNotFound("the destination has no complete set of snapshots yet")
-    named = read_set(store, name, owner.fingerprint)
-    if named is None:
-        names = [document.name for document in list_sets(store, owner.fingerprint)]
-        raise SnapshotNotFound(
-            f"there is no set {name}; available sets: {', '.join(names) or 'none'}"
-        )
-    return named
+    names = [document.name for _, document in list_all_sets(destination, generations)]
+    raise SnapshotNotFound(f"there is no set {name}; available sets: {', '.join(names) or 'none'}")
+
+
+def find_set(destination: ObjectStore, name: str | None) -> SnapshotSet:
+    """Returns only the document of ``find_backup``."""
+    return find_backup(destination, name).document
 
 
 def check_members(document: SnapshotSet) -> None:
@@ -131,11 +155,7 @@ def restore(
     """
     check_members(document)
     folder = target.folder.absolute()
-    if folder.exists() and any(path.name != _LOCK for path in folder.iterdir()):
-        raise DataDirectoryForeign(
-            f"there is data in {folder}: restoring requires an empty directory. Move the data "
-            "elsewhere, or choose another --base-dir or --node-name"
-        )
+    check_empty(folder)
     partial = folder.with_name(folder.name + ".restoring")
     lock = lock_folder(partial)
     try:
@@ -162,6 +182,19 @@ def restore(
         ) from error
     finally:
         lock.release()
+
+
+def check_empty(folder: Path) -> None:
+    """Checks that a restore into ``folder`` would overwrite nothing.
+
+    Raises:
+        DataDirectoryForeign: the folder has data.
+    """
+    if folder.exists() and any(path.name != _LOCK for path in folder.iterdir()):
+        raise DataDirectoryForeign(
+            f"there is data in {folder}: restoring requires an empty directory. Move the data "
+            "elsewhere, or choose another --base-dir or --node-name"
+        )
 
 
 def partition_registers(document: SnapshotSet) -> dict[str, bytes]:
@@ -207,6 +240,7 @@ async def _write_registers(
     values = {
         **registers_to_restore(document),
         CLUSTER_KEY: msgspec.msgpack.encode(cluster),
+        TAKEOVER_KEY: msgspec.msgpack.encode(target.takeover),
         **partition_registers(document),
     }
     for key, value in values.items():

@@ -10,21 +10,21 @@ import msgspec
 
 from perdure.cluster.metadata.register_store import MetadataStore, Versioned
 from perdure.cluster.protocol.membership import CLUSTER_KEY, ClusterMeta
-from perdure.core.errors import InvalidConfiguration
-from perdure.core.structured_logging import logger
-from perdure.node.snapshots.restore import check_members, find_set, partition_registers
-from perdure.node.snapshots.saved_registers import ORIGIN_KEY, PORTS_CLOSED, registers_to_restore
+from perdure.node.snapshots.restore import partition_registers
+from perdure.node.snapshots.saved_registers import ORIGIN_KEY, TAKEOVER_KEY, registers_to_restore
 from perdure.node.snapshots.snapshot_format import SnapshotSet
-from perdure.storage.object_store import ObjectStore
-
-log = logger("cluster")
+from perdure.node.snapshots.takeover import Takeover
 
 
 class RestoredFrom(msgspec.Struct, frozen=True):
-    """Value of the register ``origin``. ``document``: the set without its registers."""
+    """Value of the register ``origin``. ``document``: the set without its registers.
+
+    ``folder``: that of the set's generation in ``destination``.
+    """
 
     destination: str
     document: SnapshotSet
+    folder: str = ""
 
 
 async def read_origin(metadata: MetadataStore) -> RestoredFrom | None:
@@ -33,37 +33,12 @@ async def read_origin(metadata: MetadataStore) -> RestoredFrom | None:
     return msgspec.msgpack.decode(stored.value, type=RestoredFrom) if stored is not None else None
 
 
-def find_document(store: ObjectStore, name: str | None) -> SnapshotSet:
-    """Returns the set of this name, or the newest one, after checking that it has all partitions.
-
-    This call blocks.
-
-    Raises:
-        SnapshotNotFound: there is none.
-        SnapshotDamaged, SnapshotForeign: it can't be used.
-    """
-    document = find_set(store, name)
-    check_members(document)
-    if document.registers is None:
-        log.warning("cluster.restored.closed", reason=PORTS_CLOSED)
-    return document
-
-
-def check_destinations(restore_from: str, destination: str | None) -> None:
-    """Checks that the new cluster's snapshots don't go to the destination of the old one.
-
-    Raises:
-        InvalidConfiguration: both are the same.
-    """
-    if restore_from == destination:
-        raise InvalidConfiguration(
-            "snapshots.destination and cluster.restore-from are the same: restoring creates a new "
-            "cluster, which needs a separate snapshot destination"
-        )
-
-
 def restored_registers(
-    destination: str, document: SnapshotSet, settings: ClusterMeta
+    destination: str,
+    document: SnapshotSet,
+    settings: ClusterMeta,
+    folder: str = "",
+    takeover: Takeover | None = None,
 ) -> dict[str, Versioned]:
     """Returns the registers of a new cluster with the state of a set.
 
@@ -74,7 +49,8 @@ def restored_registers(
     values = {
         **registers_to_restore(document),
         CLUSTER_KEY: msgspec.msgpack.encode(cluster),
-        ORIGIN_KEY: msgspec.msgpack.encode(RestoredFrom(destination, bare)),
+        ORIGIN_KEY: msgspec.msgpack.encode(RestoredFrom(destination, bare, folder)),
+        TAKEOVER_KEY: msgspec.msgpack.encode(takeover),
         **partition_registers(document),
     }
     return {key: Versioned(1, value) for key, value in values.items()}

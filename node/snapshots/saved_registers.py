@@ -20,12 +20,14 @@ from perdure.node.snapshots.snapshot_format import SnapshotSet
 ReadRegisters = Callable[[], Awaitable[dict[str, Versioned]]]
 
 ORIGIN_KEY = "origin"
+TAKEOVER_KEY = "takeover"
 LEFT_OUT = {
     CLUSTER_KEY: "a restored cluster has an identity of its own",
     QUORUM_KEY: "its metadata has members of its own",
     NODES_PREFIX: "it has nodes of its own",
     "p/": "its logs begin after the snapshots",
     ORIGIN_KEY: "it says where this cluster came from",
+    TAKEOVER_KEY: "it says which destinations this cluster may take over",
     "access-file/": "each node publishes the digest of its access file",
     "audit/": "its nodes begin new audit logs",
     sessions.KEY: "it has secrets: with a stolen set, no browser can sign in",

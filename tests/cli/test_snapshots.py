@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from tests.cli.terminal import Done, Terminal
 from tests.node.snapshots.test_restore import OWNER, add_member, make_set
 
@@ -10,6 +11,7 @@ from perdure.cli import exit_codes
 from perdure.node.config.model import SnapshotsConfig
 from perdure.node.runtime.snapshot_setup import open_store
 from perdure.node.snapshots import snapshot_files
+from perdure.node.snapshots.restore import find_set
 from perdure.server.engine_processes import config
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import DirectoryStore
@@ -44,7 +46,7 @@ def test_list_verify_and_restore_sets(terminal: Terminal, bucket: str, tmp_path:
     assert "is complete" in verified.err
     done = restore(terminal, bucket, tmp_path / "data")
     assert done.code == 0
-    assert "another prefix" in done.err
+    assert "usual settings" in done.err
     assert (tmp_path / "data" / "n1" / "MARKER").exists()
     again = restore(terminal, bucket, tmp_path / "data")
     assert again.code == exit_codes.START
@@ -125,3 +127,19 @@ def test_destination_formats() -> None:
     for destination, kind in (("file:///a/b%20c", DirectoryStore), ("s3://bucket/a/b", S3Store)):
         store = open_store(SnapshotsConfig(destination=destination))
         assert isinstance(store, SealedStore) and isinstance(store.inner, kind)
+
+
+def test_older_set_needs_accepted_loss(terminal: Terminal, bucket: str, tmp_path: Path) -> None:
+    store = open_store(SnapshotsConfig(destination=bucket))
+    assert store is not None
+    older = find_set(store, None)
+    snapshot_files.put_set(store, replace(older, created_ms=older.created_ms + 60_000))
+    own = (older.name, "--set", f"snapshots.destination={bucket}")
+    refused = restore(terminal, bucket, tmp_path / "data", *own)
+    assert (refused.code, "SNAP0005" in refused.err) == (exit_codes.FAILED, True)
+    preview = restore(terminal, bucket, tmp_path / "data", *own, "--accept-data-loss", "--dry-run")
+    assert (preview.code, "1m after" in preview.err) == (0, True)
+    assert not (tmp_path / "data").exists()
+    assert restore(terminal, bucket, tmp_path / "data", *own, "--accept-data-loss").code == 0
+    elsewhere = restore(terminal, bucket, tmp_path / "copy", older.name)
+    assert (elsewhere.code, "another snapshots.destination" in elsewhere.err) == (0, True)

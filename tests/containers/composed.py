@@ -223,10 +223,7 @@ def _restore(stack: Stack, folder: Path) -> None:
     nodes = (*_NODES, "node-4")
     stack.remove(*nodes)
     run(stack.engine.client, "volume", "rm", *(f"{_PROJECT}_{name}" for name in nodes))
-    settings = {
-        "PERDURE_CLUSTER__RESTORE_FROM": "s3://perdure/compose",
-        "PERDURE_SNAPSHOTS__DESTINATION": "s3://perdure/compose-2",
-    }
+    settings = {"PERDURE_CLUSTER__RESTORE_FROM": "s3://perdure/compose"}
     changes = folder / "restored.json"
     changes.write_text(
         json.dumps({"services": {name: {"environment": settings} for name in _NODES}})

@@ -70,7 +70,7 @@ async def restore(
     run.cluster.start()
     await run.cluster.wait_healthy(_DEADLINE_SECONDS)
     await check_kept(run, acknowledged, known)
-    await create_snapshots(run)  # the new cluster has its own destination
+    await create_snapshots(run)  # into the same destination
     status: dict[str, object] = (
         await request(run.cluster.nodes[0].admin_port, "GET", "/perdure/cluster")
     ).json()
@@ -90,7 +90,7 @@ def test_cluster_restored_from_bucket(tmp_path: Path) -> None:
             "PERDURE_SNAPSHOTS__PATH_STYLE": "true",
             **CREDENTIALS,
         }
-        old, new = (f"s3://{options.bucket}/perdure/{name}" for name in ("old", "new"))
+        old = f"s3://{options.bucket}/perdure"
         cluster = ClusterServers(tmp_path, {**store, "PERDURE_SNAPSHOTS__DESTINATION": old})
         run = ClusterRun(tmp_path, RunOptions(seed=23, kills=0), cluster)
         try:
@@ -99,16 +99,19 @@ def test_cluster_restored_from_bucket(tmp_path: Path) -> None:
                 assert known
                 for node in cluster.nodes:
                     shutil.rmtree(node.base_dir)
-                    node.environment |= {
-                        "PERDURE_SNAPSHOTS__DESTINATION": new,
-                        "PERDURE_CLUSTER__RESTORE_FROM": old,
-                        "PERDURE_CLUSTER__RESTORE_SET": name,
-                    }
+                # Without the setting, the first node refuses to create an empty cluster.
+                cluster.start()
+                runner.run(cluster.nodes[0].wait_logged("DIR0007", _DEADLINE_SECONDS))
+                for node in cluster.nodes:
+                    node.kill()
+                    node.environment["PERDURE_CLUSTER__RESTORE_FROM"] = old
                 where = ("--destination", old, "--json")
                 listed = json.loads(perdure("snapshots", "list", *where, environment=store))
                 assert name in [row["name"] for row in listed["sets"]]
                 status = runner.run(restore(run, acknowledged, known))
-            assert status["fingerprint"] != listed["fingerprint"]
+            after = json.loads(perdure("snapshots", "list", *where, environment=store))
+            assert status["fingerprint"] == after["fingerprint"] != listed["fingerprint"]
+            assert {row["generation"] for row in after["sets"]} == {1, 2}
             logs = [node.log_path.read_text() for node in cluster.nodes]
             assert sum("cluster.restored" in text for text in logs) == 1
         finally:

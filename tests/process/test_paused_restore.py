@@ -58,7 +58,8 @@ def test_restored_node_has_no_effects_until_it_is_resumed(
     servers: list[ServerProcess], tmp_path: Path
 ) -> None:
     old, new = servers
-    old.environment["PERDURE_SNAPSHOTS__DESTINATION"] = f"file://{tmp_path}/bucket"
+    for server in servers:
+        server.environment["PERDURE_SNAPSHOTS__DESTINATION"] = f"file://{tmp_path}/bucket"
     new.environment["PERDURE_CLUSTER__RESTORE_FROM"] = f"file://{tmp_path}/bucket"
 
     async def effects() -> set[str]:
@@ -78,9 +79,11 @@ def test_restored_node_has_no_effects_until_it_is_resumed(
         assert (await request(new.ingress_port, "POST", "/Effects/delayed")).status == 503
         assert await asyncio.to_thread(new.terminate, _DEADLINE_SECONDS) == 0
         assert await effects() == set()
+        assert not (tmp_path / "bucket" / "generations").exists()
 
         del new.environment["PERDURE_READ_ONLY"]
         await _start(new)
         await watch(effects, {"scheduled"}.__eq__, _DEADLINE_SECONDS, lambda _: new.log_tail())
+        assert (tmp_path / "bucket" / "generations").exists()
 
     asyncio.run(work())

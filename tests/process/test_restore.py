@@ -67,10 +67,6 @@ async def create_snapshots(server: ServerProcess) -> str:
     return str(document["name"])
 
 
-def replace_flag(server: ServerProcess, old: str, new: str) -> None:
-    server.command = [part.replace(old, new) for part in server.command]
-
-
 async def wait_ended(run: CrashRun) -> None:
     """Waits until all invocations of the node have completed."""
     async with asyncio.timeout(_DEADLINE_SECONDS):
@@ -142,7 +138,7 @@ def test_node_restored_from_directory(run: CrashRun, tmp_path: Path) -> None:
         await run.server.wait_healthy()
         await check_kept(run, acknowledged, known)
         assert (await request(run.server.admin_port, "GET", "/health")).status == 200
-        await create_snapshots(run.server)  # the restored node has its own destination
+        await create_snapshots(run.server)  # into the same destination
         assert run.server.terminate() == 0
 
     where = ("--base-dir", str(run.server.base_dir), "--node-name", "n1")
@@ -154,37 +150,8 @@ def test_node_restored_from_directory(run: CrashRun, tmp_path: Path) -> None:
         listed = json.loads(perdure("snapshots", "list", *destination, "--json"))
         assert name in [row["name"] for row in listed["sets"]]
         perdure("snapshots", "verify", name, *destination)
-        perdure("snapshots", "restore", name, *destination, *where)
-        replace_flag(run.server, "/bucket", "/bucket-2")
+        perdure("snapshots", "restore", name, "--accept-data-loss", *destination, *where)
         runner.run(after(acknowledged, known))
-
-
-def test_restored_node_refuses_old_snapshot_destination(run: CrashRun, tmp_path: Path) -> None:
-    async def take() -> None:
-        run.server.start()
-        await run.server.wait_healthy()
-        await create_snapshots(run.server)
-        assert run.server.terminate() == 0
-
-    async def refuse() -> None:
-        run.server.start()
-        await run.server.wait_healthy()
-        response = await post_json(run.server.admin_port, "/perdure/snapshots", {})
-        assert response.status == 409, response
-        assert "SNAP0002" in response.json()["message"]
-        status = (await request(run.server.admin_port, "GET", "/perdure/snapshots")).json()
-        assert status["is_sound"] is False
-        assert run.server.terminate() == 0
-
-    asyncio.run(take())
-    shutil.rmtree(run.server.base_dir)
-    where = ("--base-dir", str(run.server.base_dir), "--node-name", "n1")
-    destination = ("--destination", f"file://{tmp_path}/bucket")
-    perdure("snapshots", "restore", *destination, *where)
-    before = {path: path.read_bytes() for path in (tmp_path / "bucket").rglob("*.json")}
-    asyncio.run(refuse())
-    after = {path: path.read_bytes() for path in (tmp_path / "bucket").rglob("*.json")}
-    assert before == after
 
 
 def test_restored_node_knows_its_callers(run: CrashRun, tmp_path: Path) -> None:
@@ -226,7 +193,6 @@ def test_restored_node_knows_its_callers(run: CrashRun, tmp_path: Path) -> None:
     shutil.rmtree(run.server.base_dir)
     where = ("--base-dir", str(run.server.base_dir), "--node-name", "n1")
     perdure("snapshots", "restore", "--destination", f"file://{tmp_path}/bucket", *where)
-    replace_flag(run.server, "/bucket", "/bucket-2")
     assert asyncio.run(after(key)) == found
 
 
@@ -290,6 +256,5 @@ def _restore_from_s3(run: CrashRun, flags: list[str]) -> None:
     listed = json.loads(perdure("snapshots", "list", *flags, environment=environment))
     assert len(listed["sets"]) == 2
     perdure("snapshots", "restore", *flags, *where, environment=environment)
-    replace_flag(run.server, "/perdure/one", "/perdure/two")
     assert asyncio.run(after()) == cells
     assert not run.violations

@@ -14,7 +14,7 @@ from perdure.cluster.metadata.register_store import Versioned
 from perdure.cluster.protocol.membership import CLUSTER_FORMAT_VERSION, CLUSTER_KEY, ClusterMeta
 from perdure.cluster.protocol.segment_chain import PartitionMeta
 from perdure.cluster.protocol.trim_policy import DurabilityMode
-from perdure.core.errors import InvalidConfiguration, SnapshotDamaged, SnapshotNotFound
+from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import TRIM_DELAY_MS, TRIM_NEW_REPLICA_MS
 from perdure.node.config.model import Config, SnapshotsConfig, WorkerConfig
 from perdure.node.registry import registry_store
@@ -22,8 +22,6 @@ from perdure.node.runtime.snapshot_setup import trim_policy
 from perdure.node.snapshots import snapshot_files
 from perdure.node.snapshots.restored_cluster import (
     RestoredFrom,
-    check_destinations,
-    find_document,
     read_origin,
     restored_registers,
 )
@@ -56,10 +54,7 @@ def document(store: DirectoryStore, tmp_path: Path) -> SnapshotSet:
     return found
 
 
-def test_registers_come_from_set(
-    store: DirectoryStore, document: SnapshotSet, tmp_path: Path
-) -> None:
-    assert find_document(store, None) == find_document(store, document.name) == document
+def test_registers_come_from_set(document: SnapshotSet, tmp_path: Path) -> None:
     registers = restored_registers(OLD, document, WANTED)
     assert all(found.version == 1 for found in registers.values())
     cluster = msgspec.msgpack.decode(registers[CLUSTER_KEY].value, type=ClusterMeta)
@@ -88,24 +83,6 @@ def test_registers_come_from_set(
     assert origin is not None
     assert origin.destination == OLD
     assert origin.document == msgspec.structs.replace(document, registry=b"", registers=None)
-
-
-def test_cluster_from_incomplete_set_is_rejected(
-    store: DirectoryStore, document: SnapshotSet
-) -> None:
-    broken = msgspec.structs.replace(document, id="broken", members=document.members[1:])
-    snapshot_files.put_set(store, broken)
-    with pytest.raises(SnapshotDamaged, match="lacks partitions"):
-        find_document(store, broken.name)
-    with pytest.raises(SnapshotNotFound):
-        find_document(store, "other")
-
-
-def test_restored_cluster_needs_own_destination() -> None:
-    check_destinations(OLD, None)
-    check_destinations(OLD, "file:///new")
-    with pytest.raises(InvalidConfiguration, match="separate snapshot destination"):
-        check_destinations(OLD, OLD)
 
 
 def _config(destination: str | None, mode: DurabilityMode | None, delay_ms: int | None) -> Config:

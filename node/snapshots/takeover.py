@@ -1,0 +1,140 @@
+"""Decides whether a restored cluster may take over a destination, and does so.
+
+A restore only reads. It notes the *head* of each destination that the new cluster may take over,
+and the first start that isn't read-only begins a generation there, provided that the head hasn't
+moved. Calls block.
+"""
+
+import msgspec
+
+from perdure.core.durations import format_duration
+from perdure.core.errors import NewerSnapshotsExist, SnapshotForeign
+from perdure.node.snapshots.generations import (
+    Generation,
+    find_own,
+    list_all_sets,
+    read_generations,
+    start_generation,
+)
+from perdure.node.snapshots.snapshot_files import SnapshotOwner
+from perdure.node.snapshots.snapshot_format import SnapshotSet
+from perdure.storage.object_store import ObjectStore
+
+
+class Head(msgspec.Struct, frozen=True):
+    """A destination's newest generation, and the name of the newest set in it, if any."""
+
+    fingerprint: str
+    generation: int
+    set_name: str
+
+    def covers(self, other: "Head") -> bool:
+        """Returns True if ``other`` has nothing newer. It may have less: listings can lag."""
+        is_same = (other.fingerprint, other.generation) == (self.fingerprint, self.generation)
+        return is_same and other.set_name <= self.set_name
+
+
+class Takeover(msgspec.Struct, frozen=True):
+    """Value of the register ``takeover`` until the cluster has a destination, and None after that.
+
+    ``source``: the restored set, without its registers. ``heads``: what the cluster may replace.
+    """
+
+    source: SnapshotSet
+    heads: tuple[Head, ...] = ()
+
+
+class Survey(msgspec.Struct, frozen=True):
+    """What a destination holds: its generations, newest first, and its newest set."""
+
+    generations: list[Generation]
+    newest: SnapshotSet | None
+
+    @property
+    def head(self) -> Head | None:
+        if not self.generations:
+            return None
+        generation, newest = self.generations[0], self.newest
+        name = newest.name if newest and newest.fingerprint == generation.fingerprint else ""
+        return Head(generation.fingerprint, generation.number, name)
+
+    def newer_than(self, document: SnapshotSet) -> SnapshotSet | None:
+        """Returns the newest set, if restoring ``document`` would leave it behind."""
+        newest = self.newest
+        if newest is None or newest.name == document.name:
+            return None
+        # Within a destination, the order is known without trusting any clock.
+        is_here = any(each.fingerprint == document.fingerprint for each in self.generations)
+        return newest if is_here or newest.created_ms > document.created_ms else None
+
+
+def survey(destination: ObjectStore) -> Survey:
+    """Reads what a destination holds."""
+    generations = read_generations(destination)
+    sets = (document for _, document in list_all_sets(destination, generations))
+    return Survey(generations, next(sets, None))
+
+
+def plan_takeover(document: SnapshotSet, replaced: list[Survey]) -> Takeover:
+    """Returns the permission for a cluster restored from ``document`` to replace these."""
+    bare: SnapshotSet = msgspec.structs.replace(document, registry=b"", registers=None)
+    return Takeover(bare, tuple(dict.fromkeys(each.head for each in replaced if each.head)))
+
+
+def describe_loss(document: SnapshotSet, newer: SnapshotSet) -> str:
+    """Says what is lost by restoring ``document`` although ``newer`` exists."""
+    gap_s = (newer.created_ms - document.created_ms) // 1000
+    later = f"{format_duration(gap_s * 1000)} after" if gap_s > 0 else "after"
+    return (
+        f"the set {newer.name} was taken {later} {document.name}. Restoring the older set loses "
+        "the calls accepted in between, and runs their finished steps again"
+    )
+
+
+def check_nothing_newer(document: SnapshotSet, found: Survey, url: str, advice: str) -> None:
+    """Checks that a destination holds no newer set. ``advice`` may refer to it as ``{newer}``.
+
+    Raises:
+        NewerSnapshotsExist: it does.
+    """
+    if (newer := found.newer_than(document)) is not None:
+        raise NewerSnapshotsExist(
+            f"{url} holds newer state: {describe_loss(document, newer)}. "
+            + advice.replace("{newer}", newer.name)
+        )
+
+
+def take_over(
+    destination: ObjectStore, takeover: Takeover, owner: SnapshotOwner, now_ms: int
+) -> Generation | None:
+    """Starts the cluster's generation and returns it, or None if the destination is empty.
+
+    All nodes of the cluster may call this concurrently, and repeat it.
+
+    Raises:
+        SnapshotForeign: the destination has changed since the restore, or wasn't part of it.
+    """
+    found = survey(destination)
+    head = found.head
+    if head is None:
+        return None
+    if (own := find_own(found.generations, owner)) is not None:
+        return own
+    if not any(each.covers(head) for each in takeover.heads):
+        raise SnapshotForeign(_explain_refusal(head, takeover))
+    return start_generation(destination, owner, found.generations[0], takeover.source, now_ms)
+
+
+def _explain_refusal(head: Head, takeover: Takeover) -> str:
+    if any(each.fingerprint == head.fingerprint for each in takeover.heads):
+        cause = f"the old cluster is still running, and has since saved the set {head.set_name}"
+    elif head.fingerprint == takeover.source.fingerprint:
+        cause = f"it holds the newer set {head.set_name}, whose loss wasn't accepted"
+    else:
+        cause = f"it belongs to another cluster, with fingerprint {head.fingerprint}"
+    return (
+        f"this node was restored from the set {takeover.source.name}, but can't take over its "
+        f"snapshot destination: {cause}. To replace that cluster, stop it, delete the restored "
+        "data and restore again. To inspect this copy, start it with --set read-only=true. To run "
+        "it as a separate cluster, give it a new snapshots.destination"
+    )
