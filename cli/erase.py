@@ -9,6 +9,7 @@ from perdure.cli.node_release import check_release
 from perdure.cli.options import CliContext, admin_options, confirm, confirm_option, duration
 from perdure.cli.output import emit_facts, print_message, print_warning
 from perdure.core.clock import SystemClock
+from perdure.core.errors import ErasedDataPinned
 
 # Clients wait this long for the report, which is enough for millions of invocations.
 ERASURE_RESPONSE_MS = 3_600_000
@@ -17,8 +18,8 @@ ERASURE_RESPONSE_MS = 3_600_000
 _PATH = "/perdure/erasure"
 _POLL_SECONDS = 0.5
 _SNAPSHOT_WARNING = (
-    "--compact replaces all snapshots with new ones. You won't be able to restore an earlier "
-    "state for any customer."
+    "--compact replaces all snapshots with new ones, except sets that you have pinned. You won't "
+    "be able to restore any other earlier state, for any customer."
 )
 
 
@@ -91,12 +92,17 @@ def erase(context: CliContext, /, **options: Any) -> None:
         print_message("Waiting for the data to be removed from all files...")
         clock = SystemClock()
         deadline = clock.monotonic() + options["timeout"] / 1000
-        while report["files"]["pending"] and clock.monotonic() < deadline:
+        while _is_worth_waiting(report["files"]) and clock.monotonic() < deadline:
             threading.Event().wait(_POLL_SECONDS)
             report["files"] = client.get(_PATH)
     context.emit(report, lambda: _show(report, is_dry_run=options["dry_run"]))
     if report["failures"] or (waits and report["files"]["pending"]):
         raise click.exceptions.Exit(1)
+
+
+def _is_worth_waiting(files: Any) -> bool:
+    """Returns False once the data is gone, or the rest depends on the operator."""
+    return bool({*files["pending"]} - ({"snapshots"} if files.get("pinned_sets") else set()))
 
 
 def _show(report: Any, *, is_dry_run: bool) -> None:
@@ -126,4 +132,10 @@ def _show_files(files: Any) -> None:
     )
     for node in files["nodes"]:
         for problem in node["problems"]:
-            print_warning(f"node {node['node']}: {problem}")
+            if ErasedDataPinned.code not in problem:  # every node has this one: see below
+                print_warning(f"node {node['node']}: {problem}")
+    for name in files.get("pinned_sets", ()):
+        print_warning(
+            "a pinned snapshot set still holds erased data. To complete the erasure, run: "
+            f"perdure snapshots unpin {name}"
+        )

@@ -119,6 +119,8 @@ PERMISSIONS = {
     "services describe": "`look`",
     "services list": "`look`",
     "snapshots create": "`look` and `run`",
+    "snapshots pin": "`run`",
+    "snapshots unpin": "`own`",
     "sql": "`look`",
     "state clear": "`edit`",
     "state edit": "`read` and `edit`",

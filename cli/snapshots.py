@@ -1,6 +1,6 @@
 """``perdure snapshots``: takes, lists, shows, checks, splits and restores snapshots.
 
-``create`` needs a running node. All other commands read the destination directly.
+``create``, ``pin`` and ``unpin`` need a running node. The others read the destination directly.
 """
 
 import functools
@@ -18,6 +18,7 @@ from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.config_options import settings_options
 from perdure.cli.options import CliContext, CommandGroup, admin_options
 from perdure.cli.output import emit_facts, emit_json, emit_rows, print_message, print_warning, style
+from perdure.cli.snapshot_pins import describe_pin, pin, unpin
 from perdure.core.errors import InvalidConfiguration, ObjectStoreRefused
 from perdure.node.config.resolution import ResolvedConfig
 from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
@@ -36,9 +37,13 @@ def snapshots() -> None:
     """Back up and restore data with snapshots.
 
     A snapshot set contains a consistent snapshot of every partition, along with the registered
-    services, API keys and rules. Only `create` needs a running node; the other commands read the
-    snapshot destination directly.
+    services, API keys and rules. Only `create`, `pin` and `unpin` need a running node; the other
+    commands read the snapshot destination directly.
     """
+
+
+snapshots.add_command(pin)
+snapshots.add_command(unpin)
 
 
 def destination_options(command: Callable[..., int | None]) -> Callable[..., int | None]:
@@ -89,6 +94,7 @@ def list_(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
                 "BYTES": "size",
                 "CLUSTER": "cluster",
                 "SOFTWARE": "software",
+                "PINNED": describe_pin,
             },
         )
     else:
@@ -103,14 +109,18 @@ def show(store: ObjectStore, loaded: ResolvedConfig, set_name: str | None, as_js
 
     SET defaults to the newest set.
     """
-    from perdure.node.snapshots.restore import find_set
+    from perdure.node.snapshots.pins import read_pins
+    from perdure.node.snapshots.restore import find_backup
 
-    row = to_document(set_json(find_set(store, set_name)))
+    backup = find_backup(store, set_name)
+    pins = read_pins(backup.store, backup.generation.fingerprint)
+    row = to_document(set_json(backup.document, pins))
     if as_json:
         emit_json(row)
         return
     facts = [("set", row["name"]), ("created", row["created_at"]), ("cluster", row["cluster"])]
-    emit_facts([*facts, ("software", row["software"]), ("bytes", row["size"])])
+    facts += [("software", row["software"]), ("bytes", row["size"])]
+    emit_facts([*facts, ("pinned", describe_pin(row))])
     click.echo()
     emit_rows(
         rows_of(row, "partitions"),
@@ -271,16 +281,20 @@ def split(
 
 
 def _list_generation(destination: ObjectStore, generation: "Generation") -> list[Document]:
-    from perdure.node.snapshots.generations import list_all_sets, read_generations
+    from perdure.node.snapshots.generations import open_folder, read_generations
+    from perdure.node.snapshots.pins import read_pins
+    from perdure.node.snapshots.snapshot_files import list_sets
 
+    store = open_folder(destination, generation.folder)
     try:
-        found = list(list_all_sets(destination, [generation]))
+        found = list(list_sets(store, generation.fingerprint))
+        pins = read_pins(store, generation.fingerprint)
     except ObjectStoreRefused as error:  # such as a key that is no longer in use
         if generation == read_generations(destination)[0]:
             raise
         print_warning(f"generation {generation.number} can't be listed: {error.message}")
         return []
-    return [to_document(set_json(each)) | {"generation": generation.number} for _, each in found]
+    return [to_document(set_json(each, pins)) | {"generation": generation.number} for each in found]
 
 
 def _cluster_name(destination: ObjectStore, generation: "Generation") -> str | None:

@@ -342,6 +342,12 @@ class NewerSnapshotsExist(PerdureError):
     http_status = 409
 
 
+class ErasedDataPinned(PerdureError):
+    code = "SNAP0006"
+    title = "a pinned snapshot set still holds erased data"
+    http_status = 409
+
+
 # --- Registration (codes known to the clients of the admin API) -----------------------------------
 
 

@@ -16,8 +16,9 @@ from perdure.node.snapshots.generations import (
     open_folder,
     read_generations,
 )
+from perdure.node.snapshots.pins import read_pinned_keys, read_pins
 from perdure.node.snapshots.snapshot_files import has_objects_before, list_sets
-from perdure.node.snapshots.snapshot_format import SETS_PREFIX
+from perdure.node.snapshots.snapshot_format import SETS_PREFIX, Pin
 from perdure.storage.object_store import ObjectStore
 
 log = logger("snapshots")
@@ -45,7 +46,8 @@ def prune_expired(own: OwnGeneration, now_ms: int) -> None:
 def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
     """Deletes the other generations, and returns True once none of them holds erased data.
 
-    ``lsns``: by partition, the record before which the data was erased.
+    ``lsns``: by partition, the record before which the data was erased. Manually pinned sets
+    remain, and don't count: see ``read_erased_pins``.
     """
     own.check_newest()
     current, destination = own.find(), own.destination
@@ -62,8 +64,19 @@ def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
     return all(is_gone)
 
 
+def read_erased_pins(own: OwnGeneration, lsns: Mapping[int, int]) -> list[Pin]:
+    """Returns the pins in older generations that may hold data erased before ``lsns``."""
+    current, destination = own.find(), own.destination
+    return [
+        pin
+        for generation in _up_to(own)[1:]
+        for pin in read_pins(open_folder(destination, generation.folder), generation.fingerprint)
+        if not _is_clean(destination, generation, current, lsns)
+    ]
+
+
 def delete_generation(destination: ObjectStore, folder: str) -> bool:
-    """Deletes a generation's sets and snapshots. Returns True if none are left.
+    """Deletes a generation's sets and snapshots, unless pinned manually. Returns True when done.
 
     ``cluster.json`` remains, so that no cluster of an earlier release can claim the folder.
     """
@@ -78,9 +91,11 @@ def delete_generation(destination: ObjectStore, folder: str) -> bool:
 
 
 def _snapshot_keys(store: ObjectStore) -> list[str]:
-    """Returns the sets first, so that none outlives its snapshots."""
+    """Returns what no manual pin needs: the sets first, so that none outlives its snapshots."""
     listed = (item.key for prefix in (SETS_PREFIX, "p/") for item in store.list(prefix))
-    return [key for key in listed if _SNAPSHOT_KEY.fullmatch(key)]
+    keys = [key for key in listed if _SNAPSHOT_KEY.fullmatch(key)]
+    pinned = read_pinned_keys(store)
+    return [key for key in keys if key not in pinned]
 
 
 def _up_to(own: OwnGeneration) -> list[Generation]:

@@ -128,6 +128,10 @@ class SnapshotRepository:
         """
         await self._retry(partial(claim_prefix, self._ports.store, self.owner))
 
+    async def call(self, job: Callable[[ObjectStore], T]) -> T:
+        """Runs a repeatable job on the store, in a thread and with retries."""
+        return await self._retry(partial(job, self._ports.store))
+
     async def test(self) -> str | None:
         """Returns what is wrong with the object store's guarantees, or None if they hold."""
         ports = self._ports

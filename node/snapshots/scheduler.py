@@ -24,6 +24,7 @@ from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import (
+    ErasedDataPinned,
     ObjectStoreRefused,
     PerdureError,
     SnapshotForeign,
@@ -34,9 +35,10 @@ from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.consistent_cut import take_cut
+from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.policy import Progress, SnapshotPolicy, is_due
 from perdure.node.snapshots.saved_registers import ReadRegisters, registers_to_save
-from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet
+from perdure.node.snapshots.snapshot_format import SetMember, SnapshotSet, pin_of
 from perdure.node.snapshots.writer import SnapshotWriter, discard_images, pinned_by
 
 log = logger("snapshots")
@@ -117,7 +119,10 @@ class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SnapshotScheduler:
-    """Schedules the snapshots of one node. ``destination``: the setting, for display."""
+    """Schedules the snapshots of one node. ``destination``: the setting, for display.
+
+    ``sets``: all that exist, pinned or not, newest first.
+    """
 
     def __init__(
         self, ports: SnapshotSchedulerPorts, policy: SnapshotPolicy, destination: str
@@ -127,6 +132,8 @@ class SnapshotScheduler:
         self._ports = ports
         self._writer = ports.writer
         self._repository = ports.writer.ports.repository
+        self.pins = PinKeeper(self._repository, ports.clock)
+        self._blocked: tuple[dict[int, int], list[str]] | None = None  # an erasure, by these pins
         self._policy = policy
         self._applied_at_start: dict[int, int] = {}
         self._started_at = self._taken_at = ports.clock.monotonic()
@@ -179,11 +186,30 @@ class SnapshotScheduler:
         """Deletes replaced snapshots now. Returns True if none predates its partition's LSN.
 
         Raises:
+            ErasedDataPinned: only manually pinned sets are left.
             PerdureError: the object store can't be used.
         """
-        is_gone = [await self._repository.delete_before(*each) for each in lsns.items()]
-        # Older generations go last, once a set without the erased data can take their place.
-        return all(is_gone) and await self._repository.delete_erased_generations(lsns)
+        pinned = await self.pins.holding_erased(lsns)
+        if self._blocked != (lsns, pinned):  # a pin may stay for months: don't repeat the work
+            await self.pins.release_erased(lsns)
+            await self._delete_unpinned(self.sets[len(self._recent) :])
+            is_gone = all([await self._repository.delete_before(*each) for each in lsns.items()])
+            if not (is_gone or (pinned and await self.pins.are_published_clean(lsns))):
+                return False
+            # Older generations go last, once a set without the erased data can take their place.
+            if not await self._repository.delete_erased_generations(lsns):
+                return False
+        if pinned:
+            self._blocked = dict(lsns), pinned
+            raise ErasedDataPinned(
+                f"pinned sets still hold it: run `perdure snapshots unpin` for {', '.join(pinned)}"
+            )
+        return True
+
+    @property
+    def _recent(self) -> list[SnapshotSet]:
+        """The sets that would exist without any pins."""
+        return self.sets[: max(2, self.retain)]
 
     def _on_created(self, task: "asyncio.Task[SnapshotSet]") -> None:
         self._requests.discard(task)
@@ -195,7 +221,8 @@ class SnapshotScheduler:
 
         None means that there are no snapshots, or that the store is unsound. Otherwise all retained
         snapshots have the records up to this LSN, or all retained sets do. Sets matter for an idle
-        partition: it retains an old snapshot without limit, even if no set uses that.
+        partition: it retains an old snapshot without limit, even if no set uses that. Pins
+        have no effect on it.
         """
         latest = self._writer.latest.get(partition)
         if latest is None or not self._is_sound:
@@ -204,7 +231,7 @@ class SnapshotScheduler:
             return latest.archived_lsn
         named = [
             member.snapshot.lsn
-            for document in self.sets
+            for document in self._recent
             for member in document.members
             if member.partition == partition
         ]
@@ -242,6 +269,8 @@ class SnapshotScheduler:
             await self._prepare()
             await self._writer.delete_evicted()
             await self._load_latest()
+            if self.pins.is_outdated(self._recent):
+                await self.pins.update(self._recent)
             coordinator = self._ports.coordinator
             if coordinator is None:
                 if any(map(self._is_due, self._ports.processors())) or self._is_set_incomplete():
@@ -318,7 +347,7 @@ class SnapshotScheduler:
     # --- The destination ------------------------------------------------------------------------
 
     async def _prepare(self) -> None:
-        """Once a day, claims the prefix, reads the sets, and tests the store."""
+        """Once a day, claims the prefix, reads the sets, tests the store and tidies it."""
         repository = self._repository
         if self._tested_at is not None and self._age_ms(self._tested_at) < OBJECT_STORE_TEST_MS:
             return
@@ -345,6 +374,7 @@ class SnapshotScheduler:
 
     async def _read_sets(self) -> None:
         self.sets = await self._repository.sets()
+        await self.pins.update(self._recent)
         self._sets_read_at = self._ports.clock.monotonic()
 
     def _note_failure(self, error: PerdureError) -> None:
@@ -368,8 +398,7 @@ class SnapshotScheduler:
         if ports.coordinator is None:
             members, current_registers = await self._take_local()
         else:
-            await self._retire_sets()
-            pinned = pinned_by(self.sets)
+            pinned = await self._retire_sets()
             members, current_registers = await ports.coordinator.take(pinned, ports.read_registers)
             await self._check_retained(members)
         registry, registers = registers_to_save(current_registers)
@@ -400,11 +429,11 @@ class SnapshotScheduler:
             raise
         images = await self._writer.copy(held)
         try:
-            await self._retire_sets()
+            retained = await self._retire_sets()
         except BaseException:  # bulkhead: deletes the copies, then raises the error again
             discard_images(images)
             raise
-        return await self._writer.store(held, images, pinned_by(self.sets)), registers
+        return await self._writer.store(held, images, retained), registers
 
     async def _check_retained(self, members: Sequence[SetMember]) -> None:
         """Checks that the snapshots of a new set are still published.
@@ -441,17 +470,26 @@ class SnapshotScheduler:
         await self._read_sets()
         held = await take_cut([processor], self._writer.ports.hold)
         images = await self._writer.copy(held)
-        await self._writer.store(held, images, pinned_by(self.sets))
+        await self._writer.store(held, images, pinned_by(self._recent))
         self._taken_at = self._ports.clock.monotonic()
         log.info("snapshots.taken.alone", partition=processor.partition, lsn=held[0].lsn)
 
-    async def _retire_sets(self) -> None:
-        """Deletes the sets that the next one replaces. One is always kept, because the next may
-        fail."""
+    async def _retire_sets(self) -> frozenset[str]:
+        """Deletes the sets that the next one replaces. One is always kept, as the next may fail.
+
+        Returns the snapshots that stay published. Those of older, pinned sets don't, or the log
+        couldn't be trimmed.
+        """
         kept = max(1, self._repository.retain - 1)
-        while len(self.sets) > kept:
-            await self._repository.delete_set(self.sets[-1])
-            self.sets.pop()
+        await self.pins.update(self._recent)
+        await self._delete_unpinned(self.sets[kept:])
+        return pinned_by(self.sets[:kept])
+
+    async def _delete_unpinned(self, sets: Sequence[SnapshotSet]) -> None:
+        for document in reversed(sets):
+            if pin_of(self.pins.known, document.name) is None:
+                await self._repository.delete_set(document)
+                self.sets = [each for each in self.sets if each.name != document.name]
 
     async def _finish(self, document: SnapshotSet) -> None:
         invariant(

@@ -26,6 +26,7 @@ from perdure.engine.tables.meta import STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION
 from perdure.node.snapshots.row_chunks import unpack_rows
 from perdure.node.snapshots.snapshot_format import (
     CLUSTER_KEY,
+    PIN_KINDS,
     SETS_PREFIX,
     Chunk,
     ClusterDocument,
@@ -43,6 +44,8 @@ from perdure.node.snapshots.snapshot_format import (
     pack_key,
     packs_prefix,
     parse_pack_key,
+    parse_set_key,
+    pin_key,
     set_key,
     sha256,
     snapshot_prefix,
@@ -147,6 +150,7 @@ def make_manifest(
         tables_format=meta.format,
         size=image.size,
         chunks=chunks,
+        apply_version=meta.apply_version,
     )
 
 
@@ -177,6 +181,7 @@ def retained_of(manifest: Manifest, content: bytes) -> Retained:
         size=sum(chunk.stored_size for chunk in manifest.chunks)
         + sum(pack.stored.stored_size for pack in manifest.packs),
         manifest_sha256=sha256(content),
+        apply_version=manifest.apply_version,
     )
 
 
@@ -360,19 +365,25 @@ def read_set(store: ObjectStore, name: str, fingerprint: str) -> SnapshotSet | N
     Raises:
         SnapshotDamaged, SnapshotForeign: the set can't be read.
     """
-    key = set_key(name)
-    stored = store.get(key)
-    if stored is None:
-        return None
-    document = decode(stored.content, SnapshotSet, key)
-    check_owner(document, fingerprint, key)
-    return document
+    # A pin stands in for the set's own document, which a node of release 0.6.0 may have deleted.
+    damage: SnapshotDamaged | None = None
+    for key in (set_key(name), *(pin_key(name, kind) for kind in PIN_KINDS)):
+        try:
+            if (stored := store.get(key)) is not None:
+                document = decode(stored.content, SnapshotSet, key)
+                check_owner(document, fingerprint, key)
+                return document
+        except SnapshotDamaged as error:
+            damage = damage or error
+    if damage is not None:
+        raise damage
+    return None
 
 
 def list_sets(store: ObjectStore, fingerprint: str) -> Iterator[SnapshotSet]:
     """Yields all readable snapshot sets, newest first. The latest may be missing."""
-    for item in reversed(list(store.list(SETS_PREFIX))):
-        name = item.key.removeprefix(SETS_PREFIX).removesuffix(".json")
+    names = {name for item in store.list(SETS_PREFIX) if (name := parse_set_key(item.key))}
+    for name in sorted(names, reverse=True):
         try:
             document = read_set(store, name, fingerprint)
         except SnapshotDamaged as error:

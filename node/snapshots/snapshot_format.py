@@ -7,6 +7,7 @@ p/<partition>/s/<lsn>-<id>/manifest.json    describes a snapshot; written once, 
 p/<partition>/s/<lsn>-<id>/data.<k>         format 1: chunks of a snapshot's file; written once
 p/<partition>/packs/<lsn>-<id>.<k>          format 2: rows that snapshots share; written once
 sets/<time>-<id>.json                       one snapshot of each partition, of the same moment
+sets/0-pin-<time>-<id>.<kind>.json          a copy of that document, which pins the set
 ```
 
 Documents are JSON. Unknown fields are ignored, so that fields can be added. Numbers in keys have
@@ -15,7 +16,8 @@ leading zeros, so keys sort by number.
 
 import hashlib
 import sys
-from typing import TypeVar
+from collections.abc import Sequence
+from typing import Literal, TypeVar
 
 import msgspec
 
@@ -25,6 +27,11 @@ SNAPSHOT_FORMAT_VERSION = 2
 """Only the manifests of incremental snapshots have this format. Other documents have format 1."""
 CLUSTER_KEY = "cluster.json"
 SETS_PREFIX = "sets/"
+PINS_PREFIX = "sets/0-pin-"
+"""Release 0.6.0 takes pins for sets. This prefix sorts first, so they count as the oldest."""
+
+PinKind = Literal["manual", "upgrade"]
+PIN_KINDS: tuple[PinKind, ...] = ("manual", "upgrade")
 
 D = TypeVar("D", bound="Document")
 
@@ -90,10 +97,14 @@ class Manifest(Document, frozen=True, kw_only=True):
     packs: tuple[Pack, ...] = ()
     row_chunk_bytes: int = 0
     key_id: str = ""
+    apply_version: int = 0
 
 
 class Retained(msgspec.Struct, frozen=True):
-    """A snapshot as listed in ``latest.json``. ``size``: stored bytes of its chunks or packs."""
+    """A snapshot as listed in ``latest.json``. ``size``: stored bytes of its chunks or packs.
+
+    ``apply_version``: of its tables, or 0 if a release before 0.7.0 has written the document.
+    """
 
     id: str
     lsn: int
@@ -101,6 +112,7 @@ class Retained(msgspec.Struct, frozen=True):
     created_ms: int
     size: int
     manifest_sha256: str
+    apply_version: int = 0
 
 
 class Latest(Document, frozen=True, kw_only=True):
@@ -131,7 +143,7 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     """Snapshots of all partitions at one moment, and registers: a complete backup.
 
     ``registers``: all others that a new cluster gets (``saved_registers.py``). None: an earlier
-    release has taken the set.
+    release has taken the set. ``was_pinned``: it has had its automatic pin, and gets no other.
     """
 
     id: str
@@ -141,11 +153,29 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     members: tuple[SetMember, ...]
     registry: bytes
     registers: dict[str, bytes] | None = None
+    was_pinned: bool = False
 
     @property
     def name(self) -> str:
         """The name that operators use for the set."""
         return f"{self.created_ms:015d}-{self.id}"
+
+
+class Pin(SnapshotSet, frozen=True, kw_only=True):
+    """A copy of a set's document that keeps the set until ``expires_ms``, or indefinitely.
+
+    ``oldest_lsns``: by partition, the lowest LSN for which an object of the set was uploaded.
+    """
+
+    kind: PinKind
+    expires_ms: int | None
+    oldest_lsns: tuple[int, ...]
+
+
+def pin_of(pins: Sequence[Pin], name: str) -> Pin | None:
+    """Returns the pin that keeps a set the longest, if it has any."""
+    own = (pin for pin in pins if pin.name == name)
+    return min(own, key=lambda pin: pin.kind != "manual", default=None)
 
 
 def encode(document: Document) -> bytes:
@@ -236,6 +266,20 @@ def pack_key(partition: int, name: str) -> str:
 def set_key(name: str) -> str:
     """Returns the key of a snapshot set."""
     return f"{SETS_PREFIX}{name}.json"
+
+
+def pin_key(name: str, kind: PinKind) -> str:
+    """Returns the key of a set's pin."""
+    return f"{PINS_PREFIX}{name}.{kind}.json"
+
+
+def parse_set_key(key: str) -> str | None:
+    """Returns the name of the set that a set's or a pin's key refers to, or None."""
+    if key.startswith(PINS_PREFIX):
+        return key.removeprefix(PINS_PREFIX).partition(".")[0]
+    if key.startswith(SETS_PREFIX):
+        return key.removeprefix(SETS_PREFIX).removesuffix(".json")
+    return None
 
 
 def parse_snapshot_key(key: str) -> tuple[int, str] | None:

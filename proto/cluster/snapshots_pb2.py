@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%perdure/proto/cluster/snapshots.proto\x12\x0fperdure.cluster\":\n\x07\x43utStep\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0c\n\x04step\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x03(\r\"=\n\x07\x43utDone\x12\x32\n\x08\x63ounters\x18\x01 \x03(\x0b\x32 .perdure.cluster.MessageCounters\"b\n\x0fMessageCounters\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0b\n\x03lsn\x18\x02 \x01(\x04\x12\x0c\n\x04sent\x18\x03 \x03(\x04\x12\x0f\n\x07waiting\x18\x04 \x03(\x04\x12\x10\n\x08received\x18\x05 \x03(\x04\")\n\x08StoreCut\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0e\n\x06pinned\x18\x02 \x03(\t\"8\n\tCutStored\x12+\n\x07members\x18\x01 \x03(\x0b\x32\x1a.perdure.cluster.SetMember\"K\n\tSetMember\x12\x11\n\tpartition\x18\x01 \x01(\r\x12+\n\x08snapshot\x18\x02 \x01(\x0b\x32\x19.perdure.cluster.Snapshot\"m\n\x08Snapshot\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0b\n\x03lsn\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x12\n\ncreated_ms\x18\x04 \x01(\x04\x12\x0c\n\x04size\x18\x05 \x01(\x04\x12\x17\n\x0fmanifest_sha256\x18\x06 \x01(\t\"\x1b\n\nReleaseCut\x12\r\n\x05token\x18\x01 \x01(\x04\"\x12\n\x10ReplaceSnapshots\"\x13\n\x11SnapshotsReplacedb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%perdure/proto/cluster/snapshots.proto\x12\x0fperdure.cluster\":\n\x07\x43utStep\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0c\n\x04step\x18\x02 \x01(\t\x12\x12\n\npartitions\x18\x03 \x03(\r\"=\n\x07\x43utDone\x12\x32\n\x08\x63ounters\x18\x01 \x03(\x0b\x32 .perdure.cluster.MessageCounters\"b\n\x0fMessageCounters\x12\x11\n\tpartition\x18\x01 \x01(\r\x12\x0b\n\x03lsn\x18\x02 \x01(\x04\x12\x0c\n\x04sent\x18\x03 \x03(\x04\x12\x0f\n\x07waiting\x18\x04 \x03(\x04\x12\x10\n\x08received\x18\x05 \x03(\x04\")\n\x08StoreCut\x12\r\n\x05token\x18\x01 \x01(\x04\x12\x0e\n\x06pinned\x18\x02 \x03(\t\"8\n\tCutStored\x12+\n\x07members\x18\x01 \x03(\x0b\x32\x1a.perdure.cluster.SetMember\"K\n\tSetMember\x12\x11\n\tpartition\x18\x01 \x01(\r\x12+\n\x08snapshot\x18\x02 \x01(\x0b\x32\x19.perdure.cluster.Snapshot\"\x84\x01\n\x08Snapshot\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0b\n\x03lsn\x18\x02 \x01(\x04\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x12\n\ncreated_ms\x18\x04 \x01(\x04\x12\x0c\n\x04size\x18\x05 \x01(\x04\x12\x17\n\x0fmanifest_sha256\x18\x06 \x01(\t\x12\x15\n\rapply_version\x18\x07 \x01(\x04\"\x1b\n\nReleaseCut\x12\r\n\x05token\x18\x01 \x01(\x04\"\x12\n\x10ReplaceSnapshots\"\x13\n\x11SnapshotsReplacedb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -43,12 +43,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_CUTSTORED']._serialized_end=380
   _globals['_SETMEMBER']._serialized_start=382
   _globals['_SETMEMBER']._serialized_end=457
-  _globals['_SNAPSHOT']._serialized_start=459
-  _globals['_SNAPSHOT']._serialized_end=568
-  _globals['_RELEASECUT']._serialized_start=570
-  _globals['_RELEASECUT']._serialized_end=597
-  _globals['_REPLACESNAPSHOTS']._serialized_start=599
-  _globals['_REPLACESNAPSHOTS']._serialized_end=617
-  _globals['_SNAPSHOTSREPLACED']._serialized_start=619
-  _globals['_SNAPSHOTSREPLACED']._serialized_end=638
+  _globals['_SNAPSHOT']._serialized_start=460
+  _globals['_SNAPSHOT']._serialized_end=592
+  _globals['_RELEASECUT']._serialized_start=594
+  _globals['_RELEASECUT']._serialized_end=621
+  _globals['_REPLACESNAPSHOTS']._serialized_start=623
+  _globals['_REPLACESNAPSHOTS']._serialized_end=641
+  _globals['_SNAPSHOTSREPLACED']._serialized_start=643
+  _globals['_SNAPSHOTSREPLACED']._serialized_end=662
 # @@protoc_insertion_point(module_scope)

@@ -59,20 +59,22 @@ class SetMember(_message.Message):
     def __init__(self, partition: _Optional[int] = ..., snapshot: _Optional[_Union[Snapshot, _Mapping]] = ...) -> None: ...
 
 class Snapshot(_message.Message):
-    __slots__ = ("id", "lsn", "epoch", "created_ms", "size", "manifest_sha256")
+    __slots__ = ("id", "lsn", "epoch", "created_ms", "size", "manifest_sha256", "apply_version")
     ID_FIELD_NUMBER: _ClassVar[int]
     LSN_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     CREATED_MS_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_SHA256_FIELD_NUMBER: _ClassVar[int]
+    APPLY_VERSION_FIELD_NUMBER: _ClassVar[int]
     id: str
     lsn: int
     epoch: int
     created_ms: int
     size: int
     manifest_sha256: str
-    def __init__(self, id: _Optional[str] = ..., lsn: _Optional[int] = ..., epoch: _Optional[int] = ..., created_ms: _Optional[int] = ..., size: _Optional[int] = ..., manifest_sha256: _Optional[str] = ...) -> None: ...
+    apply_version: int
+    def __init__(self, id: _Optional[str] = ..., lsn: _Optional[int] = ..., epoch: _Optional[int] = ..., created_ms: _Optional[int] = ..., size: _Optional[int] = ..., manifest_sha256: _Optional[str] = ..., apply_version: _Optional[int] = ...) -> None: ...
 
 class ReleaseCut(_message.Message):
     __slots__ = ("token",)

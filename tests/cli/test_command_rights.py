@@ -104,6 +104,8 @@ USES = {
     "state edit": ("A k --set a=1 --yes",),
     "state clear": ("A k --yes",),
     "snapshots create": ("",),
+    "snapshots pin": ("", "a"),
+    "snapshots unpin": ("a",),
     "cluster status": ("",),
     "cluster wait": ("--timeout 0",),
     "cluster finalize": ("--yes",),
@@ -187,6 +189,8 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             return 404, {"message": "it has ended"}
         if method == "GET" and path.startswith("/perdure/streams/"):
             return 204, None
+        if path.endswith("/pin"):
+            return 200, {"name": "a", "created_at": ""}
         if "/replacement" in path or "/removal" in path:
             return 200, {"steps": ["a step"], "is_done": method == "PATCH"}
         return 200, {

@@ -1,10 +1,13 @@
 """Snapshots as the admin API returns them. Pure."""
 
+from collections.abc import Sequence
+
 import msgspec
 from msgspec import UNSET
 
 from perdure.admin.api.http.json_types import Count, Given, Time, format_time
 from perdure.node.snapshots import snapshot_format
+from perdure.node.snapshots.snapshot_format import Pin, PinKind, pin_of
 
 
 class PartitionSnapshot(msgspec.Struct):
@@ -17,7 +20,11 @@ class PartitionSnapshot(msgspec.Struct):
 
 
 class SnapshotSet(msgspec.Struct):
-    """A consistent set of snapshots, one for each partition."""
+    """A consistent set of snapshots, one for each partition.
+
+    `pin` is present if the set is pinned: `manual` until it is unpinned, or `upgrade` until
+    `pinned_until`.
+    """
 
     name: str
     created_at: Time
@@ -25,6 +32,8 @@ class SnapshotSet(msgspec.Struct):
     software: str
     size: Count
     partitions: list[PartitionSnapshot]
+    pin: Given[PinKind] = UNSET
+    pinned_until: Given[Time] = UNSET
 
 
 class Snapshots(msgspec.Struct, kw_only=True):
@@ -52,8 +61,9 @@ class SnapshotStarted(msgspec.Struct):
     is_taking: bool
 
 
-def set_json(document: snapshot_format.SnapshotSet) -> SnapshotSet:
-    """Returns a set of snapshots."""
+def set_json(document: snapshot_format.SnapshotSet, pins: Sequence[Pin] = ()) -> SnapshotSet:
+    """Returns a set of snapshots. ``pins`` may include those of other sets."""
+    pin = pin_of(pins, document.name)
     return SnapshotSet(
         name=document.name,
         created_at=format_time(document.created_ms),
@@ -66,4 +76,6 @@ def set_json(document: snapshot_format.SnapshotSet) -> SnapshotSet:
             )
             for member in document.members
         ],
+        pin=pin.kind if pin else UNSET,
+        pinned_until=format_time(pin.expires_ms) if pin and pin.expires_ms else UNSET,
     )

@@ -1,4 +1,4 @@
-"""/perdure/snapshots: status of the snapshots, and taking a set now."""
+"""/perdure/snapshots: status of the snapshots, taking a set now, and pinning one."""
 
 import asyncio
 
@@ -10,18 +10,21 @@ from perdure.admin.api.cluster.snapshot_json import (
 )
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import given
+from perdure.admin.api.http.parameters import flag
 from perdure.admin.api.http.requests import Request, Response, json_response
 from perdure.admin.api.http.routes import Success
 from perdure.core.errors import SnapshotsUnavailable
 from perdure.node.access.permissions import Permission
 from perdure.node.snapshots import snapshot_format
-from perdure.node.snapshots.scheduler import NO_DESTINATION
+from perdure.node.snapshots.scheduler import NO_DESTINATION, SnapshotScheduler
 
 # How long the request of an operator for a snapshot stays open. The snapshot is finished anyway.
 SNAPSHOT_RESPONSE_MS = 20_000
 
 
 ROUTES = Routes("node")
+_PIN_AT = "/perdure/snapshots/{set}/pin"
+_DRY_RUN = flag("dry_run", "Check the request without changing anything.")
 
 
 @ROUTES.add("GET", "/perdure/snapshots", permission=Permission.LOOK, is_filtered=True)
@@ -37,7 +40,7 @@ async def get_snapshots(context: Context, request: Request) -> Snapshots:
         is_taking=statistics.is_taking,
         failures=statistics.failures,
         stored_bytes=statistics.stored_bytes,
-        sets=[set_json(document) for document in scheduler.sets],
+        sets=[set_json(document, scheduler.pins.known) for document in scheduler.sets],
         fault=given(statistics.fault),
         last_failure=given(statistics.last_failure),
         writable_nodes=_writable_nodes(context),
@@ -63,14 +66,37 @@ def _writable_nodes(context: Context) -> list[str]:
 )
 async def create_snapshots(context: Context, request: Request) -> Response:
     """Take a snapshot of all partitions now."""
-    if context.snapshotter is None:
-        raise SnapshotsUnavailable(NO_DESTINATION)
-    taking = asyncio.ensure_future(context.snapshotter.create())
+    taking = asyncio.ensure_future(_scheduler(context).create())
     taking.add_done_callback(_consume_failure)
     done, _ = await asyncio.wait([taking], timeout=SNAPSHOT_RESPONSE_MS / 1000)
     if not done:
         return json_response(202, SnapshotStarted(True))
     return json_response(200, set_json(taking.result()))
+
+
+@ROUTES.add(
+    "PUT", _PIN_AT, permission=Permission.RUN, query=(_DRY_RUN,), errors=(404, 409, 500, 503)
+)
+async def pin_snapshot_set(context: Context, request: Request) -> SnapshotSet:
+    """Keep a snapshot set until it is unpinned. Use `newest` as the name for the newest set."""
+    pins = _scheduler(context).pins
+    pin = await pins.pin(request.parameters["set"], dry_run=request.get(_DRY_RUN))
+    return set_json(pin, [pin])
+
+
+@ROUTES.add(
+    "DELETE", _PIN_AT, permission=Permission.OWN, query=(_DRY_RUN,), errors=(404, 409, 500, 503)
+)
+async def unpin_snapshot_set(context: Context, request: Request) -> SnapshotSet:
+    """Remove a snapshot set's pins, so that newer sets replace it."""
+    pins = _scheduler(context).pins
+    return set_json(await pins.unpin(request.parameters["set"], dry_run=request.get(_DRY_RUN)))
+
+
+def _scheduler(context: Context) -> SnapshotScheduler:
+    if context.snapshotter is None:
+        raise SnapshotsUnavailable(NO_DESTINATION)
+    return context.snapshotter
 
 
 def _consume_failure(taking: "asyncio.Future[snapshot_format.SnapshotSet]") -> None:

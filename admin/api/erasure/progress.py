@@ -1,6 +1,7 @@
 """GET /perdure/erasure: whether erased data has left the files of all nodes, or when it will."""
 
 import asyncio
+from contextlib import suppress
 
 import msgspec
 
@@ -10,11 +11,13 @@ from perdure.admin.api.http.json_types import Count, Time, format_time
 from perdure.admin.api.http.requests import Request
 from perdure.admin.api.http.scatter import query_other_nodes
 from perdure.admin.maintenance.scrub_progress import estimate_wait_ms, find_stuck_scrubs
+from perdure.core.errors import PerdureError
 from perdure.node.access.permissions import Permission
 from perdure.node.runtime.scrubber import SCRUB_TARGETS
 
 ERASURE_AT = "/perdure/erasure"
 _FOLLOWER_WAIT_S = 3.0  # followers apply records a moment after their leader
+_PINS_WAIT_S = 3.0
 ROUTES = Routes("invocations")
 
 
@@ -35,11 +38,13 @@ class ErasureStatus(msgspec.Struct, kw_only=True):
     """Where erased data may still remain: `tables`, `log` or `snapshots`.
 
     `pending` gives the latest estimate across all nodes for each location. If it is empty, the data
-    is gone.
+    is gone. `pinned_sets` lists the manually pinned snapshot sets that hold erased data: the
+    erasure isn't complete until they are unpinned.
     """
 
     pending: dict[str, Time | None]
     nodes: list[NodeErasure]
+    pinned_sets: list[str] = []
 
 
 @ROUTES.add(
@@ -57,13 +62,31 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
     for scrub_target in SCRUB_TARGETS:
         if times := [node.pending[scrub_target] for node in nodes if scrub_target in node.pending]:
             pending[scrub_target] = None if None in times else max(filter(None, times))
-    return ErasureStatus(pending=pending, nodes=nodes)
+    pinned = await _read_pinned(context, nodes) if "snapshots" in pending and not is_local else []
+    if pinned:
+        pending["snapshots"] = None
+    return ErasureStatus(pending=pending, nodes=nodes, pinned_sets=pinned)
+
+
+async def _read_pinned(context: Context, nodes: list[NodeErasure]) -> list[str]:
+    """Returns the pinned sets that hold erased data, even if the scrub isn't due yet."""
+    if context.snapshotter is not None:
+        lsns = {int(partition): lsn for partition, lsn in _last_erasures(nodes).items()}
+        # If the store fails, so does the scrub: the snapshots stay pending, with that reason.
+        with suppress(PerdureError, TimeoutError):
+            async with asyncio.timeout(_PINS_WAIT_S):
+                return await context.snapshotter.pins.holding_erased(lsns)
+    return []
 
 
 async def read_last_erasures(context: Context) -> dict[str, int]:
     """Returns the record of the last erasure in each partition."""
+    return _last_erasures(await _read_nodes(context, wait_s=0))
+
+
+def _last_erasures(nodes: list[NodeErasure]) -> dict[str, int]:
     lsns = dict[str, int]()
-    for node in await _read_nodes(context, wait_s=0):
+    for node in nodes:
         lsns |= {each: lsn for each, lsn in node.lsns.items() if lsn > lsns.get(each, 0)}
     return lsns
 

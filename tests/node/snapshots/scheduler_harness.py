@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 import msgspec
@@ -15,6 +15,7 @@ from tests.sim.table_backup import SimHeldTables, SimImage
 from perdure.cluster.metadata.register_store import Versioned
 from perdure.core.ids import PartitionId, make_invocation_id, partition_key_of
 from perdure.engine.commands.commands import Invoke
+from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots.policy import SnapshotPolicy
 from perdure.node.snapshots.repository import RepositoryPorts, SnapshotRepository
 from perdure.node.snapshots.scheduler import SnapshotScheduler, SnapshotSchedulerPorts
@@ -28,6 +29,7 @@ from perdure.node.snapshots.snapshot_format import (
     parse_snapshot_key,
 )
 from perdure.node.snapshots.writer import SnapshotWriter, SnapshotWriterPorts
+from perdure.storage.encrypted_store import SealedStore
 
 NEVER = SnapshotPolicy(interval_ms=None, records=None)
 
@@ -41,6 +43,7 @@ class SchedulerHarness:
         self.life = NodeLife(self.node, HEALED, loop)
         self.bucket = bucket or SimBucket()
         self.store = SimObjectStore(self.bucket, random.Random(1))
+        self._entropy = SimEntropy(random.Random(2))
         self.free_bytes = 1 << 40
         self.reserve_bytes = 1 << 30
         self.copied: list[PartitionId] = []
@@ -48,23 +51,35 @@ class SchedulerHarness:
         self.released_early = 0
         self.fail_copy: OSError | None = None
         self.is_single_node = True
+        self.software = "sim"
         self.archived: dict[int, int] = {}
 
     async def open(self, policy: SnapshotPolicy = NEVER, retain: int = 2) -> SnapshotScheduler:
         await self.life.boot()
+        return self.reopen(policy, retain)
+
+    def reopen(
+        self, policy: SnapshotPolicy = NEVER, retain: int = 2, keys: Sequence[bytes] = ()
+    ) -> SnapshotScheduler:
+        """Replaces the scheduler, as a restart with other settings would."""
         self.bucket.now_ms = self.life.clock.now_ms
         identity = self.life.host.identity
         owner = SnapshotOwner(
             fingerprint=identity.fingerprint.hex(),
             cluster="sim",
             partition_count=PARTITIONS,
-            software="sim",
+            software=self.software,
         )
-        entropy = SimEntropy(random.Random(2))
+        entropy = self._entropy
+        sealed = SealedStore(self.store, keys, entropy)
         threads = SimExecutor(random.Random(3), delay_ms_max=1)
         repository = SnapshotRepository(
             RepositoryPorts(
-                store=self.store, threads=threads, clock=self.life.clock, entropy=entropy
+                store=sealed if keys else self.store,
+                key_id=sealed.key_id,
+                threads=threads,
+                clock=self.life.clock,
+                entropy=entropy,
             ),
             owner,
             retain,
@@ -137,6 +152,13 @@ class SchedulerHarness:
                 lambda error: None,
             )
             await accepted.wait()
+
+    async def take_changed(self, count: int = 1) -> SnapshotSet:
+        """Takes this many sets, each after a record in every partition. Returns the last."""
+        for _ in range(count):
+            await schedule_scrub(self.life.host.gateway, None)
+            document = await self.scheduler.create()
+        return document
 
     def latest(self, partition: int) -> Latest:
         """Returns the content of ``latest.json``."""

@@ -127,14 +127,15 @@ function Snapshots() {
     }
     data.reload();
   }
-  const latest = found.sets[found.sets.length - 1];
+  const latest = found.sets[0];
+  const pinned = found.sets.filter((/** @type {any} */ each) => each.pin).length;
   const trouble = found.fault ?? found.last_failure;
   return html`<section aria-labelledby="snapshots">
     <header class="section-head"><h2 id="snapshots">Snapshots</h2><span class="space"></span>
       ${found.destination && may("cluster") && html`<button type="button" class="in-row" disabled=${found.is_taking} onClick=${take}>${found.is_taking ? "Taking snapshot …" : "Take snapshot"}</button>`}</header>
     ${!found.destination && html`<p class="muted">Snapshots are disabled. To enable backups, set <code>snapshots.destination</code> to a directory or a bucket.</p>`}
     ${found.destination && html`<p>${latest
-      ? html`Latest snapshot: <${Ago} at=${latest.created_at} />, ${bytes(latest.size)}. ${counted(found.sets.length, "set")} can be restored from <code>${found.destination}</code>.`
+      ? html`Latest snapshot: <${Ago} at=${latest.created_at} />, ${bytes(latest.size)}. ${counted(found.sets.length, "set")} can be restored from <code>${found.destination}</code>${pinned ? ` (${pinned} pinned)` : ""}.`
       : html`No snapshots yet. They will be stored in <code>${found.destination}</code>.`}</p>`}
     ${(error || trouble) && html`<p class="message bad" role="alert">${error || trouble}</p>`}
   </section>`;

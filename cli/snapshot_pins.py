@@ -1,0 +1,68 @@
+"""``perdure snapshots pin`` and ``unpin``: exempt a snapshot set from retention, or end that."""
+
+from urllib.parse import quote
+
+import click
+
+from perdure.admin.api.http.routes import NO_ROUTE
+from perdure.cli.admin_client import Document
+from perdure.cli.errors import AdminApiError
+from perdure.cli.options import CliContext, admin_options
+from perdure.cli.output import print_message
+
+# The node reads one manifest per partition before it answers.
+_TIMEOUT_S = 600.0
+
+
+@click.command()
+@click.argument("set_name", metavar="[SET]", required=False)
+@click.option("--dry-run", is_flag=True, help="Check that the set can be pinned, and stop there.")
+@admin_options
+def pin(context: CliContext, set_name: str | None, dry_run: bool) -> None:
+    """Keep a snapshot set until you unpin it.
+
+    SET defaults to the newest set. A pinned set needs the key that it was encrypted with, and
+    `perdure erase` isn't complete while a pinned set holds the erased data.
+    """
+    # Resolved first, so that the audit log has the set's name.
+    name = set_name or str(_request(context, "PUT", "newest", dry_run=True)["name"])
+    document = _request(context, "PUT", name, dry_run=dry_run)
+    done = "Would pin" if dry_run else "Pinned"
+    words = f"{done} {document['name']}, taken at {document['created_at']}."
+    context.emit(document, lambda: print_message(words))
+
+
+@click.command()
+@click.argument("set_name", metavar="SET")
+@click.option("--dry-run", is_flag=True, help="Show the set without unpinning it.")
+@admin_options
+def unpin(context: CliContext, set_name: str, dry_run: bool) -> None:
+    """Let a pinned snapshot set be deleted again.
+
+    This also removes the automatic pin of an upgrade. Unless the set is among the newest, it is
+    deleted when the next set is taken, or by a pending erasure.
+    """
+    document = _request(context, "DELETE", set_name, dry_run=dry_run)
+    done = "Would unpin" if dry_run else "Unpinned"
+    words = f"{done} {document['name']}. Without a pin, it is deleted like any other old set."
+    context.emit(document, lambda: print_message(words))
+
+
+def describe_pin(row: Document) -> str:
+    """Returns the cell of a set's listing that says whether it is pinned."""
+    if until := row.get("pinned_until"):
+        return f"until {until} (upgrade)"
+    return "yes" if row.get("pin") else "no"
+
+
+def _request(context: CliContext, method: str, name: str, *, dry_run: bool) -> Document:
+    path = f"/perdure/snapshots/{quote(name, safe='')}/pin"
+    query = {"dry_run": "true"} if dry_run else None
+    try:
+        return context.client.request(method, path, query=query, timeout_s=_TIMEOUT_S).document
+    except AdminApiError as error:
+        if NO_ROUTE in error.message:
+            raise click.ClickException(
+                "this node doesn't support pins: send the command to a node of perdure 0.7 or later"
+            ) from error
+        raise

@@ -1,0 +1,154 @@
+"""Maintains the pins of a node's destination: for operators, for upgrades and for erasures.
+
+Every node does this on its own, without locks. ``pins.py`` has the decisions and the requests.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from perdure.core.clock import Clock
+from perdure.core.errors import ObjectStoreUnavailable, PerdureError, SnapshotNotFound
+from perdure.core.structured_logging import logger
+from perdure.node.snapshots import pins
+from perdure.node.snapshots.generation_pruning import read_erased_pins
+from perdure.node.snapshots.generations import OwnGeneration, open_folder, read_generations
+from perdure.node.snapshots.repository import SnapshotRepository
+from perdure.node.snapshots.snapshot_files import list_sets, read_latest
+from perdure.node.snapshots.snapshot_format import Pin, SnapshotSet
+from perdure.storage.object_store import ObjectStore
+
+log = logger("snapshots")
+
+NEWEST = "newest"
+"""Stands for the name of the newest set."""
+
+
+class PinKeeper:
+    """The pins of one node. ``known``: those of its own generation, as last read."""
+
+    def __init__(self, repository: SnapshotRepository, clock: Clock) -> None:
+        self.known: list[Pin] = []
+        self._repository = repository
+        self._fingerprint = repository.owner.fingerprint
+        self._clock = clock
+        self._considered: set[str] = set()  # sets that need no automatic pin from this process
+
+    async def pin(self, name: str, *, dry_run: bool = False) -> Pin:
+        """Pins a set of any generation until it is unpinned.
+
+        Raises:
+            PerdureError: there is no such set, or it can't be restored.
+        """
+        store, document = await self._repository.call(partial(self._find, name))
+        now_ms = self._clock.now_ms()
+        pin = await self._repository.call(
+            lambda _: pins.make_pin(store, document, "manual", now_ms)
+        )
+        if not dry_run:
+            await self._repository.call(lambda _: pins.save_pin(store, pin))
+            log.info("snapshots.pinned", set=pin.name, kind=pin.kind)
+            await self._read()
+        return pin
+
+    async def unpin(self, name: str, *, dry_run: bool = False) -> SnapshotSet:
+        """Removes all pins of a set, and returns the set.
+
+        Raises:
+            PerdureError: there is no such set, or the store can't be used.
+        """
+        store, document = await self._repository.call(partial(self._find, name))
+        found = await self._repository.call(lambda _: pins.read_pins(store, document.fingerprint))
+        if not dry_run:
+            for pin in found:
+                if pin.name == document.name:
+                    await self._remove(pin, "requested", store)
+            await self._read()
+        return document
+
+    def is_outdated(self, recent: Sequence[SnapshotSet]) -> bool:
+        """Returns True if ``update`` has an automatic pin to add or remove."""
+        return bool(self._wanted(recent) or pins.lapsed_pins(self.known, self._clock.now_ms()))
+
+    async def update(self, recent: Sequence[SnapshotSet]) -> None:
+        """Reads the pins, pins the last set before an upgrade, and removes lapsed pins."""
+        await self._read()
+        for document in self._wanted(recent):
+            await self._pin_for_upgrade(document)
+        for pin in pins.lapsed_pins(self.known, self._clock.now_ms()):
+            await self._remove(pin, "lapsed")
+        for pin in self.known:
+            await self._repository.call(partial(pins.repair_set, pin=pin))
+
+    async def release_erased(self, lsns: Mapping[int, int]) -> None:
+        """Removes the automatic pins of sets that hold data which was erased before ``lsns``."""
+        for pin in await self._read():
+            if pin.kind == "upgrade" and pins.holds_erased_data(pin, lsns):
+                await self._remove(pin, "erasure")
+
+    async def holding_erased(self, lsns: Mapping[int, int]) -> list[str]:
+        """Returns the manually pinned sets, of any generation, that hold erased data."""
+
+        def read(store: ObjectStore) -> list[Pin]:
+            own = pins.read_pins(store, self._fingerprint)
+            older = read_erased_pins(store, lsns) if isinstance(store, OwnGeneration) else []
+            return [pin for pin in own if pins.holds_erased_data(pin, lsns)] + older
+
+        found = await self._repository.call(read)
+        return sorted(pin.name for pin in found if pin.kind == "manual")
+
+    async def are_published_clean(self, lsns: Mapping[int, int]) -> bool:
+        """Returns True if no published snapshot holds erased data, so that only pins can."""
+
+        def is_clean(store: ObjectStore) -> bool:
+            return all(
+                snapshot.lsn >= lsn  # an older manifest may need a key that has been removed
+                and pins.read_oldest_lsn(store, partition, snapshot, self._fingerprint) >= lsn
+                for partition, lsn in lsns.items()
+                if (latest := read_latest(store, partition, self._fingerprint)) is not None
+                for snapshot in latest.retained
+            )
+
+        return await self._repository.call(is_clean)
+
+    def _wanted(self, recent: Sequence[SnapshotSet]) -> list[SnapshotSet]:
+        wanted = pins.sets_to_pin(recent, self._repository.owner.software)
+        return [document for document in wanted if document.name not in self._considered]
+
+    async def _pin_for_upgrade(self, document: SnapshotSet) -> None:
+        job = partial(pins.pin_for_upgrade, document=document, now_ms=self._clock.now_ms())
+        try:
+            pin = await self._repository.call(job)
+        except ObjectStoreUnavailable:
+            raise
+        except PerdureError as error:  # a set that can't be restored mustn't block new ones
+            log.warning("snapshots.pin.failed", set=document.name, reason=str(error))
+        else:
+            if pin is not None:
+                self.known = [*(each for each in self.known if each != pin), pin]
+                log.info("snapshots.pinned", set=pin.name, kind=pin.kind)
+        self._considered.add(document.name)
+
+    async def _remove(self, pin: Pin, reason: str, store: ObjectStore | None = None) -> None:
+        await self._repository.call(lambda own: pins.remove_pin(store or own, pin))
+        self.known = [each for each in self.known if each != pin]
+        log.info("snapshots.unpinned", set=pin.name, reason=reason)
+
+    async def _read(self) -> list[Pin]:
+        job = partial(pins.read_pins, fingerprint=self._fingerprint)
+        self.known = await self._repository.call(job)
+        return self.known
+
+    def _find(self, name: str, own: ObjectStore) -> tuple[ObjectStore, SnapshotSet]:
+        """Returns a set and the store of its generation. This call blocks."""
+        stores = [(own, self._fingerprint)]
+        if isinstance(own, OwnGeneration):
+            number = own.find().number
+            older = (each for each in read_generations(own.destination) if each.number < number)
+            stores += [(open_folder(own.destination, g.folder), g.fingerprint) for g in older]
+        for store, fingerprint in stores:
+            for document in list_sets(store, fingerprint):
+                if name in (document.name, NEWEST):
+                    return store, document
+        if name == NEWEST:
+            raise SnapshotNotFound("there is no snapshot set yet: run `perdure snapshots create`")
+        raise SnapshotNotFound(f"there is no set {name}: see `perdure snapshots list`")

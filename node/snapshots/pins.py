@@ -1,0 +1,220 @@
+"""Pins, which exempt snapshot sets from retention: what to pin, and how pins are stored.
+
+Functions that take a store block, and can be repeated. See "Pins" in DESIGN.md.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from perdure.core.errors import SnapshotDamaged, SnapshotNotFound
+from perdure.core.failpoint import failpoint
+from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
+from perdure.node.snapshots.snapshot_files import read_manifest, read_owner, read_set
+from perdure.node.snapshots.snapshot_format import (
+    PIN_KINDS,
+    PINS_PREFIX,
+    Pin,
+    PinKind,
+    Retained,
+    SnapshotSet,
+    check_owner,
+    decode,
+    encode,
+    lsn_of,
+    manifest_key,
+    pack_key,
+    parse_set_key,
+    pin_key,
+    set_key,
+    snapshot_prefix,
+)
+from perdure.storage.object_store import ABSENT, ConditionFailed, Match, ObjectStore
+
+# How long the last set before an upgrade stays pinned.
+UPGRADE_PIN_MS = 7 * 24 * 3_600_000
+
+
+# --- Decisions ------------------------------------------------------------------------------------
+
+
+def sets_to_pin(recent: Sequence[SnapshotSet], software: str) -> list[SnapshotSet]:
+    """Returns the last set before each upgrade, unless it has had its automatic pin.
+
+    ``recent``: newest first. An upgrade has two steps that a rollback may have to undo: the new
+    release starts, and the apply version rises.
+    """
+    newest = {_era(document): document for document in reversed(recent)}
+    apply_version = max((version for _, version in newest), default=0)
+    return [
+        document
+        for (release, version), document in newest.items()
+        if (release < _release(software) or version < apply_version) and not document.was_pinned
+    ]
+
+
+def lapsed_pins(pins: Sequence[Pin], now_ms: int) -> list[Pin]:
+    """Returns the automatic pins that have expired, or that a newer set has taken over."""
+    automatic = sorted((pin for pin in pins if pin.kind == "upgrade"), key=lambda pin: pin.name)
+    newest = {_era(pin): pin for pin in automatic}
+    return [
+        pin for pin in automatic if pin is not newest[_era(pin)] or (pin.expires_ms or 0) <= now_ms
+    ]
+
+
+def holds_erased_data(pin: Pin, lsns: Mapping[int, int]) -> bool:
+    """Returns True if a pinned set needs an object from before the erasures at ``lsns``."""
+    return any(oldest < lsns.get(partition, 0) for partition, oldest in enumerate(pin.oldest_lsns))
+
+
+def _era(document: SnapshotSet) -> tuple[tuple[int, ...], int]:
+    # Release 0.6.0 doesn't record the apply version, and knows none above this one.
+    versions = (member.snapshot.apply_version for member in document.members)
+    return _release(document.software), max(INCREMENTAL_SNAPSHOTS, *versions)
+
+
+def _release(software: str) -> tuple[int, ...]:
+    return tuple(int(number) for number in re.findall(r"\d+", software)[:3])
+
+
+# --- The store ------------------------------------------------------------------------------------
+
+
+def read_pins(store: ObjectStore, fingerprint: str) -> list[Pin]:
+    """Returns all pins of a generation.
+
+    Raises:
+        SnapshotForeign: a pin belongs to another cluster.
+    """
+    pins = (_read_pin(store, item.key, fingerprint) for item in list(store.list(PINS_PREFIX)))
+    return [pin for pin in pins if pin is not None]
+
+
+def make_pin(store: ObjectStore, document: SnapshotSet, kind: PinKind, now_ms: int) -> Pin:
+    """Returns a pin for a set, without saving it.
+
+    Raises:
+        PerdureError: a manifest can't be read, so the set can't be restored.
+    """
+    is_automatic = kind == "upgrade"
+    if is_automatic:
+        document = msgspec.structs.replace(document, was_pinned=True)
+    return Pin(
+        **_set_fields(document),
+        kind=kind,
+        expires_ms=now_ms + UPGRADE_PIN_MS if is_automatic else None,
+        oldest_lsns=tuple(
+            read_oldest_lsn(store, member.partition, member.snapshot, document.fingerprint)
+            for member in document.members
+        ),
+    )
+
+
+def save_pin(store: ObjectStore, pin: Pin) -> None:
+    """Saves a pin, unless the set already has one of this kind.
+
+    Raises:
+        SnapshotNotFound: the set was deleted first.
+    """
+    key = pin_key(pin.name, pin.kind)
+    try:
+        store.put(key, encode(pin), ABSENT)
+    except ConditionFailed:
+        return
+    failpoint("snapshot.pin.written")
+    # The snapshots are safe only if some document has named them without interruption.
+    others = {set_key(pin.name), *(pin_key(pin.name, kind) for kind in PIN_KINDS)} - {key}
+    if all(store.get(other) is None for other in sorted(others)):
+        store.delete(key)
+        raise SnapshotNotFound(f"the set {pin.name} was deleted before it could be pinned")
+
+
+def pin_for_upgrade(store: ObjectStore, document: SnapshotSet, now_ms: int) -> Pin | None:
+    """Pins a set for a week. Returns None if it is gone, or has been pinned this way before."""
+    current = read_set(store, document.name, document.fingerprint)
+    if current is None or current.was_pinned:
+        return None
+    pin = make_pin(store, current, "upgrade", now_ms)
+    save_pin(store, pin)
+    return pin
+
+
+def repair_set(store: ObjectStore, pin: Pin) -> None:
+    """Ensures that a pinned set exists under its own name, and records an automatic pin there.
+
+    Release 0.6.0 deletes that document like any other, but needs it to restore the set by name.
+    """
+    key, content = set_key(pin.name), encode(SnapshotSet(**_set_fields(pin)))
+    try:
+        stored = store.get(key)
+        document = decode(stored.content, SnapshotSet, key) if stored is not None else None
+    except SnapshotDamaged:
+        store.put(key, content)
+        return
+    with suppress(ConditionFailed):
+        if stored is None:
+            if store.get(pin_key(pin.name, pin.kind)) is not None:  # not unpinned in the meantime
+                store.put(key, content, ABSENT)
+        elif pin.was_pinned and document is not None and not document.was_pinned:
+            store.put(key, content, Match(stored.etag))
+
+
+def remove_pin(store: ObjectStore, pin: Pin) -> None:
+    """Deletes a pin. The set remains until retention deletes it."""
+    repair_set(store, pin)
+    store.delete(pin_key(pin.name, pin.kind))
+
+
+def read_oldest_lsn(
+    store: ObjectStore, partition: int, snapshot: Retained, fingerprint: str
+) -> int:
+    """Returns the lowest LSN for which any object of a snapshot was uploaded."""
+    packs = read_manifest(store, partition, snapshot, fingerprint).packs
+    return min([snapshot.lsn, *(lsn_of(pack_key(partition, pack.name)) for pack in packs)])
+
+
+def read_pinned_keys(store: ObjectStore) -> set[str]:
+    """Returns the keys of all objects that the manual pins of a generation need."""
+    keys, owner = set[str](), read_owner(store)
+    for pin in read_pins(store, owner.fingerprint) if owner is not None else ():
+        if pin.kind != "manual":
+            continue
+        keys |= {pin_key(pin.name, pin.kind), set_key(pin.name)}
+        for member in pin.members:
+            partition, snapshot = member.partition, member.snapshot
+            manifest = read_manifest(store, partition, snapshot, pin.fingerprint)
+            place = partition, snapshot.lsn, snapshot.id
+            keys |= {manifest_key(*place), *(o.key for o in store.list(snapshot_prefix(*place)))}
+            keys |= {pack_key(partition, pack.name) for pack in manifest.packs}
+    return keys
+
+
+def _read_pin(store: ObjectStore, key: str, fingerprint: str) -> Pin | None:
+    """Returns a pin. A damaged one is rebuilt from its set, so that it can't stop all backups."""
+    try:
+        if (stored := store.get(key)) is None:
+            return None
+        pin = decode(stored.content, Pin, key)
+    except SnapshotDamaged:
+        document = None
+        with suppress(SnapshotDamaged):  # reported whenever the sets are listed
+            document = read_set(store, parse_set_key(key) or "", fingerprint)
+        if document is None:
+            return None
+        is_manual = key != pin_key(document.name, "upgrade")
+        return Pin(
+            **_set_fields(document),
+            kind="manual" if is_manual else "upgrade",
+            expires_ms=None if is_manual else document.created_ms + UPGRADE_PIN_MS,
+            oldest_lsns=(0,) * len(document.members),  # unknown, so any erasure affects it
+        )
+    check_owner(pin, fingerprint, key)
+    return pin
+
+
+def _set_fields(document: SnapshotSet) -> dict[str, Any]:
+    fields = msgspec.structs.asdict(document)
+    return {name: fields[name] for name in SnapshotSet.__struct_fields__}
