@@ -280,6 +280,19 @@ def split(
     )
 
 
+@snapshots.command()
+@destination_options
+def keys(store: ObjectStore, loaded: ResolvedConfig, as_json: bool) -> None:
+    """Show which encryption keys are still needed, and by what.
+
+    Keys are numbered in the order of `snapshots.key-file`. Exits with code 1 if a needed key is
+    missing from that file.
+    """
+    from perdure.cli.snapshot_keys import show_keys
+
+    show_keys(store, as_json)
+
+
 def _list_generation(destination: ObjectStore, generation: "Generation") -> list[Document]:
     from perdure.node.snapshots.generations import open_folder, read_generations
     from perdure.node.snapshots.pins import read_pins

@@ -12,7 +12,14 @@ from pathlib import Path
 from perdure.core.entropy import Entropy
 from perdure.core.errors import InvalidConfiguration, ObjectStoreRefused, SnapshotDamaged
 from perdure.core.text_files import explain_unreadable, read_text
-from perdure.storage.object_store import Condition, ListedObject, ObjectStore, StoredObject
+from perdure.storage.object_store import (
+    Condition,
+    ConditionFailed,
+    ListedObject,
+    Match,
+    ObjectStore,
+    StoredObject,
+)
 
 _MAGIC = b"\x89perdure-sealed\x01"
 _KEY_BYTES = 32
@@ -37,6 +44,30 @@ class SealedStore:
     def over(self, store: ObjectStore) -> "SealedStore":
         """Returns a store that seals the objects of ``store`` with the same keys."""
         return SealedStore(store, list(self._keys.values()), self._entropy)
+
+    @property
+    def key_ids(self) -> Sequence[str]:
+        """Identifies all keys, in the order of the key file."""
+        return [id.hex() for id in self._keys]
+
+    def key_id_of(self, key: str) -> str:
+        """Identifies the key that encrypted an object. Empty if it is unencrypted or absent."""
+        stored = self.inner.get(key)
+        return _read_key_id(stored.content) if stored is not None else ""
+
+    def reencrypt(self, key: str) -> bool:
+        """Moves a small object from another of these keys to the first. Returns True if it did.
+
+        A concurrent write or deletion of the object wins.
+        """
+        stored = self.inner.get(key)
+        if stored is None or _read_key_id(stored.content) not in self.key_ids[1:]:
+            return False
+        try:
+            self.put(key, self._open(key, stored.content), Match(stored.etag))
+        except ConditionFailed:
+            return False
+        return True
 
     def get(self, key: str) -> StoredObject | None:
         """Returns the object or None.
@@ -70,11 +101,12 @@ class SealedStore:
         from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-        key = self._keys.get(sealed[len(_MAGIC) :][:_ID_BYTES])
+        key_id = _read_key_id(sealed)
+        key = self._keys.get(bytes.fromhex(key_id))
         if key is None:
             raise ObjectStoreRefused(
                 f"{name} is encrypted with a key that this node doesn't have: add the key to the "
-                "file in snapshots.key-file"
+                f"file in snapshots.key-file. `perdure snapshots keys` lists it as {key_id}"
             )
         nonce = sealed[_HEAD_BYTES - _NONCE_BYTES : _HEAD_BYTES]
         try:
@@ -115,6 +147,11 @@ def read_sealing_keys(path: Path) -> list[bytes]:
             "32`"
         )
     return keys
+
+
+def _read_key_id(content: bytes) -> str:
+    is_sealed = content.startswith(_MAGIC)
+    return content[len(_MAGIC) : len(_MAGIC) + _ID_BYTES].hex() if is_sealed else ""
 
 
 def _id_of(key: bytes) -> bytes:

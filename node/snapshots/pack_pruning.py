@@ -4,6 +4,10 @@ The result stays true forever, so it may be acted on after any delay. That depen
 the requests here: see "Pruning packs" in DESIGN.md.
 """
 
+from collections.abc import Generator
+from contextlib import contextmanager
+
+from perdure.core.errors import ObjectStoreRefused
 from perdure.node.snapshots.snapshot_files import (
     list_sets,
     list_snapshot_objects,
@@ -13,6 +17,7 @@ from perdure.node.snapshots.snapshot_files import (
 from perdure.node.snapshots.snapshot_format import (
     Manifest,
     decode,
+    lsn_of,
     manifest_key,
     pack_key,
     packs_prefix,
@@ -45,13 +50,27 @@ def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> l
     for retained in latest.retained:
         if not unused:
             return []
-        keep(read_manifest(store, partition, retained, fingerprint))
+        with _keeping_older_if_refused(unused, retained.lsn):
+            keep(read_manifest(store, partition, retained, fingerprint))
     others = _existing_snapshots(store, partition, fingerprint) if unused else set()
     for lsn, id in sorted(others - {(item.lsn, item.id) for item in latest.retained}):
         key = manifest_key(partition, lsn, id)
-        if (stored := store.get(key)) is not None:
-            keep(decode(stored.content, Manifest, key))
+        with _keeping_older_if_refused(unused, lsn):
+            if (stored := store.get(key)) is not None:
+                keep(decode(stored.content, Manifest, key))
     return sorted(unused)
+
+
+@contextmanager
+def _keeping_older_if_refused(unused: set[str], lsn: int) -> Generator[None]:
+    """Keeps every pack that a snapshot could use, if its manifest's encryption key is gone.
+
+    Such a snapshot may be pinned, or belong to an idle partition, so pruning can't wait for it.
+    """
+    try:
+        yield
+    except ObjectStoreRefused:
+        unused -= {key for key in unused if lsn_of(key) <= lsn}
 
 
 def _existing_snapshots(

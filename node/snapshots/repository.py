@@ -17,6 +17,7 @@ import msgspec
 from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import (
+    ObjectStoreRefused,
     ObjectStoreUnavailable,
     PerdureError,
     SnapshotDamaged,
@@ -350,7 +351,7 @@ class SnapshotRepository:
         return Upload(snapshot, base.id if base and len(manifest.packs) > written else None)
 
     async def _find_base(self, partition: int) -> Manifest | None:
-        """Returns the manifest of the newest published snapshot, unless it is damaged."""
+        """Returns the manifest of the newest published snapshot, unless it can't be read."""
         latest = await self.latest(partition)
         if latest is None or not latest.retained:
             return None
@@ -359,7 +360,7 @@ class SnapshotRepository:
             return await self._retry(
                 partial(read_manifest, self._ports.store, partition, newest, fingerprint)
             )
-        except SnapshotDamaged as error:
+        except (SnapshotDamaged, ObjectStoreRefused) as error:  # or its key was removed
             log.error("snapshots.damaged", partition=partition, lsn=newest.lsn, reason=str(error))
             return None
 

@@ -35,6 +35,7 @@ from perdure.core.structured_logging import logger
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.processor import Processor
 from perdure.node.snapshots.consistent_cut import take_cut
+from perdure.node.snapshots.key_rotation import reencrypt_documents
 from perdure.node.snapshots.pin_keeper import PinKeeper
 from perdure.node.snapshots.policy import Progress, SnapshotPolicy, is_due
 from perdure.node.snapshots.saved_registers import ReadRegisters, registers_to_save
@@ -363,6 +364,8 @@ class SnapshotScheduler:
             log.error("snapshots.store.unsound", destination=self.destination, fault=self._fault)
         else:
             log.info("snapshots.store.ready", destination=self.destination, sets=len(self.sets))
+        if count := await repository.call(reencrypt_documents):
+            log.info("snapshots.reencrypted", documents=count)
         for processor in self._ports.processors():
             await repository.collect(processor.partition, pinned_by(self.sets))
         await repository.delete_expired_generations()

@@ -1,4 +1,4 @@
-"""How listings show pins."""
+"""``perdure snapshots keys``, and how listings show pins."""
 
 from base64 import b64encode
 from pathlib import Path
@@ -9,6 +9,7 @@ from tests.node.snapshots.test_restore import OWNER, add_member, make_set
 
 from perdure.core.entropy import SystemEntropy
 from perdure.node.snapshots import pins, snapshot_files
+from perdure.node.snapshots.key_rotation import INDEX, reencrypt_documents
 from perdure.node.snapshots.snapshot_format import SnapshotSet
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import DirectoryStore
@@ -30,6 +31,27 @@ def document(terminal: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     document = make_set([add_member(store, tmp_path / "env", 0, 5)])
     snapshot_files.put_set(store, document)
     return document
+
+
+def test_keys_are_listed_with_what_needs_them(
+    terminal: Terminal, document: SnapshotSet, tmp_path: Path
+) -> None:
+    store = use_keys(tmp_path, NEW, OLD, SPARE)
+    listed = terminal.type("snapshots", "keys", "--json").json["keys"]
+    assert [(key["position"], key["status"], key["needed_by"]) for key in listed] == [
+        (1, "current", []),
+        (2, "needed", [INDEX, f"set {document.name}"]),
+        (3, "unused", []),
+    ]
+    assert "Restart every node" in terminal.type("snapshots", "keys").err
+    reencrypt_documents(store)
+    use_keys(tmp_path, NEW)
+    done = terminal.type("snapshots", "keys")
+    assert done.code == 1
+    assert "missing from the key file" in done.out
+    assert document.name in done.out
+    mistyped = terminal.type("snapshots", "keys", "--destination", f"file://{tmp_path}/other")
+    assert "SNAP0003" in mistyped.err
 
 
 def test_listings_show_the_pin_that_lasts_longest(
