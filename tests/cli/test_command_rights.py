@@ -189,7 +189,7 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             return 404, {"message": "it has ended"}
         if method == "GET" and path.startswith("/perdure/streams/"):
             return 204, None
-        if path.endswith("/pin"):
+        if "/pin" in path:
             return 200, {"name": "a", "created_at": ""}
         if "/replacement" in path or "/removal" in path:
             return 200, {"steps": ["a step"], "is_done": method == "PATCH"}
