@@ -330,8 +330,9 @@ PARTS = {
     "scrubs": Component(
         _scrubs,
         "erased data is still in {}",
-        "check the free space, the snapshots and worker.durability-mode, and that all nodes are "
-        "up. The node retries automatically; see `perdure erase --status`",
+        "unpin any set that `perdure erase --status` lists. Otherwise check the free space, the "
+        "snapshots and worker.durability-mode, and that all nodes are up. The node retries "
+        "automatically",
     ),
     "audit head": Component(
         _audit_head,
