@@ -81,18 +81,21 @@ def delete_generation(destination: ObjectStore, folder: str) -> bool:
     ``cluster.json`` remains, so that no cluster of an earlier release can claim the folder.
     """
     store = open_folder(destination, folder)
-    keys = _snapshot_keys(store)
-    for key in keys:
-        store.delete(key)
-        failpoint("generation.object.deleted")
-    if keys:
-        log.info("snapshots.generation.deleted", folder=folder or "/", objects=len(keys))
+    count = 0
+    # The sets go first. After that none can be pinned, so the second pass sees every pin.
+    for prefix in (SETS_PREFIX, "p/"):
+        for key in _snapshot_keys(store, prefix):
+            store.delete(key)
+            count += 1
+            failpoint("generation.object.deleted")
+    if count:
+        log.info("snapshots.generation.deleted", folder=folder or "/", objects=count)
     return not _snapshot_keys(store)
 
 
-def _snapshot_keys(store: ObjectStore) -> list[str]:
-    """Returns what no manual pin needs: the sets first, so that none outlives its snapshots."""
-    listed = (item.key for prefix in (SETS_PREFIX, "p/") for item in store.list(prefix))
+def _snapshot_keys(store: ObjectStore, *prefixes: str) -> list[str]:
+    """Returns the sets and snapshots that no manual pin needs, or those below ``prefixes``."""
+    listed = (item.key for each in prefixes or (SETS_PREFIX, "p/") for item in store.list(each))
     keys = [key for key in listed if _SNAPSHOT_KEY.fullmatch(key)]
     pinned = read_pinned_keys(store)
     return [key for key in keys if key not in pinned]

@@ -200,6 +200,8 @@ class SnapshotScheduler:
             # Older generations go last, once a set without the erased data can take their place.
             if not await self._repository.delete_erased_generations(lsns):
                 return False
+            if await self.pins.holding_erased(lsns) != pinned:  # changed in the meantime
+                return False
         if pinned:
             self._blocked = dict(lsns), pinned
             raise ErasedDataPinned(

@@ -14,6 +14,7 @@ from perdure.node.runtime.scrubber import schedule_scrub
 from perdure.node.snapshots import pins
 from perdure.node.snapshots.generation_pruning import (
     GENERATION_RETENTION_MS,
+    delete_generation,
     prune_erased,
     prune_expired,
 )
@@ -301,5 +302,22 @@ def test_older_generation_keeps_only_its_manual_pins() -> None:
         await keeper.unpin(pinned.name)
         assert prune_erased(own, lsns)
         assert not any(key.startswith(("p/", "sets/")) for key in harness.bucket.objects)
+
+    play(body)
+
+
+def test_set_that_is_pinned_while_its_generation_is_deleted_stays_complete() -> None:
+    async def body(harness: SchedulerHarness) -> None:
+        await harness.open()
+        newest = await harness.take_changed(2)
+        waiting = [pins.make_pin(harness.store, newest, "manual", 0)]
+
+        def pin_once(_key: str) -> None:
+            if waiting:
+                pins.save_pin(harness.store, waiting.pop())
+
+        harness.bucket.on_change = pin_once
+        assert delete_generation(harness.store, "")
+        assert stored(harness) == [newest.name]
 
     play(body)
