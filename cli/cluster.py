@@ -11,6 +11,7 @@ import click
 from perdure.cli.admin_client import Document, rows_of
 from perdure.cli.cluster_finalize import finalize
 from perdure.cli.cluster_recover import recover
+from perdure.cli.cluster_split import split
 from perdure.cli.cluster_wait import wait
 from perdure.cli.cluster_zones import continue_in_zone, zone_quorum
 from perdure.cli.config_options import settings_options
@@ -211,6 +212,7 @@ def voters(context: CliContext, names: tuple[str, ...], auto: bool) -> None:
 
 cluster.add_command(wait)
 cluster.add_command(finalize)
+cluster.add_command(split)
 cluster.add_command(zone_quorum)
 cluster.add_command(continue_in_zone)
 cluster.add_command(recover)

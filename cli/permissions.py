@@ -27,6 +27,7 @@ PERMISSIONS = {
     "cluster continue-in-zone": "`own` (none with --offline)",
     "cluster recover": "`own` (none on a surviving machine)",
     "cluster finalize": "`look` and `own`",
+    "cluster split": "`look`, `run` and `own`",
     "cluster status": "`look`",
     "cluster voters": "`look` to show the voters, `own` to change them",
     "cluster wait": "`look`",

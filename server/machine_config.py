@@ -110,13 +110,13 @@ def _check_omitted(config: Config, count: int) -> None:
     """Checks that every process above ``count`` has been drained, if it ever joined."""
     needed = {number: name for number, name in _find_needed(config).items() if number > count}
     if needed:
-        drains = " and ".join(f"`perdure nodes drain {name}`" for name in needed.values())
+        drains = " and ".join(f"`perdure nodes remove {name} --drain`" for name in needed.values())
         raise InvalidConfiguration(
             f"the number of engine processes can't be lowered to {count}, because the cluster "
             f"may still need the data of {', '.join(needed.values())}. Start with "
-            f"--engine-processes {max(needed)}, run {drains}, and lower the number when `perdure "
-            "nodes describe` shows that nothing is left. If a node has already been removed from "
-            f"the cluster, delete its folder in {config.base_dir} instead"
+            f"--engine-processes {max(needed)}, run {drains}, and lower the number when the "
+            "command asks you to. If a node has already been removed from the cluster, delete its "
+            f"folder in {config.base_dir} instead"
         )
 
 

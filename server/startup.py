@@ -17,7 +17,7 @@ from perdure.cluster.control.register_cache import retry_until_available
 from perdure.cluster.metadata.register_store import Registers
 from perdure.core import structured_logging
 from perdure.core.entropy import SystemEntropy
-from perdure.core.task_supervisor import Supervisor, run_together
+from perdure.core.task_supervisor import RestartRequested, Supervisor, run_together
 from perdure.node.access.port_auth import PortAuthenticators
 from perdure.node.bootstrap.node_identity import establish_identity
 from perdure.node.builtin.services import BuiltinServices
@@ -60,6 +60,7 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
     from perdure.node.access.audit_log import AuditLog
     from perdure.node.bootstrap.cluster_bootstrap import BootstrapResult
     from perdure.node.runtime.snapshot_setup import NodeSnapshots
+    from perdure.node.runtime.split_protocol import SplitParticipant
     from perdure.node.tracing.export import Tracing
     from perdure.node.workers.connections import WorkerInfo
     from perdure.node.workers.relay import OtherNodes
@@ -179,6 +180,7 @@ class Startup:
         # These two can't be passed on, because components that are opened earlier refer to them.
         self._runtime: Runtime | None = None
         self._audit: AuditLog | None = None
+        self._split: SplitParticipant | None = None
 
     async def run(self) -> CoreComponents:
         disk, engine_process, metrics = await self._open_storage()
@@ -324,6 +326,8 @@ class Startup:
         if not config.is_clustered:
             store = open_metadata(self._storage, disk)
             self._shutdown.add(StopStep.LOCAL_METADATA, store.aclose)
+            if config.snapshots.destination is not None or await store.get("split") is not None:
+                await self._wait_for_cluster(self._continue_split(store))
             names = (config.cluster_name, config.node_name)
             count = config.initial_partition_count
             identity = await establish_identity(disk, store, self.entropy, names, count)
@@ -335,10 +339,26 @@ class Startup:
         )
         if engine_process is not None:
             bootstrap.roles = engine_process.roles
+        bootstrap.before_joining = self._continue_split
         cluster = await self._wait_for_cluster(bootstrap.run())
         self._shutdown.add(StopStep.FABRIC, cluster.fabric.aclose)
         self._shutdown.add(StopStep.CLUSTER_METADATA, cluster.registers.aclose)
         return NodeMetadata(cluster.registers, cluster.identity, cluster)
+
+    async def _continue_split(self, registers: Registers) -> None:
+        """Plays this node's part in a split, which may replace its tables and its log."""
+        from perdure.node.runtime.split_protocol import SplitParticipant
+        from perdure.node.runtime.split_steps import NodeSplitSteps
+
+        steps = NodeSplitSteps(self._config, self.folder, self._clock, self.entropy)
+        self._split = SplitParticipant(self._config.node_name, registers, steps)
+        await self._split.before_joining(self._health.report_progress)
+
+    async def _follow_split(self, snapshots: "NodeSnapshots | None") -> None:
+        if self._split is not None:
+            scheduler = snapshots.scheduler if snapshots is not None else None
+            await self._split.run(scheduler.create if scheduler is not None else None)
+            self._supervisor.fail(RestartRequested("a split has reached its next phase"))
 
     async def _open_stores(self, disk: Disk, metadata: NodeMetadata) -> _Stores:
         activity = Activity(self._clock.now_ms())
@@ -484,6 +504,8 @@ class Startup:
     ) -> "tuple[Runtime, LazyPrograms]":
         """Opens the log and the tables, and starts the partitions."""
         options = runtime_options(self._config)
+        if self._split is not None and self._split.is_paused:
+            options = msgspec.structs.replace(options, is_read_only=True)
         others: OtherNodes | None = None
         if metadata.cluster is None:
             runtime: Runtime = SingleNodeRuntime(metadata.identity, ports, options)
@@ -549,9 +571,12 @@ class Startup:
         if stores.snapshots is not None:
             stores.snapshots.start(runtime, metadata.registers, self._supervisor)
             scheduler = stores.snapshots.scheduler
+        if self._split is not None:
+            self._supervisor.start("split", self._follow_split(stores.snapshots))
         scrubber = Scrubber(runtime, scheduler, self._supervisor)
         self._shutdown.add(StopStep.SCRUBBER, scrubber.aclose)
-        scrubber.start()
+        if self._split is None or not self._split.is_paused:
+            scrubber.start()  # it would delete the split set, taking it for an abandoned one
         return scrubber
 
     async def _serve_ingress(

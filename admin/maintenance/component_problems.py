@@ -228,7 +228,18 @@ def _read_only(node: NodeComponents, running: RuntimeStatistics) -> Failing:
     return {node.config.node_name: reason} if node.config.read_only else {}
 
 
+def _split(node: NodeComponents, _: RuntimeStatistics) -> Failing:
+    is_paused = node.runtime.is_read_only and not node.config.read_only
+    return {node.config.node_name: "the partitions are being split"} if is_paused else {}
+
+
 PARTS = {
+    "split": Component(
+        _split,
+        "calls are paused on {}",
+        "wait with `perdure cluster wait`, or run `perdure cluster split --cancel`",
+        Severity.CRITICAL,
+    ),
     "read-only": Component(
         _read_only,
         "read-only mode is enabled on {}",

@@ -31,6 +31,7 @@ FEATURES = {
         "calls to a named host",
         "rate-limited retries",
         "complete erasure",
+        "adding partitions in place",
     ),
 }
 """What began with each apply version, as users know it."""

@@ -4,6 +4,7 @@ Each problem has a severity, a description and the next step for an operator. Co
 listed below their cause (``problem_groups``). Metrics count the causes.
 """
 
+import math
 from collections.abc import Iterator
 
 from msgspec.structs import replace
@@ -226,12 +227,12 @@ def _of_idle_nodes(status: ClusterStatus) -> Iterator[Problem]:
     partitions = status.cluster.partition_count
     if count > max(partitions, status.cluster.partition_replicas):
         where = f" in zone {home}" if home is not None else ""
+        enough = partitions * math.ceil(count / partitions)
         yield Problem(
             Severity.NOTE,
             f"there are {count} nodes{where} but only {partitions} partitions, so at least "
             f"{count - partitions} of the nodes can't lead any: more nodes add little capacity",
-            "increase the number of partitions: take a final snapshot, split it, and restore it. "
-            "See `perdure snapshots split --help`",
+            f"add partitions, which pauses calls: perdure cluster split --partitions {enough}",
         )
 
 

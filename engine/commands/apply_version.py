@@ -106,6 +106,8 @@ STEP_RETRY_TIMES = 7
 """Resuming an invocation clears the times at which the retries of its steps are due."""
 CODE_MOVES = 7
 """An invocation's row records its latest move to another deployment."""
+SPLITS_IN_PLACE = 7
+"""All nodes take part in ``perdure cluster split``."""
 ATTEMPT_HISTORIES = 7
 """The failed and interrupted attempts of steps and handlers are stored."""
 

@@ -15,7 +15,7 @@ With etcd there are no metadata members, and the first two steps don't exist.
 
 import asyncio
 import contextlib
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeVar
@@ -158,6 +158,8 @@ class ClusterBootstrap:
     ) -> None:
         self.roles = tuple(NodeRole)
         """The roles that the node publishes when it joins."""
+        self.before_joining: Callable[[Registers], Awaitable[None]] | None = None
+        """Runs once the metadata can be reached."""
         self._config = config
         self._disk = disk
         self._member_folder = folder / MEMBER_FOLDER
@@ -209,6 +211,8 @@ class ClusterBootstrap:
         try:
             registers = await self._open_registers(guest)
             await self._ensure_provisioned(registers)
+            if self.before_joining is not None:
+                await self.before_joining(registers)
             if self._config.hold_upgrade:
                 hold = partial(_hold_upgrade, registers)
                 await retry_until_available(hold, "the upgrade hold", self._clock, self._entropy)
@@ -501,7 +505,7 @@ class ClusterBootstrap:
             log.warning(
                 "cluster.restored.partitions",
                 partitions=len(document.members),
-                next_step="to add partitions, restore the result of `perdure snapshots split`",
+                next_step="to add partitions, run `perdure cluster split`",
             )
         log.info("cluster.restored", fingerprint=proposed.fingerprint, set=document.name)
 

@@ -207,7 +207,7 @@ class WorkerConfig(msgspec.Struct, frozen=True, kw_only=True):
         f"Number of partitions. `auto` means {PARTITIONS_CLUSTER} for a cluster and "
         f"{PARTITIONS_SINGLE_NODE} for a single machine. The setting is read only when a node or "
         "cluster is created, so it doesn't affect existing, restored or promoted data. To add "
-        "partitions later, use `perdure snapshots split`.",
+        "partitions later, use `perdure cluster split`.",
     )
     durability_mode: DurabilityMode | None = setting(
         None,

@@ -92,6 +92,11 @@ class Runtime(ABC):
         return None
 
     @property
+    def is_read_only(self) -> bool:
+        """True if the partitions reject calls, because of the setting or of a split."""
+        return self._options.is_read_only
+
+    @property
     def is_unwritable(self) -> bool:
         """True if the log rejects records for lack of space, or tables can't be written."""
         return self.writer.is_full or any(

@@ -45,6 +45,7 @@ SCRUB_TARGETS: tuple[ScrubTarget, ...] = ("tables", "log", "snapshots")
 _Lsns = dict[int, int]
 _PROGRESS_FILE = "SCRUBBED"
 _ADOPTED_FILE = "SCRUBS"
+SCRUB_FILES = (_PROGRESS_FILE, _ADOPTED_FILE)
 _CHECK_S = SCRUB_CHECK_MS / 1000
 _OTHERS_WAIT_S = 10.0
 

@@ -318,8 +318,8 @@ class NodeSnapshots:
         fingerprint = self._context.identity.fingerprint
         if self._store is not None:
             sources.append(SnapshotStore(store=self._store, fingerprint=fingerprint.hex()))
-        origin = self.origin
-        if origin is not None:
+        origin, count = self.origin, self._context.identity.partition_count
+        if origin is not None and len(origin.document.members) == count:  # not after a split
             source = msgspec.structs.replace(self._config.snapshots, destination=origin.destination)
             store = open_store(source)
             assert store is not None

@@ -58,11 +58,15 @@ Progress = Callable[[str], None]
 
 
 class SplitTarget(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the new set is stored, its number of partitions, and a folder for temporary files."""
+    """Where the new set is stored, its number of partitions, and a folder for temporary files.
+
+    ``fingerprint``: of the cluster that will continue from the set, for a split in place.
+    """
 
     store: ObjectStore
     partition_count: int
     work_folder: Path
+    fingerprint: str | None = None
 
 
 def split_set(
@@ -83,7 +87,7 @@ def split_set(
         SnapshotDamaged: The set can't be read.
     """
     check_members(document)
-    _check_count(len(document.members), target.partition_count)
+    check_count(len(document.members), target.partition_count)
     manifests = [
         read_usable_manifest(store, member.partition, member.snapshot, document.fingerprint)
         for member in document.members
@@ -91,13 +95,13 @@ def split_set(
     # A second attempt gets the same fingerprint, so it can use the same destination.
     origin = f"{document.fingerprint}/{document.name}/{target.partition_count}"
     owner = SnapshotOwner(
-        fingerprint=hashlib.sha256(origin.encode()).hexdigest()[:32],
+        fingerprint=target.fingerprint or hashlib.sha256(origin.encode()).hexdigest()[:32],
         cluster=document.cluster,
         partition_count=target.partition_count,
         software=perdure.__version__,
     )
     try:
-        _check_space(target.work_folder, manifests)
+        _check_space(target, manifests)
         claim_prefix(target.store, owner)
         with tempfile.TemporaryDirectory(prefix="splitting-", dir=target.work_folder) as folder:
             job = _Job(document, target, owner, Path(folder), entropy, progress)
@@ -107,8 +111,8 @@ def split_set(
             members = [member for each in manifests for member in job.split(each.partition)]
     except OSError as error:
         raise DataDirectoryUnwritable(
-            f"{target.work_folder} can't be written: {error.strerror or error}. Free some space, "
-            "or choose another --work-dir"
+            f"{target.work_folder} can't be written: {error.strerror or error}. Free some space"
+            + _work_dir_advice(target)
         ) from error
     result: SnapshotSet = msgspec.structs.replace(
         document,
@@ -121,7 +125,8 @@ def split_set(
     return result
 
 
-def _check_count(old: int, new: int) -> None:
+def check_count(old: int, new: int) -> None:
+    """Raises ``InvalidConfiguration`` unless ``old`` partitions can be split into ``new``."""
     if new <= old or new % old or new > PARTITIONS_MAX:
         examples = [str(old * factor) for factor in (2, 3, 4) if old * factor <= PARTITIONS_MAX]
         raise InvalidConfiguration(
@@ -131,13 +136,18 @@ def _check_count(old: int, new: int) -> None:
         )
 
 
-def _check_space(folder: Path, manifests: list[Manifest]) -> None:
+def _work_dir_advice(target: SplitTarget) -> str:
+    return "" if target.fingerprint else ", or choose another --work-dir"
+
+
+def _check_space(target: SplitTarget, manifests: list[Manifest]) -> None:
+    folder = target.work_folder
     sizes = [manifest.size for manifest in manifests]
     needed, free = sum(sizes) + max(sizes), shutil.disk_usage(folder).free
     if free < needed:
         raise DataDirectoryUnwritable(
             f"splitting this set needs at least {needed // MIB + 1} MiB in {folder}, but only "
-            f"{free // MIB} MiB are free: free some space, or choose another --work-dir"
+            f"{free // MIB} MiB are free: free some space{_work_dir_advice(target)}"
         )
 
 

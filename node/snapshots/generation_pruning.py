@@ -117,14 +117,19 @@ def _is_clean(
     """Returns True if the erasure was already complete in the generation that was restored.
 
     Restored tables still record their last erasure, however long ago that was. LSNs are comparable
-    only up to the restored set, where the two histories part.
+    only up to the restored set, where the two histories part. After a split, a partition continues
+    the LSNs of its parent.
     """
     if generation.fingerprint != current.source:
         return False
     store, restored = open_folder(destination, generation.folder), current.source_lsns
+    newest = next(list_sets(store, generation.fingerprint), None)
+    factor = len(restored) // len(newest.members) if newest is not None else 0
+    if not factor:  # partly deleted, or split after the restored set was taken
+        return False
     return all(
         partition < len(restored)
         and lsn <= restored[partition]
-        and not has_objects_before(store, partition, lsn)
+        and not has_objects_before(store, partition // factor, lsn)
         for partition, lsn in lsns.items()
     )

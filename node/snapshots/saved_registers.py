@@ -21,6 +21,7 @@ ReadRegisters = Callable[[], Awaitable[dict[str, Versioned]]]
 
 ORIGIN_KEY = "origin"
 TAKEOVER_KEY = "takeover"
+SPLIT_KEY = "split"
 LEFT_OUT = {
     CLUSTER_KEY: "a restored cluster has an identity of its own",
     QUORUM_KEY: "its metadata has members of its own",
@@ -28,6 +29,7 @@ LEFT_OUT = {
     "p/": "its logs begin after the snapshots",
     ORIGIN_KEY: "it says where this cluster came from",
     TAKEOVER_KEY: "it says which destinations this cluster may take over",
+    SPLIT_KEY: "it has no split in progress",
     "access-file/": "each node publishes the digest of its access file",
     "audit/": "its nodes begin new audit logs",
     sessions.KEY: "it has secrets: with a stolen set, no browser can sign in",

@@ -109,6 +109,7 @@ USES = {
     "cluster status": ("",),
     "cluster wait": ("--timeout 0",),
     "cluster finalize": ("--yes",),
+    "cluster split": ("--cancel", "--partitions 16 --yes"),
     "cluster voters": ("", "n1"),
     "cluster zone-quorum enable": ("",),
     "cluster zone-quorum disable": ("--yes",),
@@ -191,6 +192,8 @@ class AnyResponse(dict[tuple[str, str], tuple[int, object]]):
             return 204, None
         if "/pin" in path:
             return 200, {"name": "a", "created_at": ""}
+        if path.startswith("/perdure/cluster/split"):
+            return 200, {"phase": "done" if method == "GET" else "none"}
         if "/replacement" in path or "/removal" in path:
             return 200, {"steps": ["a step"], "is_done": method == "PATCH"}
         return 200, {

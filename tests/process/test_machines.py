@@ -3,6 +3,7 @@
 import asyncio
 import os
 import re
+import shutil
 import signal
 import sys
 from collections.abc import Callable
@@ -165,17 +166,29 @@ async def _remove_process(machine: Machine, other: Machine) -> None:
     await machine.stop()
     machine.start_with(1)
     assert await asyncio.to_thread(machine.wait_exit) == EXIT_CONFIGURATION
-    assert "perdure nodes drain n2-p2" in machine.log_tail()
+    assert "perdure nodes remove n2-p2 --drain" in machine.log_tail()
     machine.start_with(2)
     await machine.wait_ready()
-    await other.run("nodes", "drain", "n2-p2")
-    await machine.wait_for("/perdure/nodes/n2-p2", lambda node: not node["held_by"])
-    assert "still running" in await other.refuse("nodes", "remove", "n2-p2", "--yes")
-    await machine.stop()
-    machine.start_with(1)
+    removal = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "perdure", "nodes", "remove", "n2-p2", "--drain", "--yes"),
+        *("--admin-url", f"http://127.0.0.1:{other.admin_port}"),
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
+    try:
+        assert removal.stdout is not None
+        async with asyncio.timeout(_DEADLINE_SECONDS):
+            await removal.stdout.readuntil(b"fewer --engine-processes")
+        assert "still running" in await other.refuse("nodes", "remove", "n2-p2", "--yes")
+        await machine.stop()
+        machine.start_with(1)
+        output, _ = await asyncio.wait_for(removal.communicate(), _DEADLINE_SECONDS)
+        assert removal.returncode == 0, output
+    finally:
+        if removal.returncode is None:
+            removal.kill()
+    shutil.rmtree(machine.base_dir / "n2-p2")
     await machine.wait_ready()
-    await other.wait_for("/perdure/nodes/n2-p2", lambda node: node["state"] == "dead")
-    await other.run("nodes", "remove", "n2-p2", "--yes")
 
 
 def _are_alive(document: Any) -> bool:

@@ -1,4 +1,4 @@
-"""Moves a node and a cluster to more partitions under load, as docs/scaling.md describes it.
+"""Moves a node and a cluster to more partitions under load, with ``perdure snapshots split``.
 
 Clients keep running random programs and retry throughout. Afterwards, every acknowledged call must
 have taken effect exactly once, in order, and no recorded step may have run again.

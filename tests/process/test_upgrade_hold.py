@@ -1,6 +1,8 @@
 """Tries an upgrade under load, as docs/upgrading.md describes it, with the real previous release.
 
-All nodes are upgraded with a hold, rolled back, and upgraded again. Then the upgrade is finalized.
+All nodes are upgraded with a hold, rolled back, and upgraded again with zones. Then the upgrade is
+finalized. After each restart, the operator runs ``perdure cluster wait`` against that node.
+
 Every acknowledged call must have taken effect exactly once, in order.
 """
 
@@ -17,7 +19,7 @@ from tests.process.calls import request
 from tests.process.cluster import ClusterRun, ClusterServers
 from tests.process.crash import load, run_round
 from tests.process.driver import CrashRun, RunOptions
-from tests.process.processes import EXIT_START, ROOT, ServerProcess
+from tests.process.processes import EXIT_START, ROOT, ServerProcess, watch
 from tests.process.programs import CELL
 from tests.process.test_restore import perdure
 
@@ -71,12 +73,24 @@ class Trial:
         await self._command("snapshots", "create")
         for node in self._nodes:
             await self._restart(node, self._old)
-        for node in self._nodes:
+        await self._command("snapshots", "create")
+        if len(self._nodes) > 1:  # until the last node is upgraded, a rollback needs no hold
+            await self._restart(self._nodes[-1], _CURRENT)
+            await self._restart(self._nodes[-1], self._old)
+        for zone, node in zip("abc", self._nodes, strict=False):
+            if len(self._nodes) > 1:
+                node.environment["PERDURE_CLUSTER__ZONE"] = zone
             await self._restart(node, _CURRENT, holds=True)
         await self._check_held()
         for _ in range(2):
             assert json.loads(await self._command("cluster", "finalize", "--yes"))["is_complete"]
         await self._check_final(self._nodes[-1])
+        if len(self._nodes) > 1:
+            await watch(self._read_zone_quorum, "on".__eq__, _DEADLINE_SECONDS, str)
+
+    async def _read_zone_quorum(self) -> str:
+        status = await request(self._nodes[0].admin_port, "GET", "/perdure/cluster")
+        return str(status.json().get("zone_quorum"))
 
     async def _check_held(self) -> None:
         for node in self._nodes:
@@ -104,18 +118,15 @@ class Trial:
         assert await asyncio.to_thread(node.terminate) == 0
         _install(node, release, holds=holds)
         node.start()
-        await node.wait_healthy(_DEADLINE_SECONDS)
-        if isinstance(self._run, ClusterRun):
-            await self._run.cluster.wait_alive(_DEADLINE_SECONDS)
-            if holds:
-                await self._command("cluster", "wait")
+        await self._command("cluster", "wait", "--timeout", "50s", at=node)
         count = len(self._run.submissions) + 5
         async with asyncio.timeout(_DEADLINE_SECONDS):
             while len(self._run.submissions) < count:
                 await self._run.wait_briefly()
 
-    async def _command(self, *arguments: str) -> str:
-        where = ("--json", "--admin-url", f"http://127.0.0.1:{self._nodes[0].admin_port}")
+    async def _command(self, *arguments: str, at: ServerProcess | None = None) -> str:
+        port = (at or self._nodes[0]).admin_port
+        where = ("--json", "--admin-url", f"http://127.0.0.1:{port}")
         return await asyncio.to_thread(perdure, *arguments, *where)
 
 

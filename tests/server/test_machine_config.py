@@ -75,7 +75,7 @@ def test_number_can_be_lowered_only_after_a_drain(tmp_path: Path) -> None:
     (tmp_path / "n1-p4").mkdir()  # it never joined
     assert needed_processes(config) == 3
     assert len(machine_configs(config, 5)) == 5
-    with pytest.raises(InvalidConfiguration, match="perdure nodes drain n1-p3"):
+    with pytest.raises(InvalidConfiguration, match="perdure nodes remove n1-p3 --drain"):
         machine_configs(config, 2)
     (tmp_path / "n1-p3" / DRAINED).touch()
     assert len(machine_configs(config, 2)) == 2

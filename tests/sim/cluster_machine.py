@@ -60,6 +60,7 @@ class Machine:
         self.tables: list[SimTables]
         self.life: ClusterLife | None = None
         self.apply_version = APPLY_VERSION
+        self.is_read_only = False
         self.lock = asyncio.Lock()  # held while a process is started or ended
         self.get_disk()
 
@@ -201,7 +202,12 @@ class ClusterLife:
                 supervisor=self.supervisor,
             ),
         )
-        options = RuntimeOptions(slots=4, software="sim", apply_version=machine.apply_version)
+        options = RuntimeOptions(
+            slots=4,
+            software="sim",
+            apply_version=machine.apply_version,
+            is_read_only=machine.is_read_only,
+        )
         self.host = ClusterRuntime(identity_of(joined), ports, options, cluster)
         self.has_opened = True
         await self.host.open()

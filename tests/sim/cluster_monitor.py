@@ -207,6 +207,13 @@ class Monitor:
         for key in [key for key in self._durable if key[0] == machine.name]:
             del self._durable[key]
 
+    def on_split(self) -> None:
+        """The partitions are renumbered, and start with new logs."""
+        for known in (self._history, self._inbound, self._writers, self._committed):
+            known.clear()
+        for known in (self._chained, self._readable, self._durable, self._metas):
+            known.clear()
+
     def _report(self, what: str) -> None:
         self.found.append(Violation(what))
 

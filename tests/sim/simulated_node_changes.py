@@ -8,6 +8,7 @@ a change only finishes if the log was copied. In the end, every record must be o
 import asyncio
 import random
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 from tests.sim.cluster_machine import ClusterLife, Machine
@@ -23,15 +24,18 @@ from perdure.core.errors import MembershipRefused, MetadataConflict, MetadataUna
 from perdure.node.runtime.cluster_runtime import ClusterPorts
 from perdure.node.runtime.log_trimmer import WITHOUT_SNAPSHOTS
 
+if TYPE_CHECKING:
+    from tests.sim.simulated_split import SplittingCluster
+
 SHAPES = (Shape(nodes=3), Shape(nodes=4), Shape(nodes=5, zones="aabbc"), Shape(nodes=5, replicas=2))
 _CHANGE_SECONDS = 180.0
 _NEVER_MS = 10**9
 
 
-class _Registers:
+class ReachableRegisters:
     """The registers as one machine reaches them: not at all while it is in the minority."""
 
-    def __init__(self, world: "ChangingCluster", machine: Machine) -> None:
+    def __init__(self, world: "ChangingCluster | SplittingCluster", machine: Machine) -> None:
         self._world, self._machine = world, machine
         self.watch = world.registers.watch
 
@@ -63,7 +67,7 @@ class ChangingCluster(SimulatedCluster):
 
     def equip(self, life: ClusterLife, ports: ClusterPorts) -> ClusterPorts:
         policy = replace(WITHOUT_SNAPSHOTS, delay_ms=_NEVER_MS)
-        return replace(ports, trim_policy=policy, registers=_Registers(self, life.machine))
+        return replace(ports, trim_policy=policy, registers=ReachableRegisters(self, life.machine))
 
     async def disturb(self) -> None:
         await self.until(self._has_leaders, "every partition has one leader")

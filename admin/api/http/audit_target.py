@@ -84,6 +84,7 @@ _QUERY = frozenset(
         "lost",
         "mode",
         "names",
+        "partitions",
         "pattern",
         "pool",
         "segment",

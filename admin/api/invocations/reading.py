@@ -190,7 +190,7 @@ class InvocationReader:
                 else None,
                 waiting=_waiting_of(store, id, row, session, self._entries_max),
                 shows_progress=self.shows_progress(row),
-                is_read_only=self._context.config.read_only,
+                is_read_only=self._context.runtime.is_read_only,
                 lacks_worker=isinstance(row, Invoked)
                 and self._context.gateway.lacks_worker(id, row.spec.target.handler_name()),
                 lacks_host=isinstance(row, Invoked)

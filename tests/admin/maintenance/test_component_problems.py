@@ -47,7 +47,7 @@ _FOLDERS = {
     "schedules": ("schedules",),
     "streams": ("stream workers",),
     "access": ("issuers", "access file", "audit head", "audit log"),
-    "runtime": ("compaction", "scrubs", "read-only"),
+    "runtime": ("compaction", "scrubs", "read-only", "split"),
     "tracing": ("traces",),
 }
 
@@ -232,6 +232,12 @@ def break_read_only(node: RunningNode, port: int) -> str:
     return "read-only mode is enabled"
 
 
+def break_split(node: RunningNode, port: int) -> str:
+    """Stands in for a restart during a split."""
+    force_setattr(node.node.components.runtime._options, "is_read_only", True)
+    return "the partitions are being split"
+
+
 def break_issuers(node: RunningNode, port: int) -> str:
     issuer = {"url": f"http://127.0.0.1:{port}", "audience": "perdure"}
     put(node, "/perdure/access/sources/company", issuer)
@@ -310,6 +316,7 @@ BREAK: dict[str, Callable[[RunningNode, int], str]] = {
     "compaction": break_compaction,
     "scrubs": break_scrubs,
     "read-only": break_read_only,
+    "split": break_split,
     "long journals": break_long_journals,
     "slow queues": break_slow_queues,
     "audit head": break_audit_head,
@@ -327,7 +334,8 @@ def test_broken_part_is_reported_everywhere(
 ) -> None:
     def warnings() -> int:
         text = request(node.node_url, "GET", "/metrics", b"", {}).body.decode()
-        found = re.search(r'^perdure_cluster_problems\{.*severity="warning".*\} (\d+)', text, re.M)
+        severity = "critical" if part == "split" else "warning"
+        found = re.search(rf'^perdure_cluster_problems{{.*"{severity}".*}} (\d+)', text, re.M)
         assert found is not None
         return int(found[1])
 

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 from tests.node.snapshots.test_generations import FIRST, SECOND, THIRD
 
 from perdure.core.errors import SnapshotForeign
@@ -106,6 +107,19 @@ def test_erasure_spares_a_generation_that_is_known_to_be_clean(
     second = restored(destination, SECOND, source)
     save_set(second, SECOND, 40)
     assert prune_erased(second, {0: erased_lsn})
+    assert times(destination) == expected
+
+
+@pytest.mark.parametrize(("erased_lsn", "expected"), [(5, [40, 20, 10]), (15, [40]), (25, [40])])
+def test_erasure_after_a_split_looks_at_the_parent_partition(
+    destination: ObjectStore, erased_lsn: int, expected: list[int]
+) -> None:
+    parent = replace(FIRST, partition_count=1)
+    _, final = (save_set(destination, parent, lsn) for lsn in (10, 20))
+    children = tuple(replace(final.members[0], partition=number) for number in range(2))
+    split = restored(destination, FIRST, replace(final, members=children))
+    save_set(split, FIRST, 40)
+    assert prune_erased(split, {1: erased_lsn})
     assert times(destination) == expected
 
 

@@ -1,0 +1,126 @@
+"""The register of a split in place (``perdure cluster split``), and its transitions. Pure.
+
+A transition returns the new value, or None if it doesn't apply, as ``edit_register`` expects.
+"""
+
+from collections.abc import Collection
+from enum import Enum
+
+import msgspec
+from msgspec.structs import replace
+
+from perdure.core.errors import MembershipRefused
+from perdure.node.snapshots.snapshot_format import SnapshotSet
+
+# A coordinator that keeps dying, perhaps because of the split, must not block calls forever.
+COORDINATOR_STARTS_MAX = 3
+
+
+class Phase(Enum):
+    """The phases of a split. It can be cancelled in the first two."""
+
+    PAUSING = "pausing"  # nodes run read-only, while the coordinator splits a final set
+    SWITCHING = "switching"  # nodes wait in their startup, with their old data intact
+    COMMITTED = "committed"  # any node rewrites the partitions' registers
+    DONE = "done"
+    CANCELLED = "cancelled"
+
+
+Stage = tuple[str, Phase]
+"""A split's id and phase. A node restarts when this differs from the one that it started in."""
+
+
+class SplitState(msgspec.Struct, frozen=True, kw_only=True):
+    """The latest split.
+
+    Attributes:
+        timeout_ms: The split is cancelled if this register doesn't change for that long.
+        ready: The nodes that have restarted in the current phase.
+        progress: The current step, or the reason for the cancellation.
+        beat: Grows while a node is working, to show that it is alive.
+        document: The split set without its registers, once it is stored.
+        committed_id: The latest split that was committed, which may be an earlier one.
+    """
+
+    id: str
+    partitions: int
+    coordinator: str
+    timeout_ms: int
+    phase: Phase = Phase.PAUSING
+    ready: tuple[str, ...] = ()
+    progress: str = ""
+    beat: int = 0
+    coordinator_starts: int = 0
+    document: SnapshotSet | None = None
+    committed_id: str = ""
+
+
+def stage_of(state: SplitState | None) -> Stage | None:
+    """Returns the stage of a split that is in progress, or None."""
+    if state is None or state.phase in (Phase.DONE, Phase.CANCELLED):
+        return None
+    return state.id, state.phase
+
+
+def begin(known: SplitState | None, proposed: SplitState) -> SplitState | None:
+    """Starts a split, unless an equivalent one is in progress.
+
+    Raises:
+        MembershipRefused: A split into another number of partitions is in progress.
+    """
+    if known is None:
+        return proposed
+    if stage_of(known) is None:
+        is_reached = known.phase is Phase.DONE and known.partitions >= proposed.partitions
+        if is_reached or known.id == proposed.id:
+            return None
+        return replace(proposed, committed_id=known.committed_id)
+    if known.partitions != proposed.partitions:
+        raise MembershipRefused(
+            f"a split into {known.partitions} partitions is in progress: wait for it, or run "
+            "`perdure cluster split --cancel`"
+        )
+    return None
+
+
+def mark_ready(state: SplitState, node: str) -> SplitState | None:
+    """Records that a node has restarted in the current phase."""
+    starts = state.coordinator_starts
+    if node == state.coordinator and state.phase is Phase.PAUSING:
+        starts += 1
+        if starts > COORDINATOR_STARTS_MAX:
+            return cancel(state, f"{node} kept restarting: check its log")
+    return replace(state, ready=tuple(sorted({*state.ready, node})), coordinator_starts=starts)
+
+
+def report(state: SplitState, progress: str) -> SplitState:
+    """Records that a node is still working."""
+    return replace(state, progress=progress, beat=state.beat + 1)
+
+
+def switch(state: SplitState, document: SnapshotSet) -> SplitState:
+    """Records the split set, which makes all nodes leave their old partitions."""
+    bare: SnapshotSet = replace(document, registry=b"", registers=None)
+    return replace(state, phase=Phase.SWITCHING, ready=(), progress="", document=bare)
+
+
+def commit(state: SplitState) -> SplitState:
+    """Makes the split irreversible."""
+    return replace(state, phase=Phase.COMMITTED, progress="", committed_id=state.id)
+
+
+def finish(state: SplitState) -> SplitState:
+    """Lets the nodes start with the new partitions."""
+    return replace(state, phase=Phase.DONE, ready=(), document=None)
+
+
+def cancel(state: SplitState, reason: str) -> SplitState | None:
+    """Lets the nodes return to their old partitions, unless it is too late."""
+    if state.phase not in (Phase.PAUSING, Phase.SWITCHING):
+        return None
+    return replace(state, phase=Phase.CANCELLED, ready=(), progress=reason, document=None)
+
+
+def awaited_nodes(state: SplitState, members: Collection[str]) -> list[str]:
+    """Returns the members that have yet to restart in the current phase."""
+    return sorted(set(members) - set(state.ready))
