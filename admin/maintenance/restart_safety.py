@@ -36,8 +36,14 @@ def restart_blockers(status: ClusterStatus) -> list[str]:
     return (
         [*_of_nodes(status)]
         or [*blockers, *_of_metadata(status), *_of_replicas(status)]
-        or [*_of_redundancy(status)]
+        or ([] if _is_standalone(status) else [*_of_redundancy(status)])
     )
+
+
+def _is_standalone(status: ClusterStatus) -> bool:
+    """True for the engine processes of a machine outside a cluster, which never has redundancy."""
+    hosts = {node.value.addresses.fabric.rpartition(":")[0] for node in status.nodes}
+    return len(hosts) == 1 and status.cluster.replication == 1
 
 
 def _of_nodes(status: ClusterStatus) -> Iterator[str]:

@@ -10,10 +10,17 @@ from tests.cli.sample_clusters import ONE, THREE, TWO, cluster, node, partition
 from perdure.admin.api.cluster.cluster_json import Cluster
 from perdure.admin.api.cluster.status_merge import NodeReport, merged_status, own_report
 from perdure.admin.api.http.json_types import to_document
-from perdure.admin.maintenance.cluster_status import ClusterStatus, MaintenanceResults, Silence
+from perdure.admin.maintenance.cluster_status import (
+    ClusterStatus,
+    MaintenanceResults,
+    NodeStatus,
+    Silence,
+)
 from perdure.admin.maintenance.pending_features import HeldBack
+from perdure.admin.maintenance.restart_safety import restart_blockers
 from perdure.cluster.protocol.failure_detector import NodeState
 from perdure.cluster.protocol.leadership import ReplicaState
+from perdure.cluster.protocol.membership import Addresses
 
 
 def ask_each(*views: ClusterStatus) -> Cluster:
@@ -77,6 +84,18 @@ def test_restart_blockers(seen: ClusterStatus, blocker: str) -> None:
     blockers = "; ".join(ask_each(seen).restart_blockers or ())
     assert blocker in blockers
     assert bool(blockers) is bool(blocker)
+
+
+@pytest.mark.parametrize(("second_host", "is_safe"), [("127.0.0.1", True), ("10.0.0.2", False)])
+def test_single_copies_block_a_restart_unless_there_is_one_machine(
+    second_host: str, is_safe: bool
+) -> None:
+    def at(member: NodeStatus, address: str) -> NodeStatus:
+        return replace(member, value=replace(member.value, addresses=Addresses(fabric=address)))
+
+    seen = cluster(at(node(ONE), "127.0.0.1:5123"), at(node(TWO), f"{second_host}:5133"))
+    seen = replace(seen, cluster=replace(seen.cluster, replication=1))
+    assert (not restart_blockers(seen)) is is_safe
 
 
 def test_node_that_does_not_respond_blocks_a_restart() -> None:
