@@ -112,9 +112,7 @@ class NodeChanges:
                 f"this may lose data, because {' and '.join(plan.losses)}: start the nodes that "
                 "still have their disks, or add --accept-data-loss"
             )
-        if plan.voters is not None:
-            running = sorted(plan.voters & progress.seen.running)
-            await voter_moves.check_voters(membership.store, [nodes[node] for node in running])
+        await self._check_voters(progress)
         if plan.drain:
             await self._drain(nodes, plan.drain)
         for node in plan.fence:
@@ -155,6 +153,21 @@ class NodeChanges:
             or (current is not None and not names == published == {*current.members}),
             is_automatic=await voter_moves.is_automatic(store, quorums),
         )
+
+    async def _check_voters(self, progress: Progress) -> None:
+        """Postpones the move of the metadata while the new voters can't reach each other.
+
+        The cause may be a brief stall as well as a firewall, so the change waits and reports it.
+        """
+        plan, seen = progress.plan, progress.seen
+        if plan.voters is None:
+            return
+        running = [seen.view.nodes[node] for node in sorted(plan.voters & seen.running)]
+        try:
+            await voter_moves.check_voters(self._membership.store, running)
+        except MembershipRefused as refusal:
+            plan.voters = None
+            plan.waiting.append(f"the new voters to reach each other: {refusal.message}")
 
     async def _drain(self, before: Nodes, drained: Sequence[NodeId]) -> None:
         membership = self._membership

@@ -15,12 +15,11 @@ from tests.sim.voter_machine import Machine, SimFolder
 from tests.sim.voter_node import VoterNode
 
 from perdure.cluster.control.gossip import Gossiper
-from perdure.cluster.control.membership import Identify
 from perdure.cluster.control.node_changes import Change, NodeChanges, Progress
 from perdure.cluster.protocol.failure_detector import FailureDetector
 from perdure.cluster.protocol.membership import StorageState, serve_storage
 from perdure.cluster.transport.fabric import Fabric
-from perdure.core.errors import PerdureError
+from perdure.core.errors import MembershipRefused, PerdureError
 from perdure.core.task_supervisor import Supervisor
 from perdure.node.bootstrap.quorum_file import read_quorums
 from perdure.storage.data_directory import read_marker
@@ -34,7 +33,6 @@ class ReplacingNode(VoterNode):
         detector = FailureDetector(me.writer, membership.members())
         gossiper = Gossiper(detector, fabric, self.clock, self.entropy)
         membership.on_nodes(lambda: gossiper.set_members(membership.members()))
-        fabric.serve(Identify, lambda _peer, _probe, respond: respond(me), guests=True)
         self.changes = NodeChanges(membership, detector, fabric, self.entropy)
         supervisor.start("gossip", gossiper.run())
         supervisor.start("storage", self._offer_storage())
@@ -57,6 +55,8 @@ class ReplacingVoters(SimulatedVoters):
         for name in self.dice.sample(self.seeds, 2):
             await self._heal()
             self.is_over = False
+            for node in self._running_nodes():
+                node.start(node._use(node.registers))  # healing has ended its client
             await self._replace(self.machines[name])
         await self._heal()
         keeper.cancel()
@@ -74,7 +74,11 @@ class ReplacingVoters(SimulatedVoters):
         other = self.dice.choice([each for each in self.machines.values() if each is not machine])
         fault = self.dice.choice(("power", "isolate"))
         self.later(self.dice.uniform(0.0, 5.0), lambda: self._inject(fault, other))
-        change, deadline = Change(name=machine.name, is_removal=False), self.loop.time() + 120.0
+        if self.dice.random() < 0.5:
+            # The voters can't reach each other at first, although the nodes seem healthy.
+            self.network.isolate(machine.member_address)
+            self.later(40.0, lambda: self.network.reconnect(machine.member_address))
+        change, deadline = Change(name=machine.name, is_removal=False), self.loop.time() + 180.0
         while (progress := await self._request(change)) is None or not progress.is_done:
             self._check()
             assert self.loop.time() < deadline, (progress and progress.plan, self._notes())
@@ -90,8 +94,10 @@ class ReplacingVoters(SimulatedVoters):
         node = self.dice.choice(nodes)
         assert isinstance(node, ReplacingNode)
         work = node.start(node.changes.advance(change))
-        await asyncio.wait([work], timeout=self.dice.choice((0.005, 0.02, 3.0)))
+        await asyncio.wait([work], timeout=self.dice.choice((0.005, 0.02, 3.0, 30.0)))
         if not work.cancel() and not work.cancelled():
+            # The command continues after a temporary failure, but ends at a refusal.
+            assert not isinstance(work.exception(), MembershipRefused), work.exception()
             with suppress(PerdureError):
                 return work.result()
         return None
