@@ -63,6 +63,18 @@ async def run_and_kill(run: ClusterRun) -> tuple[str, list[Submission], dict[str
     return name, acknowledged, dict(known)
 
 
+async def replace_first_disk(run: ClusterRun) -> None:
+    """The node that ran the restore loses its disk again, and must not repeat the restore."""
+    first, second = run.cluster.nodes[:2]
+    first.kill()
+    shutil.rmtree(first.base_dir)
+    first.start()
+    await first.wait_logged("`perdure nodes replace n1`", _DEADLINE_SECONDS)
+    admin = ("--admin-url", f"http://127.0.0.1:{second.admin_port}")
+    await asyncio.to_thread(perdure, "nodes", "replace", "n1", "--yes", *admin)
+    await first.wait_healthy(_DEADLINE_SECONDS)
+
+
 async def restore(
     run: ClusterRun, acknowledged: list[Submission], known: dict[str, object]
 ) -> dict[str, object]:
@@ -77,6 +89,8 @@ async def restore(
     for node in run.cluster.nodes:
         # Each node copies its own replicas. The last node may get some only later.
         await node.wait_logged("source=snapshot", _DEADLINE_SECONDS)
+    await replace_first_disk(run)
+    await check_kept(run, acknowledged, known)
     for node in run.cluster.nodes:
         assert await asyncio.to_thread(node.terminate, _DEADLINE_SECONDS) == 0, node.log_tail()
     return status
@@ -113,6 +127,6 @@ def test_cluster_restored_from_bucket(tmp_path: Path) -> None:
             assert status["fingerprint"] == after["fingerprint"] != listed["fingerprint"]
             assert {row["generation"] for row in after["sets"]} == {1, 2}
             logs = [node.log_path.read_text() for node in cluster.nodes]
-            assert sum("cluster.restored" in text for text in logs) == 1
+            assert sum(text.count("cluster.restored") for text in logs) == 1
         finally:
             run.close()
