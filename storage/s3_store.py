@@ -194,7 +194,7 @@ class S3Store:
             self._raise_rejected(error, cast(dict[str, Any], error.response))
         except BotoCoreError as error:
             if type(error).__name__ in _UNCONFIGURED:
-                raise ObjectStoreRefused(f"{error}: see docs/backup.md") from error
+                raise ObjectStoreRefused(f"{error}: see docs/errors/OBJ0002.md") from error
             raise self._unavailable(error) from error
         except OSError as error:
             raise self._unavailable(error) from error
