@@ -48,11 +48,11 @@ def test_stored_invocations_go_on(tmp_path: Path, archive: Path, kind: str) -> N
         old, bucket = bucket, tmp_path / "split"
         where = ("--destination", f"file://{old}", "--to", f"file://{bucket}")
         perdure("snapshots", "split", *where, "--partitions", "24", "--work-dir", str(tmp_path))
-    if kind in ("sets", "split"):  # the node is restored, and gets a destination of its own
+    if kind in ("sets", "split"):  # the node is restored, and takes over the old destination
         folder = ("--base-dir", str(server.base_dir), "--node-name", "n1")
-        perdure("snapshots", "restore", "--destination", f"file://{bucket}", *folder)
+        perdure("snapshots", "restore", "--destination", f"file://{bucket}", *folder, *flags[:2])
         # Such sets don't say which ports were open, so both are closed.
-        settings = ("snapshots.destination=none", "ingress.access=open", "admin.access=open")
+        settings = ("ingress.access=open", "admin.access=open")
         server.command += [word for each in settings for word in ("--set", each)]
     else:
         (tmp_path / "old" / kind).rename(server.data)
