@@ -30,6 +30,7 @@ class StopStep(Enum):
     CONNECTED_WORKERS = auto()
     WEBHOOKS = auto()
     LOCAL_METADATA = auto()
+    CRASH_TRACE = auto()
     STORAGE = auto()
 
 

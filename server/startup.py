@@ -512,6 +512,7 @@ class Startup:
         else:
             from perdure.server.setup.cluster import make_cluster_runtime
 
+            await self._watch_for_crashes(metadata.identity)
             assert stores.snapshots is not None
             runtime, others = make_cluster_runtime(
                 metadata.identity,
@@ -536,6 +537,13 @@ class Startup:
             self._supervisor.start("upgrade", runtime.upgrade.follow())
             await self._wait_for_cluster(runtime.open())
         return runtime, programs
+
+    async def _watch_for_crashes(self, identity: Identity) -> None:
+        from perdure.node.runtime.crash_check import check_after_crash, record_crashes
+
+        if self._host.has_operators:  # an embedding program has its own signal handlers
+            await check_after_crash(self.folder, identity.partition_count)
+            self._shutdown.add(StopStep.CRASH_TRACE, record_crashes(self.folder))
 
     def _make_programs(
         self,

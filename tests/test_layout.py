@@ -69,7 +69,7 @@ FORMER_NAMES = {
 
 # Third-party libraries and the only modules that may know them.
 FENCES = {
-    "lmdb": ("storage/kv_store.py", "storage/lmdb_build.py"),
+    "lmdb": ("storage/kv_store.py", "storage/lmdb_build.py", "storage/table_check.py"),
     "zttp": ("web/",),
     "h2": ("web/",),
     "h11": ("web/",),

@@ -1,0 +1,49 @@
+"""Keeps a damaged table file from crashing a cluster node again after each restart.
+
+A fatal signal leaves a stack trace in the data directory. A start that finds one checks all table
+files, and sets the damaged ones aside. The check reads every row, so other starts skip it.
+"""
+
+import faulthandler
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from perdure.core.structured_logging import logger
+from perdure.node.runtime.damaged_tables import DamagedTables
+from perdure.storage.data_directory import PARTITIONS_FOLDER
+from perdure.storage.disk import OsDisk
+
+log = logger("node")
+
+CRASH_FILE = "CRASH"
+
+
+async def check_after_crash(folder: Path, partition_count: int) -> None:
+    """Checks the tables in a data directory if its last process crashed. They must be closed."""
+    path = folder / CRASH_FILE
+    if not path.exists() or not (trace := path.read_text(errors="replace")):
+        return
+    from perdure.storage.table_check import find_damage
+
+    log.error("node.crashed", trace=trace)
+    damaged = DamagedTables(OsDisk(folder), partition_count)
+    for partition in range(partition_count):
+        tables = folder / PARTITIONS_FOLDER / str(partition)
+        if (tables / "data.mdb").exists() and (damage := await find_damage(tables)):
+            damaged.set_aside(partition, damage)
+
+
+def record_crashes(folder: Path) -> Callable[[], None]:
+    """Forgets the last crash, and records the next one. Returns a function that stops that."""
+    try:
+        descriptor = os.open(folder / CRASH_FILE, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+    except OSError:  # a node must be able to start with a full disk
+        return lambda: None
+    faulthandler.enable(descriptor, all_threads=False)
+
+    def stop() -> None:
+        faulthandler.disable()
+        os.close(descriptor)
+
+    return stop

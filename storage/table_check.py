@@ -1,0 +1,82 @@
+"""Looks for damage in a table file, in a separate process.
+
+LMDB has no checksums. It raises an error for some damaged pages, but others fail an assertion or
+cause an invalid memory access, which ends the process that reads them.
+"""
+
+import asyncio
+import os
+import resource
+import signal
+import sys
+from pathlib import Path
+
+import lmdb
+
+from perdure.storage.lmdb_lock import lock_file_in_memory
+
+_FATAL_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGSEGV)
+_SYSTEM_ERRORS = (lmdb.Error, lmdb.DiskError, lmdb.MemoryError, lmdb.LockError)
+_EXIT_DAMAGED = 3
+_ROWS_PER_TRANSACTION = 2000  # limits the memory for changed pages
+
+
+async def find_damage(folder: Path) -> str | None:
+    """Checks the file in ``folder``, which must be closed, and describes its damage.
+
+    Returns None if the check finds nothing, or fails for another reason, such as a lack of memory.
+    """
+    command = (sys.executable, "-P", "-m", __name__, str(folder))
+    child = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+    try:
+        output, _ = await child.communicate()
+    finally:
+        if child.returncode is None:
+            child.kill()
+    if (number := -(child.returncode or 0)) in _FATAL_SIGNALS:
+        return f"reading it ends a process with {signal.Signals(number).name}"
+    return output.decode().strip() if child.returncode == _EXIT_DAMAGED else None
+
+
+def _visit_pages(env: lmdb.Environment) -> str | None:
+    """Reads and deletes every row without committing, because writes trust more of a page."""
+    count, last = 0, b""
+    while True:
+        txn = env.begin(write=True)
+        cursor = txn.cursor()
+        has_row = cursor.set_range(last + b"\0") if count else cursor.first()
+        for _ in range(_ROWS_PER_TRANSACTION if has_row else 0):
+            key, _ = cursor.item()
+            if key <= last:
+                return "its keys are out of order"
+            count, last = count + 1, key
+            cursor.delete()
+            if not (has_row := bool(cursor.key())):
+                break
+        txn.abort()
+        if not has_row:
+            break
+    if count != env.stat()["entries"]:
+        return "it lacks rows"
+    with Path(os.devnull).open("wb") as nowhere:  # a copy also reads the list of free pages
+        env.copyfd(nowhere.fileno(), compact=True)
+    return None
+
+
+def _check(folder: Path) -> str | None:
+    try:
+        with lock_file_in_memory(folder):
+            size = 2 * (folder / "data.mdb").stat().st_size + 2**30
+            env = lmdb.open(str(folder), map_size=size, create=False, mode=0o700)
+        return _visit_pages(env)
+    except (lmdb.Error, SystemError) as error:  # the binding fails on some invalid pages
+        if type(error) in _SYSTEM_ERRORS:
+            raise  # the system is at fault
+        return str(error)
+
+
+if __name__ == "__main__":
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    if (damage := _check(Path(sys.argv[1]))) is not None:
+        sys.stdout.write(damage)
+        sys.exit(_EXIT_DAMAGED)
