@@ -83,8 +83,9 @@ async def set_voters(context: Context, request: Request) -> Response:
         await set_policy(store, VoterPolicy(True, known.number))
         return json_response(200, _voters(context, known, is_auto=True))
     target = _plan(context, chosen)
-    has_disks = known.current is None or known.current.disks == target.disks
-    is_move = set(target.members) != _voting(context) or not has_disks
+    now = known.current or target  # the first quorum records neither disks nor addresses
+    is_same = (now.disks, now.members) == (target.disks, target.members)
+    is_move = set(target.members) != _voting(context) or not is_same
     if is_move:
         begin_move(known, target)  # a request that is refused must not change the policy
         if known.following is None:
