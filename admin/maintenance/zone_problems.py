@@ -105,7 +105,7 @@ def zone_problems(status: ClusterStatus) -> Iterator[Problem]:
             f"the cluster has only two zones: losing {_either(unavoidable)} would stop it until an "
             "operator steps in, but no acknowledged data would be lost",
             "add nodes in a third zone. Otherwise, be ready to run `perdure cluster "
-            "continue-in-zone ZONE` in the surviving zone",
+            "recover` in the surviving zone",
         )
     if up != everyone and cut_off_domain(status) is None:
         exposed = [d for d, risks in by_design.items() if not risks and risks_of(status, d, up)]
@@ -144,7 +144,7 @@ def _continue_in(status: ClusterStatus, zone: Domain) -> str:
         )
     return (
         "If the other zone is permanently lost, or you can't wait for it, give up its nodes: "
-        f"perdure cluster continue-in-zone {zone.name}"
+        f"{recover_command(status)}"
     )
 
 
@@ -157,7 +157,7 @@ def _of_zone_quorum(status: ClusterStatus, risks: dict[Domain, Risks]) -> Iterat
             Severity.CRITICAL,
             f"only zone {zone} has usable disks. Writes are blocked, because each record must be "
             "stored in two zones",
-            f"add nodes in another zone, or run: perdure cluster continue-in-zone {zone}",
+            f"add nodes in another zone, or run: {recover_command(status)}",
         )
     elif _lacks_second_zone(status):
         yield Problem(

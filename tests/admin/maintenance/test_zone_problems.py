@@ -175,7 +175,7 @@ def test_zone_that_is_down_is_named_before_its_nodes() -> None:
     assert first.consequences[0].what.startswith("node-3, node-6 are dead")
     assert find(seen, "losing zone a or zone b as well").advice == "start node-3, node-6"
     assert {labels for labels in raised(seen) if len(labels) == 2} == {("zone", "c")}
-    assert not any("continue-in-zone" in problem.advice for problem in problems(seen))
+    assert not any("cluster recover" in problem.advice for problem in problems(seen))
 
 
 def test_host_that_is_down_is_reported_once() -> None:
@@ -190,7 +190,7 @@ def test_last_of_two_zones_is_told_how_to_continue(voters: tuple[int, ...]) -> N
     found = problems(spread("a1 b1 a2 b2", log=(1, 2, 3, 4), voters=voters, dead=(2, 4)))
     assert found[0].severity is Severity.CRITICAL
     assert "zone b" in found[0].what
-    assert found[0].advice.endswith("perdure cluster continue-in-zone a")
+    assert found[0].advice.endswith("perdure cluster recover --lost node-2,node-4")
     assert not any("mark-lost" in problem.advice for problem in found)
 
 
@@ -215,7 +215,7 @@ def test_zone_that_is_refused_is_not_told_to_continue(voters: tuple[int, ...]) -
     refusal = Rejection("node-2:5123", NodeId(2), "FAB0005", "not a member", 3)
     found = problems(replace(seen, refusals=(refusal,)))
     assert "Connections to node-2 are refused" in found[0].advice
-    assert not any("continue-in-zone" in problem.advice for problem in found)
+    assert not any("cluster recover" in problem.advice for problem in found)
 
 
 def test_zone_whose_disks_are_marked_lost_is_no_longer_reported_as_down() -> None:
@@ -230,7 +230,7 @@ def test_last_zone_is_told_how_to_continue_after_the_other_is_marked_lost() -> N
     lost = replace(seen.nodes[2], value=mark_lost(seen.nodes[2].value))
     found = find(replace(seen, nodes=(*seen.nodes[:2], lost)), "only zone a has usable disks")
     assert found.severity is Severity.CRITICAL
-    assert found.advice.endswith("continue-in-zone a")
+    assert found.advice.endswith("perdure cluster recover --lost node-3")
 
 
 def test_voters_crowded_by_an_outage_need_the_missing_zone() -> None:
