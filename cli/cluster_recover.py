@@ -70,11 +70,11 @@ class _Consent:
 @click.command()
 @click.option(
     "--lost",
-    required=True,
     multiple=True,
     type=identifier,
     metavar="NODES",
-    help="The nodes or hosts that are permanently lost, separated by commas.",
+    help="The nodes or hosts that are permanently lost, separated by commas. Leave out any whose "
+    "disks have already been replaced.",
 )
 @click.option("--dry-run", is_flag=True, help="Show what may be lost, and change nothing.")
 @click.option(
@@ -130,7 +130,7 @@ def recover(
         is_accepted = bool(consent.plan["partitions_at_risk"])  # only a loss that was described
         done = _finish(connect, query | {"accept_data_loss": str(is_accepted).lower()})
         document["replication"] = done.get("replication")
-        _print_next_steps(names, done)
+        _print_next_steps(config, names, done)
     if as_json:
         emit_json(document)
 
@@ -194,11 +194,18 @@ def _request(connect: Connect, method: str, query: dict[str, str], *, is_patient
         sleep(_RETRY_S)
 
 
-def _print_next_steps(names: list[str], done: Document) -> None:
-    print_message(f"The cluster is serving without {', '.join(names)}.")
+def _print_next_steps(config: Config, names: list[str], done: Document) -> None:
+    from perdure.node.bootstrap.advertised_address import advertised_addresses
+
+    without = f" without {', '.join(names)}" if names else ""
+    print_message(f"The cluster is serving{without}.")
     if done.get("replication") == 1:
         print_warning("records have only one copy until you add a node")
-    print_message(
-        "To bring a machine back, start it with an empty data directory and run `perdure nodes "
-        f"replace {names[0]}`."
-    )
+    if not names:
+        return
+    start = "start it with an empty data directory"
+    if config.cluster.members and config.node_name not in dict(config.cluster.members):
+        # If none of the members has survived, they would wait for each other or form a new cluster.
+        member = f"{config.node_name}={advertised_addresses(config).fabric}"
+        start += f" and `--set cluster.members={member}`,"
+    print_message(f"To bring a machine back, {start} and run `perdure nodes replace {names[0]}`.")

@@ -164,12 +164,9 @@ def _of_waiting(status: ClusterStatus, partitions: list[int], waiting: Wait) -> 
     elif waiting.reason == "repair_copies":
         advice = "wait a moment: the log will continue with the remaining copies"
     else:
-        command = recover_command(status)
-        if not unavailable_nodes(status):  # they have been replaced, so there are none to name
-            command = f"perdure log unsafe-close {partitions[0]}"
         advice = (
             "all these disks are permanently lost. To continue without the records that were "
-            f"stored only there, run: {command}"
+            f"stored only there, run: {recover_command(status)}"
         )
     return Problem(Severity.CRITICAL, what, advice, caused_by=names)
 
@@ -177,7 +174,10 @@ def _of_waiting(status: ClusterStatus, partitions: list[int], waiting: Wait) -> 
 def _of_unsafe(status: ClusterStatus) -> Iterator[Problem]:
     """Reports segments that are closed without a quorum, until the log is trimmed after them."""
     pending, closed = dict[str, list[int]](), list[Problem]()
-    advice = "take snapshots: perdure snapshots create. This is shown until the log is trimmed"
+    advice = (
+        "this is shown until the log is trimmed. If you use snapshots, take a set: perdure "
+        "snapshots create"
+    )
     for part in status.partitions:
         opened, allowed = open_segment(part.meta), part.meta.allowed
         if allowed is not None and opened is not None and allowed.segment == opened.index:

@@ -56,9 +56,12 @@ async def plan_recovery(plane: "ControlPlane", names: Sequence[str]) -> Recovery
     present = {node for node in membership.members() if state(node) is not NodeState.DEAD}
     lost = find_lost(membership.nodes, names, present)
     if running := [value.name for node, value in lost.items() if node in present]:
-        raise MembershipRefused(f"node {running[0]!r} is not dead: stop it first")
+        raise MembershipRefused(
+            f"node {running[0]!r} is not dead: stop it first, or leave it out of --lost if it has "
+            "already joined with an empty disk"
+        )
     await check_silent(plane.transport, absent_nodes(lost))
-    for node in membership.members() if lost else ():
+    for node in membership.members() if lost or not names else ():
         value = membership.nodes[node]
         has_data = not value.is_disk_lost and value.storage is not StorageState.PROVISIONING
         if has_data and node not in present and node not in lost:

@@ -115,7 +115,7 @@ def plan_replacement(
     """
     nodes, plan = seen.view.nodes, Plan()
     if not targets:
-        plan.waiting.append(f"{name} to start with an empty data directory")
+        plan.waiting.append(f"{name} to join with an empty data directory")
     for node in targets:
         value = nodes[node]
         if value.worker is not WorkerState.ACTIVE:
@@ -147,7 +147,7 @@ def _wait_for_node(seen: Situation, node: NodeId, *, is_old: bool) -> Iterator[s
             yield f"{value.name} to {'be restarted' if is_earlier else 'store log records'}"
     elif value.is_disk_lost or (is_old and node in seen.dead):
         release = " and release 0.7.0 or later" * is_earlier
-        yield f"{value.name} to start with an empty data directory{release}"
+        yield f"{value.name} to join with an empty data directory{release}"
     else:
         yield f"{value.name} to respond"
 
@@ -273,8 +273,8 @@ def _wait_for_stranded_logs(seen: Situation) -> Iterator[str]:
             if not opened.rule.is_seal_quorum(left):
                 stranded.append(str(partition))
     if stranded:
-        partitions = ", ".join(stranded)
-        yield f"you to run `perdure log unsafe-close` for partitions {partitions}"
+        logs = f"the logs of partitions {', '.join(stranded)}"
+        yield f"you to run `perdure cluster recover`, because {logs} have lost too many disks"
 
 
 def find_losses(seen: Situation, fenced: Collection[NodeId]) -> Iterator[str]:

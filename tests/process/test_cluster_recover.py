@@ -2,106 +2,54 @@
 
 import asyncio
 import json
+import re
 import shutil
 import signal
-import subprocess
-import sys
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
-from tests.ports import free_port
-from tests.process.calls import NoResponse, request
+from tests.cluster.metadata.backends import EtcdServer
+from tests.ports import free_ports
+from tests.process.calls import request
 from tests.process.cluster import ClusterNode, ClusterServers
-from tests.process.processes import ROOT, ManagedProcess, clean_environment, wait_listening, watch
-from tests.process.test_zone_loss import COUNTER_PROGRAM, TwoZones
+from tests.process.counters import (
+    KEYS,
+    SECONDS,
+    Counters,
+    check_tables_agree,
+    run_on,
+    succeed,
+    under_load,
+)
+from tests.process.processes import watch
+from tests.process.test_zone_loss import TwoZones
+from tests.storage.s3_bucket import CREDENTIALS, make_bucket, moto_server
 
 pytestmark = pytest.mark.long
 
-_SECONDS = 180.0
-_KEYS = 12
+_PORTS_EACH = 5
 
 
-class _Ledger:
-    """One client per counter. A lost or repeated call makes a counter skip or repeat a value."""
+class _FourNodes(ClusterServers):
+    """Three members, and n4, which has joined them. Every node has all tables."""
 
-    def __init__(self, node: ClusterNode) -> None:
-        self.node = node
-        self.acknowledged = [0] * _KEYS
-        self.clients = [asyncio.create_task(self._count(key)) for key in range(_KEYS)]
+    partition_count = 3
 
-    async def _count(self, key: int) -> None:
-        while True:
-            expected = self.acknowledged[key] + 1
-            headers = {"idempotency-key": str(expected)}
-            with suppress(NoResponse):
-                path = f"/Counter/{key}/add"
-                response = await request(self.node.ingress_port, "POST", path, headers=headers)
-                if response.status == 200:
-                    assert response.json() == expected, f"counter {key}"
-                    self.acknowledged[key] = expected
-            await asyncio.sleep(0.2)
+    def __init__(self, folder: Path, settings: dict[str, str]) -> None:
+        base = free_ports(4 * _PORTS_EACH)
+        bases = {number: base + (number - 1) * _PORTS_EACH for number in (1, 2, 3, 4)}
+        members = ", ".join(f"n{number}=127.0.0.1:{bases[number]}" for number in (1, 2, 3))
+        settings = settings | {
+            "PERDURE_WORKER__PARTITION_COUNT": str(self.partition_count),
+            "PERDURE_CLUSTER__PARTITION_REPLICAS": "4",
+        }
+        self.nodes = [ClusterNode(folder, n, at, members, settings) for n, at in bases.items()]
 
-    async def wait_progress(self) -> None:
-        """Waits until each counter has acknowledged a call that started after now."""
-        before = list(self.acknowledged)
-
-        async def read() -> list[int]:
-            for client in self.clients:
-                if client.done():
-                    client.result()
-            return [now - then for now, then in zip(self.acknowledged, before, strict=True)]
-
-        await watch(read, lambda new: min(new) > 1, _SECONDS, lambda _: self.node.log_tail())
-
-
-@asynccontextmanager
-async def _under_load(
-    folder: Path, cluster: ClusterServers, node: ClusterNode
-) -> AsyncGenerator[_Ledger]:
-    (folder / "counter.py").write_text(COUNTER_PROGRAM)
-    port = free_port()
-    command = [sys.executable, "-m", "perdure", "run", str(folder / "counter.py")]
-    service = ManagedProcess("service", [*command, "--port", str(port)], folder / "service.log")
-    service.start()
-    cluster.start()
-    ledger = _Ledger(node)
-    try:
-        await wait_listening(service, port)
-        await (
-            cluster.wait_in_two_zones() if isinstance(cluster, TwoZones) else cluster.wait_healthy()
-        )
-        await node.register(port)
-        await ledger.wait_progress()
-        yield ledger
-        await ledger.wait_progress()
-    finally:
-        for client in ledger.clients:
-            client.cancel()
-        cluster.close()
-        service.close()
-
-
-async def _run(node: ClusterNode, command: str) -> tuple[int, Any, str]:
-    """Runs a command on a node's machine, without a key. Returns exit code, JSON and messages."""
-    done = await asyncio.to_thread(
-        subprocess.run,
-        [sys.executable, "-m", "perdure", *command.split(), "--json"],
-        cwd=ROOT,
-        env={**clean_environment(), **node.environment, "PERDURE_BASE_DIR": str(node.base_dir)},
-        capture_output=True,
-        text=True,
-        timeout=2 * _SECONDS,
-    )
-    return done.returncode, json.loads(done.stdout or "null"), done.stderr
-
-
-async def _succeed(node: ClusterNode, command: str) -> Any:
-    code, document, messages = await _run(node, command)
-    assert code == 0, f"{messages}{node.log_tail()}"
-    return document
+    async def wait_healthy(self, timeout_seconds: float = SECONDS) -> float:
+        seconds = sum([await node.wait_healthy(timeout_seconds) for node in self.nodes])
+        await succeed(self.nodes[0], "cluster wait")
+        return seconds
 
 
 async def _bring_back(survivor: ClusterNode, lost: list[ClusterNode]) -> None:
@@ -110,56 +58,180 @@ async def _bring_back(survivor: ClusterNode, lost: list[ClusterNode]) -> None:
         shutil.rmtree(node.data)
         node.start()
     for node in lost:
-        await node.wait_healthy(_SECONDS)
+        await node.wait_healthy(SECONDS)
     for node in lost:
-        await _succeed(survivor, f"nodes replace {node.node_name} --yes")
-    assert len((await _succeed(survivor, "cluster voters"))["voters"]) == 3
+        await succeed(survivor, f"nodes replace {node.node_name} --yes")
+    assert len((await succeed(survivor, "cluster voters"))["voters"]) == 3
 
 
 async def _lose_two_of_three(folder: Path) -> None:
     cluster = ClusterServers(folder)
     n1, n2, n3 = cluster.nodes
-    async with _under_load(folder, cluster, n3) as ledger:
+    async with under_load(folder, cluster, n3) as ledger:
         n2.kill()
         await ledger.wait_progress()  # n3 now has a copy of everything that is acknowledged
-        code, _, messages = await _run(n3, "cluster recover --lost n1,n2 --yes --accept-data-loss")
+        code, _, messages = await run_on(
+            n3, "cluster recover --lost n1,n2 --yes --accept-data-loss"
+        )
         assert code == 1 and "'n1' is not dead" in messages, messages
         n1.kill()
-        n3.terminate(_SECONDS)
+        n3.terminate(SECONDS)
         n3.environment = {**n3.environment, "PERDURE_ADMIN__ACCESS": "closed"}
         n3.start()  # and waits for the metadata, without an admin API
 
-        plan = await _succeed(n3, "cluster recover --lost n1,n2 --dry-run")
+        plan = await succeed(n3, "cluster recover --lost n1,n2 --dry-run")
         assert plan["partitions_at_risk"] == list(range(cluster.partition_count))
-        code, _, messages = await _run(n3, "cluster recover --lost n1,n2 --yes")
+        code, _, messages = await run_on(n3, "cluster recover --lost n1,n2 --yes")
         assert code == 1 and "may be forgotten" in messages and "--accept-data-loss" in messages
-        done = await _succeed(n3, "cluster recover --lost n1,n2 --yes --accept-data-loss")
+        done = await succeed(n3, "cluster recover --lost n1,n2 --yes --accept-data-loss")
         assert (done["removed"], done["replication"]) == (["n1", "n2"], 1)
         await ledger.wait_progress()
-        assert (await _succeed(n3, "cluster recover --lost n1,n2"))["removed"] == []
-        audit = json.dumps(await _succeed(n3, "audit show"))
+        assert (await succeed(n3, "cluster recover --lost n1,n2"))["removed"] == []
+        audit = json.dumps(await succeed(n3, "audit show"))
         assert all(each in audit for each in ("recover_metadata", "recover_cluster", "lost=n1,n2"))
 
         n1.start()  # its disk wasn't lost after all
-        await n1.wait_logged("[MEMB0002] n1 was removed", _SECONDS)
+        await n1.wait_logged("[MEMB0002] n1 was removed", SECONDS)
         await _bring_back(n3, [n1, n2])
 
 
 async def _lose_one_of_two_zones(folder: Path) -> None:
     cluster = TwoZones(folder)
     n1, n2, n3, n4 = cluster.nodes
-    async with _under_load(folder, cluster, n4) as ledger:
+    async with under_load(folder, cluster, n4) as ledger:
         for node in (n1, n2):  # their metadata members keep running
             node.signal(signal.SIGSTOP)
-        done = await _succeed(n4, "cluster recover --lost n1,n2 --yes")
+        done = await succeed(n4, "cluster recover --lost n1,n2 --yes")
         assert (done["voter"], done["partitions_at_risk"]) == ("n3", [])
         await ledger.wait_progress()
         for node in (n1, n2):
             node.signal(signal.SIGCONT)
         for node in (n1, n2):
-            await node.wait_logged("[MEMB0002]", _SECONDS)
+            await node.wait_logged("[MEMB0002]", SECONDS)
         await _bring_back(n3, [n1, n2])
         await cluster.wait_in_two_zones()
+
+
+async def _move_logs_off(dead: ClusterNode, via: ClusterNode) -> None:
+    async def seal() -> list[int]:
+        rows = (await request(via.admin_port, "GET", "/perdure/partitions")).json()["partitions"]
+        left = [row["partition"] for row in rows if dead.node_name in row["nodeset"]]
+        await asyncio.gather(*(run_on(via, f"log seal {number} --yes") for number in left))
+        return left
+
+    await watch(seal, lambda left: not left, SECONDS, str)
+
+
+async def _lose_acknowledged_calls(cluster: _FourNodes, ledger: Counters, stored: list[int]) -> str:
+    """Recovers n3 and n4, which were down when the last calls ran. Returns the messages."""
+    n1, n2, n3, n4 = cluster.nodes
+    n4.kill()  # before n3, so that their tables differ
+    await _move_logs_off(n4, via=n1)
+    await ledger.wait_progress()
+    await asyncio.to_thread(n3.terminate)  # its tables cover the records that n4 has missed
+    await ledger.wait_progress()
+    ledger.stop()
+    for node in (n1, n2):
+        node.kill()
+    for node in (n3, n4):
+        node.start()
+
+    async def plan() -> int:
+        return (await run_on(n4, "cluster recover --lost n1,n2 --dry-run"))[0]
+
+    await watch(plan, lambda code: code == 0, SECONDS, lambda _: n4.log_tail())
+    code, _, messages = await run_on(n4, "cluster recover --lost n1,n2 --yes")
+    assert code == 1 and "partitions 0, 1, 2" in messages and "may be forgotten" in messages
+    code, _, messages = await run_on(n4, "cluster recover --lost n1,n2 --yes --accept-data-loss")
+    assert code == 0, messages
+
+    kept = await _increment_counters(n4)
+    assert all(
+        low < value <= high
+        for low, value, high in zip(stored, kept, ledger.acknowledged, strict=True)
+    ), (stored, kept, ledger.acknowledged)
+    ledger.node, ledger.acknowledged = n3, kept
+    ledger.start()
+    await ledger.wait_progress()
+    await check_tables_agree(n4, ["n3", "n4"])
+    return messages
+
+
+async def _increment_counters(node: ClusterNode) -> list[int]:
+    responses = [
+        await request(node.ingress_port, "POST", f"/Counter/{key}/add") for key in range(KEYS)
+    ]
+    return [response.json() for response in responses]
+
+
+async def _replace_beyond_the_log(via: ClusterNode, lost: list[ClusterNode]) -> None:
+    """Replaces two of three disks while the metadata works. The log then needs a recovery."""
+    for node in lost:
+        node.kill()
+        shutil.rmtree(node.data)
+    for node in lost:
+        node.start()
+    name = lost[0].node_name
+
+    async def plan() -> str:
+        return str(await succeed(via, f"nodes replace {name} --dry-run"))
+
+    await watch(plan, lambda text: "`perdure cluster recover`" in text, SECONDS, str)
+    replacing = [
+        asyncio.create_task(succeed(via, f"nodes replace {node.node_name} --yes")) for node in lost
+    ]
+    code, _, messages = await run_on(via, "cluster recover --yes")
+    assert code == 1 and "may be forgotten" in messages, messages
+    await succeed(via, "cluster recover --yes --accept-data-loss")
+    await asyncio.gather(*replacing)
+
+
+async def _recover_with_loss(folder: Path, settings: dict[str, str]) -> None:
+    cluster = _FourNodes(folder, settings)
+    n1, _, n3, n4 = cluster.nodes
+    async with under_load(folder, cluster, n1) as ledger:
+        stored = list(ledger.acknowledged)
+        await succeed(n1, "snapshots create")
+        messages = await _lose_acknowledged_calls(cluster, ledger, stored)
+        await succeed(n4, "snapshots create")
+        await succeed(n4, "snapshots verify")
+
+        shutil.rmtree(n1.data)
+        if members := re.search("--set cluster.members=(.*?)`", messages):
+            n1.environment["PERDURE_CLUSTER__MEMBERS"] = members[1]
+        assert bool(members) != ("PERDURE_ETCD__ENDPOINTS" in settings)
+        n1.start()
+        await succeed(n4, "nodes replace n1 --yes")
+        await succeed(n4, "cluster wait")
+        if members:
+            await succeed(n4, "cluster voters n3")
+
+        ledger.stop()  # so that nothing is lost this time
+        await check_tables_agree(n3, ["n1", "n3", "n4"])
+        await _replace_beyond_the_log(n3, [n1, n4])
+        ledger.start()
+        await check_tables_agree(n3, ["n1", "n3", "n4"])
+
+
+@pytest.mark.parametrize("metadata", ["voters", *["etcd"] * bool(shutil.which("etcd"))])
+def test_survivors_agree_after_an_accepted_loss(tmp_path: Path, metadata: str) -> None:
+    with ExitStack() as stack:
+        url = stack.enter_context(moto_server())
+        settings = {
+            "PERDURE_SNAPSHOTS__DESTINATION": f"s3://{make_bucket(url).bucket}/perdure",
+            "PERDURE_SNAPSHOTS__ENDPOINT_URL": url,
+            "PERDURE_SNAPSHOTS__PATH_STYLE": "true",
+            **CREDENTIALS,
+        }
+        if metadata == "etcd":
+            etcd = EtcdServer(tmp_path)
+            etcd.start()
+            stack.callback(etcd.stop)
+            settings |= {
+                "PERDURE_ETCD__ENDPOINTS": etcd.endpoint,
+                "PERDURE_CLUSTER__MEMBERS": "none",
+            }
+        asyncio.run(_recover_with_loss(tmp_path, settings))
 
 
 def test_last_of_three_nodes_recovers_with_api_keys_on(tmp_path: Path) -> None:

@@ -97,7 +97,7 @@ class _Operator:
         interrupted = await _start_until(via, replace, "Started: fence")
         interrupted.send_signal(signal.SIGINT)
         await interrupted.communicate()
-        repeated = await _start_until(via, replace, f"Waiting for {node.node_name} to start")
+        repeated = await _start_until(via, replace, f"Waiting for {node.node_name} to join")
         node.start()
         async with asyncio.timeout(_SECONDS):
             _, output = await repeated.communicate()

@@ -11,7 +11,6 @@ from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.json_types import Count
 from perdure.admin.api.http.requests import Request
 from perdure.admin.maintenance.recovery import RecoveryPlan, plan_recovery, reopen_logs
-from perdure.core.errors import BadRequest
 from perdure.node.access.permissions import Permission
 
 LOST = parameters.text("lost", "The lost nodes or hosts, separated by commas.")
@@ -62,10 +61,8 @@ async def recover_cluster(context: Context, request: Request) -> ClusterRecovery
 
 
 async def _plan(context: Context, request: Request) -> RecoveryPlan:
-    plane = plane_of(context)
-    if not (names := [name for name in (request.get(LOST) or "").split(",") if name]):
-        raise BadRequest("specify the lost nodes with ?lost=NODE,NODE")
-    return await plan_recovery(plane, names)
+    names = [name for name in (request.get(LOST) or "").split(",") if name]
+    return await plan_recovery(plane_of(context), names)
 
 
 def _recovery(context: Context, plan: RecoveryPlan, waiting_for: str = "") -> ClusterRecovery:

@@ -78,7 +78,7 @@ def test_replacement_fences_the_old_disk_and_then_keeps_all_three_voters() -> No
     assert cluster.replace(N3) == Plan()
     cluster.dead = {N3}
     cluster.quorum = QuorumState(silent={"n3"})
-    waiting = ["n3 to start with an empty data directory"]
+    waiting = ["n3 to join with an empty data directory"]
     assert cluster.replace(N3) == Plan(fence=[N3], waiting=waiting)
     cluster.nodes[N3] = membership.mark_lost(cluster.nodes[N3])
     assert cluster.replace(N3) == Plan(waiting=waiting)
@@ -120,7 +120,7 @@ def test_losses_count_only_running_nodes_as_survivors() -> None:
     assert cluster.replace(N5).losses == cluster.remove(N5).losses == [loss]
     for node in cluster.dead:
         cluster.nodes[node] = membership.mark_lost(cluster.nodes[node])
-    assert "perdure log unsafe-close" in cluster.replace(N5).waiting[-1]
+    assert "`perdure cluster recover`" in cluster.replace(N5).waiting[-1]
 
 
 @pytest.mark.parametrize(
