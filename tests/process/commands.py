@@ -7,12 +7,12 @@ import sys
 from typing import Any
 
 from tests.process.cluster import ClusterNode
-from tests.process.processes import ROOT, clean_environment
+from tests.process.processes import ROOT, ServerProcess, clean_environment
 
 DEADLINE_SECONDS = 60.0
 
 
-def perdure(node: ClusterNode, *arguments: str) -> tuple[int, Any]:
+def perdure(node: ServerProcess, *arguments: str) -> tuple[int, Any]:
     """Runs a command against a node. Returns the exit code and the parsed JSON output."""
     where = ("--json", "--admin-url", f"http://127.0.0.1:{node.admin_port}")
     done = subprocess.run(

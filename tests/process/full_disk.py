@@ -10,18 +10,21 @@ invocation may be lost.
 """
 
 import asyncio
+import os
 import subprocess
 import sys
 from dataclasses import dataclass
 from pathlib import Path
 
 from tests.process.calls import Response, post_json
+from tests.process.commands import perdure
 from tests.process.driver import CrashRun, RunOptions, Submission
 from tests.process.processes import EXIT_START, ProcessFailed, ServerProcess
 from tests.process.programs import RUNNER, Program, Step, encode
 
 _DISK_BYTES = 320 * 1024 * 1024
 _PADDING_BYTES = 1024 * 1024
+_PURGE_ROOM_BYTES = 140 * 1024 * 1024
 _SENDS_MAX = 200
 _ROOM_SECONDS = 20.0
 _SCENARIO_SECONDS = 120.0
@@ -136,6 +139,24 @@ async def _fill_and_free(run: CrashRun, filler: Filler) -> None:
     await run.server.wait_healthy()
     await run.attach_all()
     run.check({})
+    assert not run.violations, run.violations
+    await _purge(run, sender, filler)
+
+
+async def _purge(run: CrashRun, sender: Sender, filler: Filler) -> None:
+    """Fills the disk with invocations, and follows docs/troubleshooting.md to free it."""
+    filler.fill()
+    os.truncate(filler.path, max(0, filler.path.stat().st_size - _PURGE_ROOM_BYTES))
+    await sender.send_until_accepted()
+    await sender.send_until_refused()
+    await run.attach_all()
+    purge = ("invocations", "purge", "--service", RUNNER, "--status", "completed", "--yes")
+    for words in (("disk", "status"), purge):
+        code, output = await asyncio.to_thread(perdure, run.server, *words)
+        assert code == 0, output
+    run.submissions.clear()
+    await sender.send_until_accepted()
+    await run.attach_all()
     assert not run.violations, run.violations
 
 
