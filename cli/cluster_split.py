@@ -15,6 +15,7 @@ _PATH = "/perdure/cluster/split"
 _POLL_S = 0.5
 _SILENT_POLLS_MAX = 1_200
 _SETTLING_POLLS_MAX = 1_200
+_SNAPSHOT_RETRIES = 60
 _EFFECT = (
     "Every node restarts itself twice. Until the split is done, calls fail with status 503 or a "
     "refused connection, and can be retried. Acknowledged calls are preserved. The number of "
@@ -72,7 +73,7 @@ def split(
         if not dry_run:
             confirm("Start the split?", yes)
             print_message("Taking a snapshot first, to shorten the pause…")
-            client.request("POST", "/perdure/snapshots")
+            _take_snapshot(client)
             client.request("POST", _PATH, query=query)
     if dry_run:
         context.emit(state, lambda: print_message("Nothing was changed."))
@@ -81,6 +82,19 @@ def split(
         state = _follow(client)
     _wait_until_settled(client)
     context.emit(state, lambda: print_message(f"There are now {partitions} partitions."))
+
+
+def _take_snapshot(client: AdminClient) -> None:
+    """Retries, because a set fails while leaders move or another node is taking one."""
+    for retries_left in range(_SNAPSHOT_RETRIES, -1, -1):
+        try:
+            client.request("POST", "/perdure/snapshots")
+        except AdminApiError as error:
+            if error.status != 503 or not retries_left:
+                raise
+        else:
+            return
+        threading.Event().wait(_POLL_S)
 
 
 def _follow(client: AdminClient) -> Document:

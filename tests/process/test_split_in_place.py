@@ -74,6 +74,14 @@ class Operator:
         assert json.loads(await self.run(*_split(count)))["partitions"] == count
         await self.wait_for_programs()
 
+    async def take_snapshot(self) -> None:
+        """Retries while leaders are being rebalanced."""
+
+        async def create() -> int:
+            return (await request(self.nodes[0].admin_port, "POST", "/perdure/snapshots")).status
+
+        await watch(create, (200).__eq__, _DEADLINE_SECONDS, str)
+
     async def count_partitions(self) -> int:
         response = await request(self.nodes[0].admin_port, "GET", "/perdure/partitions")
         return len(response.json()["partitions"])
@@ -176,8 +184,8 @@ def test_machine_gets_more_engine_processes_and_then_more_partitions(tmp_path: P
         operator.environment["PERDURE_AUTH_TOKEN"] = key["key"]
         await operator.run("auth", "close", "admin", "--yes")
         await operator.split(16)
-        await operator.run("snapshots", "create")
         await operator.run("auth", "open", "admin", "--yes")
+        await operator.take_snapshot()
 
     _run_node(tmp_path, server, steps)
 
@@ -210,7 +218,7 @@ async def _split_while_nodes_die(operator: Operator) -> None:
     await operator.run("cluster", "wait")
     assert await operator.count_partitions() == 16
     await operator.split(16)
-    await operator.run("snapshots", "create")
+    await operator.take_snapshot()
 
 
 def _run_cluster(
