@@ -155,7 +155,7 @@ def _replace_volume() -> None:
     before = _call_once("before-replacement")
     with nodes.calls(repeat=True):
         kubectl("delete", "pvc", "data-perdure-1", "--wait=false")
-        kubectl("delete", "pod", "perdure-1", "--force")
+        kubectl("delete", "pod", "perdure-1")
         perdure("nodes", "replace", "perdure-1", "--yes")
         wait_updated()
     assert len(nodes.voters()) == len(nodes.NODES), status()
