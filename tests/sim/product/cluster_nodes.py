@@ -25,6 +25,7 @@ from perdure.core.ids import PartitionId
 from perdure.engine.commands.apply_version import VERSIONS
 from perdure.node.access.caller import EVERYTHING, Caller
 from perdure.node.bootstrap.cluster_bootstrap import BootstrapResult
+from perdure.node.bootstrap.fencing import Fencing
 from perdure.node.config.model import Config
 from perdure.node.config.values import Address
 from perdure.node.runtime.interfaces import RuntimeOptions, RuntimePorts
@@ -133,7 +134,8 @@ class _SimulatedStartup(Startup):
         life = _current_process()
         joined = await life.join_cluster(self.entropy, VERSIONS[life.machine.apply_version])
         self._shutdown.add(StopStep.FABRIC, life.fabric.aclose)
-        cluster = BootstrapResult(cast(Any, life.world.registers), joined, life.fabric)
+        fencing = Fencing(disk, self._clock, life.supervisor)
+        cluster = BootstrapResult(cast(Any, life.world.registers), joined, life.fabric, fencing)
         return NodeMetadata(cluster.registers, cluster.identity, cluster)
 
     async def _open_snapshots(self, disk: Disk, metadata: NodeMetadata) -> NodeSnapshots:
