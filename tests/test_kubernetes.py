@@ -14,6 +14,7 @@ import yaml
 from tests.test_deploy import PORTS, config_of
 
 import perdure
+from perdure.cluster.protocol.node_changes import LEAVING_MS
 from perdure.core.limits import ENGINE_STOP_MS
 from perdure.node.config.model import Config
 
@@ -153,6 +154,12 @@ def test_nodes_have_time_to_hand_over() -> None:
     (pause,) = pod["containers"][0]["lifecycle"]["preStop"]["exec"]["command"][1:]
     needed = (Config().shutdown_timeout_ms + ENGINE_STOP_MS) / 1000
     assert pod["terminationGracePeriodSeconds"] >= needed + int(pause)
+
+
+def test_removed_node_leaves_the_service_before_it_stops() -> None:
+    probe = nodes()["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]
+    noticed_ms = 1000 * probe["periodSeconds"] * probe["failureThreshold"]
+    assert 2 * noticed_ms <= LEAVING_MS
 
 
 def test_secrets_are_readable_for_the_group_only() -> None:

@@ -19,6 +19,7 @@ from perdure.cluster.protocol.membership import NodeMeta, Nodes
 from perdure.cluster.protocol.node_changes import Plan, QuorumState, Situation
 from perdure.cluster.protocol.voter_placement import voters_of
 from perdure.cluster.transport.interface import Transport
+from perdure.core.clock import Clock
 from perdure.core.entropy import Entropy
 from perdure.core.errors import MembershipRefused
 
@@ -62,11 +63,13 @@ class NodeChanges:
         membership: Membership,
         detector: FailureDetector,
         transport: Transport,
+        clock: Clock,
         entropy: Entropy,
     ) -> None:
         self._membership = membership
         self._detector = detector
         self._is_running = make_running_check(transport)
+        self._clock = clock
         self._entropy = entropy
 
     async def plan(self, change: Change) -> Progress:
@@ -91,6 +94,7 @@ class NodeChanges:
             quorum=await self._observe_quorum(nodes, quorums),
             running=running,
             dead=dead,
+            now_ms=self._clock.now_ms(),
         )
         if change.is_removal:
             targets = [node for node in targets if _has_had(nodes[node], disks)]
@@ -172,7 +176,9 @@ class NodeChanges:
     async def _drain(self, before: Nodes, drained: Sequence[NodeId]) -> None:
         membership = self._membership
         for node in drained:
-            await membership.edit_node(node, edits.begin_leave)
+            await membership.edit_node(
+                node, partial(edits.begin_leave, now_ms=self._clock.now_ms())
+            )
         await membership.refresh()
         assert membership.cluster is not None
         nodes = {**membership.nodes, **{node: before[node] for node in drained}}

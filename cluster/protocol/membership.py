@@ -134,7 +134,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
     one machine and fail together. If ``host`` is empty, the node is its own host.
     ``may_be_outdated``: the register was restored from a copy that may lack the node's last starts.
     ``removed_at_ms``: when the node was removed by force; 0 after a planned removal.
-    ``is_leaving``: the node is being drained in order to be removed.
+    ``leaving_at_ms``: when the drain for the node's removal began; 0 if there is none.
     """
 
     name: str
@@ -154,7 +154,12 @@ class NodeMeta(msgspec.Struct, frozen=True):
     may_be_outdated: bool = False
     leader_zones: tuple[str, ...] = ()
     removed_at_ms: int = 0
-    is_leaving: bool = False
+    leaving_at_ms: int = 0
+
+    @property
+    def is_leaving(self) -> bool:
+        """True if the node is being drained in order to be removed."""
+        return self.leaving_at_ms > 0
 
     def peer(self, node: NodeId) -> Peer:
         """Returns the identity that the node's latest published run shows to other nodes."""
@@ -304,9 +309,9 @@ def begin_drain(node: NodeMeta) -> NodeMeta:
     return _to_worker(node, WorkerState.DRAINING) if node.worker is WorkerState.ACTIVE else node
 
 
-def begin_leave(node: NodeMeta) -> NodeMeta:
+def begin_leave(node: NodeMeta, now_ms: int) -> NodeMeta:
     """Like ``begin_drain``, for a node that will be removed afterwards."""
-    return msgspec.structs.replace(begin_drain(node), is_leaving=True)
+    return msgspec.structs.replace(begin_drain(node), leaving_at_ms=now_ms)
 
 
 def check_remaining(
@@ -350,7 +355,7 @@ def undrain(node: NodeMeta) -> NodeMeta:
     elif node.storage is StorageState.DISABLED:
         target = StorageState.DATA_LOSS if node.is_disk_lost else StorageState.PROVISIONING
         node = _to_storage(node, target)
-    return msgspec.structs.replace(_to_worker(node, WorkerState.ACTIVE), is_leaving=False)
+    return msgspec.structs.replace(_to_worker(node, WorkerState.ACTIVE), leaving_at_ms=0)
 
 
 def advance_drain(nodes: Nodes, node: NodeId, partitions: Partitions) -> NodeMeta | None:

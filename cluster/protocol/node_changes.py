@@ -31,6 +31,9 @@ from perdure.core.errors import MembershipRefused, NotFound
 
 # These releases neither let a removed node finish its requests, nor copy the logs that they lead.
 _EARLIER_RELEASES = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.", "0.6.")
+# How long a node serves while it reports that it isn't ready, before it is removed. The readiness
+# probe in deploy/kubernetes needs four seconds to notice, and the routes change after that.
+LEAVING_MS = 10_000
 
 
 class QuorumState(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,6 +56,7 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     quorum: QuorumState
     running: frozenset[NodeId]
     dead: frozenset[NodeId]
+    now_ms: int
 
 
 class Plan(msgspec.Struct, kw_only=True):
@@ -241,6 +245,9 @@ def _wait_for_stop(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str]:
         yield f"you to stop {names}, for example by restarting {host} with fewer --engine-processes"
     elif earlier := _earlier_nodes(seen):
         yield f"you to stop {names}, because the release on {earlier} can't do so gracefully"
+    # Another node's clock wrote the time. If it is far ahead, it mustn't hold up the removal.
+    elif any(abs(seen.now_ms - nodes[node].leaving_at_ms) < LEAVING_MS for node in running):
+        yield f"load balancers to notice that {host} isn't ready"
 
 
 # --- Parts of both ------------------------------------------------------------------------------

@@ -121,7 +121,9 @@ class ChangingCluster(SimulatedCluster):
     async def _request(self, life: ClusterLife, change: Change) -> Progress | None:
         plane = life.host.plane
         entropy = SimEntropy(random.Random(self.luck.getrandbits(64)))
-        changes = NodeChanges(plane.membership, plane.detector, plane.transport, entropy)
+        changes = NodeChanges(
+            plane.membership, plane.detector, plane.transport, life.clock, entropy
+        )
         was_cut_off = life.machine is self.minority
         task = self.loop.create_task(changes.advance(change), context=life.context.copy())
         await asyncio.wait([task], timeout=self.luck.choice((0.001, 0.01, 0.05, 5.0)))

@@ -33,7 +33,7 @@ class ReplacingNode(VoterNode):
         detector = FailureDetector(me.writer, membership.members())
         gossiper = Gossiper(detector, fabric, self.clock, self.entropy)
         membership.on_nodes(lambda: gossiper.set_members(membership.members()))
-        self.changes = NodeChanges(membership, detector, fabric, self.entropy)
+        self.changes = NodeChanges(membership, detector, fabric, self.clock, self.entropy)
         supervisor.start("gossip", gossiper.run())
         supervisor.start("storage", self._offer_storage())
 

@@ -76,7 +76,9 @@ async def _respond(context: Context, request: Request, *, is_removal: bool) -> N
         disks=disks.split(",") if disks else None,
         accepts_loss=is_patch and request.get(ACCEPT),
     )
-    changes = NodeChanges(plane.membership, plane.detector, plane.transport, context.entropy)
+    changes = NodeChanges(
+        plane.membership, plane.detector, plane.transport, context.clock, context.entropy
+    )
     try:
         progress = await (changes.advance(change) if is_patch else changes.plan(change))
     except MetadataUnavailable as failure:

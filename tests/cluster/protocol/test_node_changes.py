@@ -15,6 +15,7 @@ from perdure.cluster.protocol.membership import (
     WorkerState,
 )
 from perdure.cluster.protocol.node_changes import (
+    LEAVING_MS,
     Plan,
     QuorumState,
     Situation,
@@ -27,6 +28,7 @@ from perdure.cluster.protocol.segment_moves import move_segment, segments_to_mov
 from perdure.core.errors import MembershipRefused, NotFound
 
 N1, N2, N3, N4, N5 = map(NodeId, range(1, 6))
+NOW_MS = 1_000_000
 
 
 class Cluster:
@@ -70,7 +72,7 @@ class Cluster:
         detector = FailureDetector(self.nodes[N1].writer(N1), self.nodes)
         view = View(ClusterMeta(1, "c", "00", 1, 2, 3), self.nodes, self.partitions, detector)
         running, dead = frozenset(self.nodes.keys() - self.dead), frozenset(self.dead)
-        return Situation(view=view, quorum=self.quorum, running=running, dead=dead)
+        return Situation(view=view, quorum=self.quorum, running=running, dead=dead, now_ms=NOW_MS)
 
 
 def test_replacement_fences_the_old_disk_and_then_keeps_all_three_voters() -> None:
@@ -144,7 +146,7 @@ def test_removal_keeps_as_many_voters_as_possible(
 def test_node_is_removed_only_when_drained_and_able_to_stop() -> None:
     cluster = Cluster(4)
     assert cluster.remove(N4) == Plan(drain=[N4], waiting=["the drain to finish"])
-    cluster.edit(N4, is_leaving=True, worker=WorkerState.DISABLED, storage=StorageState.DISABLED)
+    cluster.edit(N4, leaving_at_ms=1, worker=WorkerState.DISABLED, storage=StorageState.DISABLED)
     assert cluster.remove(N4) == Plan(remove=[N4])
     cluster.edit(N2, software="0.6.0")
     assert "you to stop n4, because the release on n2" in cluster.remove(N4).waiting[0]
@@ -155,6 +157,20 @@ def test_node_is_removed_only_when_drained_and_able_to_stop() -> None:
     with pytest.raises(MembershipRefused, match="is being drained"):
         cluster.replace(N4)
     assert not membership.undrain(cluster.nodes[N4]).is_leaving
+
+
+@pytest.mark.parametrize(
+    ("age_ms", "waits"),
+    [(0, True), (LEAVING_MS - 1, True), (LEAVING_MS, False), (-500, True), (-3_600_000, False)],
+)
+def test_running_node_stays_until_load_balancers_have_dropped_it(age_ms: int, waits: bool) -> None:
+    cluster = Cluster(4)
+    cluster.edit(N4, worker=WorkerState.DISABLED, storage=StorageState.DISABLED)
+    cluster.nodes[N4] = membership.begin_leave(cluster.nodes[N4], NOW_MS - age_ms)
+    waiting = Plan(waiting=["load balancers to notice that n4 isn't ready"])
+    assert cluster.remove(N4) == (waiting if waits else Plan(remove=[N4]))
+    cluster.dead = {N4}
+    assert cluster.remove(N4) == Plan(remove=[N4])
 
 
 def test_removal_needs_enough_other_nodes() -> None:
