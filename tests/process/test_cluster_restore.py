@@ -115,9 +115,12 @@ def test_cluster_restored_from_bucket(tmp_path: Path) -> None:
                     shutil.rmtree(node.base_dir)
                 # Without the setting, the first node refuses to create an empty cluster.
                 cluster.start()
-                runner.run(cluster.nodes[0].wait_logged("DIR0007", _DEADLINE_SECONDS))
-                for node in cluster.nodes:
+                first, *others = cluster.nodes
+                assert first.wait_exit(_DEADLINE_SECONDS) == 4, first.log_tail()
+                assert "DIR0007" in first.log_tail()
+                for node in others:
                     node.kill()
+                for node in cluster.nodes:
                     node.environment["PERDURE_CLUSTER__RESTORE_FROM"] = old
                 where = ("--destination", old, "--json")
                 listed = json.loads(perdure("snapshots", "list", *where, environment=store))
