@@ -91,7 +91,9 @@ async def _trim_log(nodes: list[ClusterNode]) -> None:
     first = nodes[0]
 
     async def committed_lsn() -> int:
-        return (await _get(first, "/perdure/partitions/0")).get("committed_lsn", 0)
+        """Only the leader reports it, and any node may be the leader by now."""
+        views = [await _get(node, "/perdure/partitions/0") for node in nodes]
+        return max(view.get("committed_lsn", 0) for view in views)
 
     async def trimmed_lsn() -> float:
         committed = await committed_lsn()
@@ -99,7 +101,7 @@ async def _trim_log(nodes: list[ClusterNode]) -> None:
         held = _HELD_RECORDS.search("".join(pages))
         return committed - float(held[1]) if held else 0
 
-    target = await watch(committed_lsn, bool, SECONDS, str)
+    target = await watch(committed_lsn, bool, SECONDS, lambda _: "partition 0 has no leader")
     assert await trimmed_lsn() < target
     await succeed(first, "snapshots list")
     for _ in range(2):  # the number of retained snapshots
