@@ -396,8 +396,13 @@ class MetadataMember:
             return
         self._is_confirmed = True
         if not self._are_roles_published:
-            await self._publish_roles()
+            # Set first, because this node may join with an outdated role during the writes.
             self._are_roles_published = True
+            try:
+                await self._publish_roles()
+            except BaseException:  # bulkhead: it is raised again
+                self._are_roles_published = False
+                raise
         if seen.following is None and self.quorums.current is not None:
             self._remove_old_storages(number)
 
