@@ -75,7 +75,9 @@ class Saga:
     @contextmanager
     def _compensating(self, error: BaseException | None) -> Iterator[Iterator[partial[Any]]]:
         """Provides the compensations to run after an error, and shields them from cancellation."""
-        if error is None or not self._undo or find_continuation(error):
+        # The garbage collector may close an abandoned handler while another invocation is running.
+        is_closed = isinstance(error, GeneratorExit)
+        if error is None or is_closed or not self._undo or find_continuation(error):
             yield iter(())
             return
         is_final = _is_final(error)
