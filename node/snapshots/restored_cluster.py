@@ -19,7 +19,7 @@ from perdure.node.snapshots.takeover import Takeover
 class RestoredFrom(msgspec.Struct, frozen=True):
     """Value of the register ``origin``. ``document``: the set without its registers.
 
-    ``folder``: that of the set's generation in ``destination``.
+    ``folder`` is where the set's generation is stored in ``destination``.
     """
 
     destination: str
