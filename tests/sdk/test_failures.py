@@ -144,6 +144,29 @@ def test_group_with_a_fault_is_tried_again_and_names_it(fail: Callable[..., Any]
     assert not undone
 
 
+def test_abandoned_handler_does_not_compensate_in_another_invocation() -> None:
+    async def abandoned() -> None:
+        async with Saga() as saga:
+            saga.undo(cancel, "flight")
+            await asyncio.sleep(0)
+
+    @make
+    async def bystander() -> None:
+        coroutine = abandoned()
+        coroutine.send(None)
+        coroutine.close()  # as the garbage collector would
+        await asyncio.Event().wait()
+
+    # The cancellation has arrived, but the handler hasn't seen it yet.
+    server = SimulatedServer(bystander.run, 1, cut=0, close=0)
+    server.cancel()
+    server.journal.append(server.due.pop())
+    undone.clear()
+    asyncio.run(server.run_on_loop())
+    assert not undone
+    assert [kind for kind, _ in server.journal].count(MessageType.RUN_COMMAND) == 0
+
+
 def test_timeout_of_a_socket_may_heal() -> None:
     silent, other = socket.socketpair()
     silent.settimeout(0.001)
