@@ -13,7 +13,7 @@ import threading
 from asyncio import events
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import cache
 from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple, TypeVar
@@ -51,8 +51,7 @@ class HandlerThread:
         """Runs the function in a thread, and awaits on its behalf whatever it waits for."""
         self._invocation.threads += 1
         try:
-            self._pause()
-            _threads().submit(copy_context().run, self._main)
+            self._hand_over(self._start, copy_context())
             while True:
                 request = await self._turn
                 if isinstance(request, _Outcome):
@@ -65,16 +64,23 @@ class HandlerThread:
                     raise
                 except BaseException as error:  # bulkhead: the thread gets it
                     outcome = _Outcome(error=error)
-                self._pause()
-                self._inbox.put(outcome)
+                self._hand_over(self._inbox.put, outcome)
         finally:
             self._invocation.threads -= 1
 
-    def _pause(self) -> None:
-        """Hands the invocation over to the thread."""
+    def _hand_over(self, wake: Callable[[T], object], argument: T) -> None:
+        """Pauses the loop, and lets ``wake`` give the invocation to the thread."""
         self._turn = self._invocation.loop.create_future()
         self._invocation.loop.is_paused = True
         _computing.add(self)
+        # Whatever is driving the loop still uses the journal, so it has to return first.
+        self.outer.call_soon(wake, argument)
+
+    def _start(self, context: Context) -> None:
+        try:
+            _threads().submit(context.run, self._main)
+        except RuntimeError as error:  # no thread can be started
+            self._resume(_Outcome(error=error))
 
     def _resume(self, request: Awaitable[Any] | _Outcome) -> None:
         _computing.discard(self)

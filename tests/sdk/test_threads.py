@@ -13,6 +13,7 @@ import perdure
 from perdure import Embedded, sync
 from perdure.sdk.runtime import threads
 from perdure.sdk.runtime.invocation import THREAD_WAIT_MS
+from perdure.sdk.runtime.loop import DurableLoop
 from perdure.sdk.runtime.threads import wait
 
 remote = perdure.Service("Remote", elsewhere=True)
@@ -50,6 +51,31 @@ def test_plain_handler_waits_and_replays() -> None:
         assert run(count, seed, cut=0.2).value.content == b"13"
         assert done == [0, 1, 2, 4]
     assert "MainThread" not in names
+
+
+def test_thread_runs_only_after_the_loop_has_let_go(monkeypatch) -> None:
+    woke, early = threading.Event(), list[bool]()
+    leave = DurableLoop.__exit__
+
+    def leave_slowly(loop, *error):
+        if loop.is_paused:
+            early.append(woke.wait(0.05))
+        leave(loop, *error)
+
+    @make
+    def twice() -> int:
+        woke.set()
+        wait(clear_and_double())
+        woke.set()
+        return 1
+
+    async def clear_and_double() -> int:
+        woke.clear()
+        return await double(1)
+
+    monkeypatch.setattr(DurableLoop, "__exit__", leave_slowly)
+    run(twice, cut=0, close=0)
+    assert early == [False, False]
 
 
 def test_words_without_await() -> None:
