@@ -37,7 +37,7 @@ async def send_from_coroutine() -> str:
 
 @step
 async def query() -> int:
-    await sync_to_async(connection.ensure_connection)()
+    await sync_to_async(lambda: connection.ensure_connection())()  # that thread's connection
     return 1
 
 
