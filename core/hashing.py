@@ -2,7 +2,7 @@
 
 - Partition keys: XXH3-64 of a byte sequence. In it, a string is its UTF-8 bytes and one 0xFF, and a
   u64 is eight little-endian bytes.
-- Derived invocation uuids: the first 16 bytes of a SHA-256.
+- Derived invocation uuids: the first 16 bytes of a SHA-256, or a time and its first 10 bytes.
 - Random seed of an invocation: SipHash-1-3 with a key of zeros.
 
 tests/core/test_ids.py has expected results.
@@ -10,6 +10,7 @@ tests/core/test_ids.py has expected results.
 
 import _imp
 import hashlib
+import re
 import struct
 from collections.abc import Callable
 from functools import lru_cache
@@ -20,6 +21,7 @@ from perdure.core.ids import InvocationId, make_invocation_id
 
 _U64 = 0xFFFF_FFFF_FFFF_FFFF
 _SEPARATOR = b","
+_TIMED_KEY = re.compile("perdure-auto-t([0-9a-f]{11})[0-9a-f]{20}")  # proto/automatic_keys.py
 SERVICE_BUCKETS = 512
 _SERVICE_DOMAIN = "unscoped/service"
 _TWO_U64 = struct.Struct(">QQ")
@@ -64,13 +66,22 @@ def workflow_uuid(service: str, key: str, scope: str | None = None) -> int:
 
 
 def idempotent_uuid(
-    service: str, key: str | None, handler: str, idempotency_key: str, scope: str | None = None
+    service: str,
+    key: str | None,
+    handler: str,
+    idempotency_key: str,
+    scope: str | None = None,
+    *,
+    uses_time: bool = True,
 ) -> int:
     """Returns the u128 uuid of a call with an idempotency key.
 
-    ``key`` is None for plain services.
+    ``key`` is None for plain services. The uuid of a timed key begins with that time, so that its
+    rows are stored next to other new ones. Releases before 0.7.0 behave like ``uses_time=False``.
     """
-    return _sha_uuid("ik", *_parts(scope), service, *_parts(key), handler, idempotency_key)
+    uuid = _sha_uuid("ik", *_parts(scope), service, *_parts(key), handler, idempotency_key)
+    timed = _TIMED_KEY.fullmatch(idempotency_key) if uses_time else None
+    return uuid if timed is None else int(timed[1], 16) << 80 | uuid >> 48
 
 
 def workflow_invocation_id(service: str, key: str, scope: str | None = None) -> InvocationId:
@@ -85,16 +96,22 @@ def workflow_use_uuid(caller: bytes, lsn: int, number: int, *names: str) -> int:
 
 
 def idempotent_invocation_id(
-    service: str, key: str | None, handler: str, idempotency_key: str, scope: str | None = None
+    service: str,
+    key: str | None,
+    handler: str,
+    idempotency_key: str,
+    scope: str | None = None,
+    *,
+    uses_time: bool = True,
 ) -> InvocationId:
-    """Returns the invocation id of a call with an idempotency key."""
+    """Returns the invocation id of a call with an idempotency key. See ``idempotent_uuid``."""
     if scope is not None:
         partition_key = key_partition_key(scope)
     elif key is not None:
         partition_key = key_partition_key(key)
     else:
         partition_key = idempotent_service_partition_key(service, idempotency_key)
-    uuid = idempotent_uuid(service, key, handler, idempotency_key, scope)
+    uuid = idempotent_uuid(service, key, handler, idempotency_key, scope, uses_time=uses_time)
     return make_invocation_id(partition_key, uuid)
 
 

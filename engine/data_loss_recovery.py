@@ -251,6 +251,7 @@ def _missing_results(
 def _result_request(
     context: ApplyContext, caller: InvocationId, spec: Spec, entry: Entry
 ) -> RequestResult | Attach | None:
+    version = context.store.apply_version
     match entry.type:
         case MessageType.CALL_COMMAND:
             call = pb.CallCommandMessage.FromString(entry.payload)
@@ -269,12 +270,12 @@ def _result_request(
             attach = pb.AttachInvocationCommandMessage.FromString(entry.payload)
             kind = MessageType.ATTACH_INVOCATION_COMPLETION
             sink = _sink(caller, spec, attach.result_completion_id, kind)
-            return RequestResult(attach_target(attach), sink, True, None)
+            return RequestResult(attach_target(attach, version), sink, True, None)
         case MessageType.GET_INVOCATION_OUTPUT_COMMAND:
             output = pb.GetInvocationOutputCommandMessage.FromString(entry.payload)
             kind = MessageType.GET_INVOCATION_OUTPUT_COMPLETION
             sink = _sink(caller, spec, output.result_completion_id, kind)
-            return RequestResult(attach_target(output), sink, False, None)
+            return RequestResult(attach_target(output, version), sink, False, None)
         case _:
             return None
 

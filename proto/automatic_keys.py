@@ -6,6 +6,10 @@ that gathers calls accepts them.
 The hash of an idempotency key selects one of a service's 512 buckets, and the bucket selects the
 partition. A node names the buckets that it leads in a response header, and the client then draws
 random keys until one falls into them. The header is only advice: every node accepts every key.
+
+A *timed* key contains the time, with which its invocation's uuid then begins (``core/hashing.py``).
+Releases before 0.7.0 derive another id from such a key, so a retry across an upgrade would run
+twice. Clients therefore use timed keys only while a server confirms that all its nodes know them.
 """
 
 import struct
@@ -14,9 +18,14 @@ from collections.abc import Callable, Iterable
 PREFIX = "perdure-auto-"
 BUCKETS_HEADER = b"x-perdure-buckets"
 """A hexadecimal number in which bit n stands for bucket n."""
+TIMED_HEADER = b"x-perdure-timed-keys"
+"""Present if all nodes know timed keys, and the cluster can no longer be rolled back."""
+CONFIRMATION_MS = 10_000
+"""How long a client relies on ``TIMED_HEADER``. The server may be restored from an older backup."""
 
 _BUCKETS = 512
 _DRAWS_MAX = 128  # enough for 99.5 % of the calls if a node leads one partition in 24
+_TIME_MS_END = 16**11  # in the year 2527
 _U64 = 0xFFFF_FFFF_FFFF_FFFF
 _HASHED_BYTES = len(PREFIX) + 32 + 1
 # XXH3 mixes an input of 33 to 64 bytes as four pairs of words, with the start of its secret.
@@ -29,19 +38,51 @@ _SECRET = _WORDS.unpack(
 )
 
 
+class KeyMaker:
+    """Generates one client's keys, following the advice in its server's responses."""
+
+    def __init__(self, random_bits: Callable[[int], int]) -> None:
+        self._random_bits = random_bits
+        self._buckets: dict[str, int] = {}  # by service
+        self._confirmed_at_ms: int | None = None
+
+    def make(self, service: str, now_ms: int) -> str:
+        """Returns a key for a request that is about to be sent. Don't store it for later."""
+        confirmed_at_ms = self._confirmed_at_ms
+        is_timed = confirmed_at_ms is not None and 0 <= now_ms - confirmed_at_ms < CONFIRMATION_MS
+        buckets = self._buckets.get(service, 0)
+        return make_key(self._random_bits, buckets, now_ms if is_timed else None)
+
+    def observe(self, service: str, headers: Iterable[tuple[bytes, bytes]], now_ms: int) -> None:
+        """Reads the headers of the response to a call with an automatic key."""
+        confirmed_at_ms = None
+        for name, value in headers:
+            if name == TIMED_HEADER:
+                confirmed_at_ms = now_ms
+            elif name == BUCKETS_HEADER:
+                self._buckets[service] = decode_buckets(value)
+        self._confirmed_at_ms = confirmed_at_ms
+
+
 def is_automatic(key: str) -> bool:
     """Returns whether a client has added an idempotency key by itself."""
     return key.startswith(PREFIX)
 
 
-def make_key(random_bits: Callable[[int], int], buckets: int = 0) -> str:
+def make_key(
+    random_bits: Callable[[int], int], buckets: int = 0, time_ms: int | None = None
+) -> str:
     """Returns a new random key, if possible in one of ``buckets``, from ``decode_buckets``.
 
-    The choice costs at most 7 of the key's 128 random bits.
+    The choice costs at most 7 of the key's random bits. It has 128 of them, or 80 if it is timed.
     """
     draws = 0
     while True:
-        key, draws = f"{PREFIX}{random_bits(128):032x}", draws + 1
+        if time_ms is None:
+            key = f"{PREFIX}{random_bits(128):032x}"
+        else:
+            key = f"{PREFIX}t{time_ms % _TIME_MS_END:011x}{random_bits(80):020x}"
+        draws += 1
         if not buckets or draws == _DRAWS_MAX or buckets >> bucket_of(key) & 1:
             return key
 

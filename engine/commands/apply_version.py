@@ -96,6 +96,8 @@ COMPLETE_ERASURE = 7
 """Erasure reaches every table that holds users' data."""
 TRIGGER_OPTIONS = 7
 """A schedule starts a queued run's deadline when it makes the call, and tracks unique keys."""
+TIMED_KEYS = 7
+"""All nodes begin the uuid for a client's timed idempotency key with that time."""
 WORKER_HEARTBEATS = 7
 """All nodes forward the heartbeats of workers whose event loop is blocked."""
 HOST_QUEUES = 7

@@ -22,7 +22,12 @@ from perdure.core.labels import merge_labels
 from perdure.core.limits import EVENT_TEXT_CHARACTERS_MAX
 from perdure.engine import objects
 from perdure.engine.apply_context import ApplyContext
-from perdure.engine.commands.apply_version import LIFECYCLE, REUSABLE_WORKFLOWS
+from perdure.engine.commands.apply_version import (
+    APPLY_VERSION,
+    LIFECYCLE,
+    REUSABLE_WORKFLOWS,
+    TIMED_KEYS,
+)
 from perdure.engine.commands.commands import (
     Attach,
     AttachWorkflow,
@@ -84,6 +89,7 @@ class CommandContext(msgspec.Struct):
 
 def attach_target(
     message: pb.AttachInvocationCommandMessage | pb.GetInvocationOutputCommandMessage,
+    apply_version: int = APPLY_VERSION,
 ) -> InvocationId:
     """Returns the invocation that an Attach or GetInvocationOutput command refers to.
 
@@ -102,6 +108,7 @@ def attach_target(
                 target.handler_name,
                 target.idempotency_key,
                 target.scope or None,
+                uses_time=apply_version >= TIMED_KEYS,
             )
         case "workflow_target":
             workflow = message.workflow_target
@@ -391,7 +398,7 @@ def _request_result(
     sink: CallerSink,
     wait: bool,
 ) -> None:
-    target = attach_target(message)
+    target = attach_target(message, context.store.apply_version)
     if message.HasField("workflow_target") and context.store.apply_version >= REUSABLE_WORKFLOWS:
         context.send(target, AttachWorkflow(target, sink, wait))
     else:

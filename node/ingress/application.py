@@ -37,6 +37,7 @@ from perdure.engine.commands.apply_version import (
     HOST_QUEUES,
     LABELS,
     REUSABLE_WORKFLOWS,
+    TIMED_KEYS,
 )
 from perdure.engine.commands.command_versions import needed_version
 from perdure.engine.commands.commands import Command, Invoke
@@ -85,7 +86,7 @@ from perdure.node.registry.model import OutputRules, ServiceType
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.tracing.tracer_type import Tracer
 from perdure.node.webhooks.endpoints import Receiver
-from perdure.proto.automatic_keys import BUCKETS_HEADER, is_automatic
+from perdure.proto.automatic_keys import BUCKETS_HEADER, TIMED_HEADER, is_automatic
 from perdure.web.exchange import Exchange
 from perdure.web.header_fields import combine
 
@@ -151,6 +152,7 @@ class IngressApplication:
         self._audit = audit
         self._accepts_calls = True
         self._is_draining = False
+        self._has_timed_keys = False
         self._idle = asyncio.Event()
         self._idle.set()
         self.streams: StreamEndpoint | None = None
@@ -286,13 +288,24 @@ class IngressApplication:
                 (pending.id, pending.is_new),
                 response.status,
             )
-        if pending.advice:
-            headers = [*response.headers, (BUCKETS_HEADER, pending.advice)]
+        if pending.has_automatic_key:
+            headers = [*response.headers]
+            if pending.advice:
+                headers += ((BUCKETS_HEADER, pending.advice),)
+            if response.status < 300 and (self._has_timed_keys or self._check_timed_keys()):
+                headers += ((TIMED_HEADER, b"true"),)
             response = Response(response.status, headers, response.body)
         if pending.has_options:
             headers = [*response.headers, (APPLIED_HEADER, b"labels, deadline, unique")]
             response = Response(response.status, headers, response.body)
         self._respond(pending.exchange, response)
+
+    def _check_timed_keys(self) -> bool:
+        """Returns whether clients may use timed keys. An apply version never goes back."""
+        with suppress(NotImplementedHere):
+            self._gateway.check_version(TIMED_KEYS, "timed keys")
+            self._has_timed_keys = True
+        return self._has_timed_keys
 
     # --- One method per kind of request ---------------------------------------------------------
 
@@ -430,12 +443,14 @@ class IngressApplication:
         pending.has_options = has_options
         # If the client generated the idempotency key, that key determines the partition. The
         # response then advises the client on which keys to generate next.
-        advise = self._gateway.advise
-        if advise is not None and (key := command.idempotency_key) is not None:
+        key, advise = command.idempotency_key, self._gateway.advise
+        # A debounced or batched call is repeatable only if it had an automatic key.
+        if is_automatic(key) if key else command.coalescing and command.coalescing.repeatable_ms:
+            pending.has_automatic_key = True
             is_placed_by_key = (
                 call.key is None and call.scope is None and command.coalescing is None
             )
-            if is_placed_by_key and is_automatic(key):
+            if is_placed_by_key and advise is not None:
                 pending.advice = advise(call.service, partition_key_of(command.id))
         if command.coalescing is not None and self._needs_claim(call, command):
             from perdure.node.ingress.key_claims import claim_and_invoke  # rare

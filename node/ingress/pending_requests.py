@@ -46,6 +46,7 @@ class Pending:
         "_stop_waiting",
         "advice",
         "exchange",
+        "has_automatic_key",
         "has_options",
         "id",
         "is_closed",
@@ -68,6 +69,7 @@ class Pending:
         self.is_closed = False
         self.is_new = False  # whether it started the invocation
         self.has_options = False  # labels, a deadline or a unique key, which the response confirms
+        self.has_automatic_key = False
         self.advice = b""  # the buckets for the client's next idempotency keys
         exchange.on_disconnect = self.on_disconnect
 

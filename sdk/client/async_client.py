@@ -18,7 +18,7 @@ from perdure.core.entropy import SystemEntropy
 from perdure.core.host_names import HOST_HEADER, HOST_PATH_PREFIX, HOSTS_NEED_UPGRADE, format_host
 from perdure.core.labels import APPLIED_HEADER
 from perdure.core.limits import CLIENT_TIMEOUT_MS, KIB
-from perdure.proto.automatic_keys import BUCKETS_HEADER, decode_buckets, make_key
+from perdure.proto.automatic_keys import KeyMaker, is_automatic
 from perdure.sdk.api.calls import handler_of, target_of
 from perdure.sdk.api.current_step import awaiting_invocation
 from perdure.sdk.api.encoded_inputs import encode_input, payloads_of
@@ -142,7 +142,7 @@ class Client:
         self._token = token
         self._admin_client: Client | None = None
         self._response_count = 0
-        self._buckets: dict[str, int] = {}  # by service, as recommended by the server
+        self._keys = KeyMaker(_ENTROPY.bits)
         self._unfinished_signals: dict[object, str] = {}  # their idempotency keys
         self.payloads = payloads_for(codec)
 
@@ -544,6 +544,14 @@ class Client:
         admin._tls = self._tls
         return admin
 
+    def _make_key(self, service: str) -> str:
+        return self._keys.make(service, SystemClock().now_ms())
+
+    def _observe(self, service: str, key: str | None, response: WholeResponse) -> None:
+        """Learns which keys to generate from the response to a call with this idempotency key."""
+        if key and is_automatic(key):
+            self._keys.observe(service, response.headers, SystemClock().now_ms())
+
     def _now(self) -> datetime:
         return datetime.fromtimestamp(SystemClock().now_ms() / 1000, UTC)
 
@@ -621,11 +629,8 @@ class ClientCall:
         handler, key = target_of(target)
         signature = handler.signature
         parts = [handler.service_name, *([key] if key is not None else ()), handler.name]
-        buckets = self._client._buckets
         # An automatic key belongs to one call, and this object may be used for many.
-        idempotency_key = self._idempotency_key or make_key(
-            _ENTROPY.bits, buckets.get(handler.service_name, 0)
-        )
+        idempotency_key = self._idempotency_key or self._client._make_key(handler.service_name)
         headers = {**self._headers, "idempotency-key": idempotency_key}
         if handler.kind == "WORKFLOW" and not handler.service.service_options.reusable:
             del headers["idempotency-key"]  # the workflow key already deduplicates
@@ -654,9 +659,7 @@ class ClientCall:
             if error.code == 404 and HOST_PATH_PREFIX in error.message:
                 raise TerminalError(HOSTS_NEED_UPGRADE, code=501) from error
             raise
-        for name, value in response.headers:
-            if name == BUCKETS_HEADER:
-                buckets[handler.service_name] = decode_buckets(value)
+        self._client._observe(handler.service_name, headers.get("idempotency-key"), response)
         if OPTION_HEADERS.keys() & headers and APPLIED_HEADER not in dict(response.headers):
             warn_of_call_options(handler, headers)
         return signature.result, response.body

@@ -15,7 +15,8 @@ from tests.engine.entries import (
 from tests.engine.test_lifecycle import invocation_with_status
 
 from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_id
-from perdure.engine.commands.commands import Kill
+from perdure.engine.commands.apply_version import TIMED_KEYS, VERSIONS
+from perdure.engine.commands.commands import Kill, RaiseApplyVersion
 
 
 @pytest.mark.parametrize(
@@ -101,3 +102,15 @@ def test_attach_and_get_output_by_state(state: str, attached: str | None, output
     else:
         assert harness.last(caller) == attached
     harness.check()
+
+
+@pytest.mark.parametrize("version", [TIMED_KEYS - 1, TIMED_KEYS])
+def test_attach_by_a_timed_key_follows_the_apply_version(version: int) -> None:
+    harness, key = EngineHarness(), f"perdure-auto-t{'1' * 31}"
+    harness.propose(RaiseApplyVersion(version, VERSIONS[version]), harness.partitions[0])
+    for uses_time in (False, True):
+        id = idempotent_invocation_id("Svc", None, "greet", key, uses_time=uses_time)
+        harness.end(harness.invoke(id=id), output(b"%d" % uses_time))
+    caller = harness.invoke()
+    harness.effects(caller, get_output_of(1, SERVICE, key))
+    assert harness.last(caller) == f"value {version >= TIMED_KEYS:d}"

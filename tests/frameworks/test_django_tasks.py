@@ -21,6 +21,7 @@ from tests.admin.api.running_node import wait_for
 from tests.frameworks import django_app as tasks
 
 from perdure import Client, SyncClient, TerminalError
+from perdure.core.ids import parse_invocation_id
 from perdure.django import as_call
 from perdure.django.execution import urgency_of
 from perdure.django.handlers import app
@@ -59,6 +60,14 @@ def finish(result: Any) -> Any:
         time.sleep(0.02)
         result.refresh()
     return result
+
+
+def test_ids_are_ordered_by_time_once_the_server_has_responded() -> None:
+    tasks.add.enqueue(0)
+    before_ms = time.time_ns() // 10**6
+    result = tasks.add.enqueue(1, b=2)
+    assert before_ms <= int.from_bytes(parse_invocation_id(result.id)[8:14]) <= time.time() * 1000
+    assert finish(result).return_value == 3
 
 
 def test_result_of_a_task() -> None:

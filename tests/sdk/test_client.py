@@ -82,6 +82,16 @@ def test_generated_keys_follow_the_advice_of_the_server(proxy: Proxy) -> None:
     assert own == "mine"
 
 
+def test_retry_keeps_its_timed_key_and_an_older_server_gets_no_more(proxy: Proxy) -> None:
+    confirmed, plain = (200, {"x-perdure-timed-keys": "true"}, b"1"), (200, {}, b"1")
+    proxy.answers = [confirmed, (503, {}, b""), plain]
+    with SyncClient(f"http://127.0.0.1:{proxy.server_port}") as client:
+        for _ in range(3):
+            client.call(count)
+    assert [key.startswith("perdure-auto-t") for key in proxy.keys] == [False, True, True, False]
+    assert proxy.keys[1] == proxy.keys[2]
+
+
 def test_an_absent_server_is_no_result(proxy: Proxy) -> None:
     with pytest.raises(Unreachable, match="status 504"):
         _count(proxy, (504, {}, b""))

@@ -29,6 +29,7 @@ from perdure.django.commits import (
     has_raw_transaction,
 )
 from perdure.django.execution import (
+    DjangoTask,
     Enqueued,
     backend_of,
     call_options,
@@ -167,7 +168,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 "Use perdure.django.run_task or arun_task, or enqueue it in a function with @step"
             )
         check_enqueue(task.module_path)
-        entry = _make_entry(task, args, kwargs)
+        entry = _make_entry(task, args, kwargs, self._make_key(DjangoTask.service_name))
         service = service_of(entry.separate_queue).service_name
         id = idempotent_invocation_id(service, entry.path, "run", entry.number)
         result = make_result(entry.path, format_invocation_id(id), entry.call)
@@ -226,6 +227,15 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             if not _QUEUE.fullmatch(queue):
                 hint = "A queue has up to 36 letters, digits, underscores, dots and hyphens."
                 yield checks.Error(f"QUEUES: {queue!r} is invalid.", hint, name, "perdure.E003")
+
+    def _make_key(self, service: str) -> str | None:
+        """Returns an idempotency key from the client, or None for a request that gets stored.
+
+        The client's keys suit the server's current release, and a stored request may outlive that.
+        """
+        if self.has_outbox or find_step_connection() is not None or self._holds_tasks():
+            return None
+        return self._connect(self._url)._client._make_key(service)
 
     def _submit(self, entry: outbox.Entry, result: Any) -> None:
         """Stores or sends a task, now or after the commit."""
@@ -339,7 +349,7 @@ def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
     return service(task.module_path).run, call
 
 
-def _make_entry(task: Any, args: Any, kwargs: Any) -> outbox.Entry:
+def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> outbox.Entry:
     """Returns a task's call as the worker will decode it. It shares nothing with the arguments."""
     path = task.module_path
     if path.startswith("__main__."):
@@ -352,7 +362,7 @@ def _make_entry(task: Any, args: Any, kwargs: Any) -> outbox.Entry:
     check_size(content, f"the arguments of {path}")
     entry = outbox.Entry(
         path=path,
-        number=token_hex(16),
+        number=key or token_hex(16),
         call=codec.decode(content),
         separate_queue=separate_queue_of(task.backend, task.queue_name),
         context=add_context({}, is_limited=True) if propagated else {},

@@ -265,7 +265,10 @@ class _Call(ClientCall):
         if is_private or (is_private is None and declared.service.service_options.private):
             raise ValueError(f"{declared!r} is private, so only other handlers can call it")
         recorder = _Recorder(codec=client.payloads)
-        call = ClientCall(recorder, self._idempotency_key, self._headers, 0, self._scope)
+        key = self._idempotency_key
+        if not key and is_remote(backend):
+            key = backend._make_key(declared.service_name)
+        call = ClientCall(recorder, key, self._headers, 0, self._scope)
         codec, _ = await call._request(handler, args, kwargs, is_send=True)
         due_at = find_due_time(self._delay, client._now())
         message = make_send(handler, *recorder.recorded, self._scope, due_at)

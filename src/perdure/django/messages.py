@@ -165,6 +165,7 @@ async def post(message: Message, client: Client) -> str | None:
         path += f"?delay={round(delay_s * 1000)}ms"
     may_repeat = not _CHANGE.fullmatch(path)  # each signal and cancellation counts
     reply = await client.fetch("POST", path, message.body, message.headers, may_repeat=may_repeat)
+    client._observe(message.target.partition("/")[0], message.headers.get("idempotency-key"), reply)
     options = [name for header, name in OPTION_HEADERS.items() if header in message.headers]
     if options and APPLIED_HEADER not in dict(reply.headers):
         warn_unsupported(f"a call of {message.target}", ", ".join(options))

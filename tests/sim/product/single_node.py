@@ -27,6 +27,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.config.model import Config, RetentionConfig, WorkerConfig
 from perdure.node.workers.connections import WorkerInfo
 from perdure.sdk.api import step_execution
+from perdure.sdk.client import async_client
 from perdure.sdk.serving import connecting
 from perdure.sdk.serving.endpoint import Endpoint
 from perdure.server.host_process import HostProcess
@@ -178,6 +179,7 @@ class SingleNode:
             patch.object(entropy, "os", SimpleNamespace(urandom=self._dice.randbytes)),
             patch.object(entropy.SystemEntropy, "_pool", iter([])),
             patch.object(embedded_node, "_NUMBERS", iter(range(1, 1000))),
+            patch.object(async_client, "SystemClock", lambda: self.clock),
             patch.object(connecting, "random", self._dice),
             patch.object(step_execution, "_running", _OrderedSet()),
         ):
