@@ -6,11 +6,11 @@ number of requests, its time, or its deadline, whichever comes first.
 
 import asyncio
 import ssl
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from multiprocessing import get_context
-from time import perf_counter
-from typing import NamedTuple
+from time import perf_counter, process_time
+from typing import NamedTuple, TypeVar
 
 import uvloop
 
@@ -23,6 +23,7 @@ from perdure.web.request_stream import Origin, RequestStream, StreamFailure
 STREAMS_PER_CONNECTION = 50
 """More clients get more connections. The number is below every server's limit: a client that
 exceeds the limit before the server has announced it may be disconnected."""
+T = TypeVar("T")
 
 
 class Load(NamedTuple):
@@ -54,6 +55,7 @@ class Outcome(NamedTuple):
     latencies: list[float]
     failures: int
     statuses: dict[int, int]
+    cpu_s: float  # of the load generator
 
     @property
     def answered(self) -> int:
@@ -117,6 +119,7 @@ class _Driver:
         self.loop = asyncio.get_running_loop()
 
     async def run(self) -> Outcome:
+        cpu_before = process_time()
         for number in range(min(self.load.concurrency, self.load.requests)):
             self.begin(self.clients[number % len(self.clients)])
         try:
@@ -130,7 +133,7 @@ class _Driver:
         for client in self.clients:
             client.close()
         succeeded = sum(count for status, count in statuses.items() if 200 <= status < 300)
-        return Outcome(seconds, latencies, ended - succeeded, statuses)
+        return Outcome(seconds, latencies, ended - succeeded, statuses, process_time() - cpu_before)
 
     def begin(self, client: HttpClient) -> None:
         load = self.load
@@ -143,9 +146,12 @@ class _Driver:
             headers.append((b"idempotency-key", key.encode()))
         if load.api_key:
             headers.append((b"authorization", f"Bearer {load.api_key}".encode()))
+        body = number.encode().join(self.body_parts)
+        if load.http_version == "HTTP/1.1":  # otherwise, the body would be chunked
+            headers.append((b"content-length", b"%d" % len(body)))
         path = load.path.replace("{n}", number)
         call.stream = client.open(self.origin, "POST", path, headers, call)
-        call.stream.write(number.encode().join(self.body_parts))
+        call.stream.write(body)
         call.stream.end()
 
     def finish(self, call: _Call) -> None:
@@ -198,6 +204,10 @@ class Generator:
 
     def drive_together(self, loads: Sequence[Load]) -> list[Outcome]:
         return self._pool.apply(drive_together, (loads,))
+
+    def run(self, function: Callable[..., T], *arguments: object) -> T:
+        """Calls a function in the generator's process."""
+        return self._pool.apply(function, arguments)
 
     def close(self) -> None:
         self._pool.terminate()

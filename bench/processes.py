@@ -11,7 +11,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).parent.parent
-CACHE = ROOT / "bench" / ".cache"
+CACHE = Path(os.environ.get("BENCH_CACHE") or ROOT / "bench" / ".cache")
+"""Where the other systems are installed."""
 READY_SECONDS = 60.0
 _STOP_SECONDS = 15.0
 _TICKS = os.sysconf("SC_CLK_TCK")

@@ -49,7 +49,7 @@ class Rounds:
             return
         for run in range(self.sizes.runs):
             for name in _rotated(self.results.systems, run):
-                if run >= SYSTEMS[name].runs_max:
+                if run >= SYSTEMS[name].runs_max or SYSTEMS[name].workloads.isdisjoint(names):
                     continue
                 say(f"round {run + 1} of {self.sizes.runs}: {name}")
                 self._shared_run(name, run, names)
@@ -58,8 +58,8 @@ class Rounds:
             self._save()
 
     def dedicated(self) -> None:
-        """Runs the workloads that need a system of their own: many sleeping invocations, and
-        kills."""
+        """Runs the workloads that need a system of their own: many sleeping invocations, kills
+        and task queues."""
         for workload, action in workloads.DEDICATED.items():
             if workload not in self._selected:
                 continue
@@ -128,7 +128,11 @@ class Rounds:
                 kept.setdefault(key, []).append(quantiles)
 
     def _measure_lower_bounds(self, run: int) -> None:
-        languages = {SYSTEMS[name].language for name in self.results.systems}
+        languages = {
+            SYSTEMS[name].language
+            for name in self.results.systems
+            if "latency" in SYSTEMS[name].workloads
+        }
         for language in sorted(languages):
             floor = FLOORS[language]
             folder = self._new_folder(floor)
@@ -194,7 +198,7 @@ def _launch(session: Session) -> None:
 
 def _grow(stored: int, mark: int) -> Callable[[Session], None]:
     def action(session: Session) -> None:
-        workloads.fill(session, stored, mark - stored)
+        workloads.fill(session, mark - stored)
         workloads.wait_idle(session.system)
 
     return action

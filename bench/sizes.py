@@ -1,4 +1,4 @@
-"""The size of each workload. On two cores, a full run takes half an hour and a quick run two."""
+"""The size of each workload. On two cores, a full run takes 35 minutes and a quick run two."""
 
 from dataclasses import dataclass
 
@@ -26,6 +26,9 @@ class Sizes:
     growth: tuple[int, ...] = (1_000, 100_000)
     growth_seconds: float = 1.0
     floor: int = 200
+    tasks: int = 1_000
+    bulk_tasks: int = 4_000
+    drain_seconds: float = 3.0
 
     def load_seconds(self, clients: int) -> float:
         """Returns how long a load of so many clients lasts. Their calls need a while to spread
@@ -51,4 +54,7 @@ QUICK = Sizes(
     growth=(500, 2_000),
     growth_seconds=0.3,
     floor=50,
+    tasks=50,
+    bulk_tasks=300,
+    drain_seconds=0.5,
 )

@@ -5,15 +5,16 @@ same started system. Those that leave many invocations behind, or kill the syste
 own.
 """
 
-import json
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from bench.loadgen import Generator, Load, Outcome
+from bench.client_load import Calls, drive
+from bench.loadgen import Generator, Outcome
 from bench.processes import BenchFailed
 from bench.sizes import Sizes
 from bench.systems.base import System
+from bench.systems.queues import TaskQueue
 
 Figures = dict[str, float]
 _IDLE_SECONDS = 0.5
@@ -34,15 +35,16 @@ class Session:
     def load(
         self, path: str, argument: object, requests: int, clients: int, seconds_max: float
     ) -> Outcome:
-        """Sends the requests, or fewer if time runs out. Raises BenchFailed if one of them
-        fails."""
-        body = json.dumps(argument).encode()
-        load = Load(self.system.port, path, body, requests, clients, seconds_max=seconds_max)
-        outcome = self.generator.drive(load)
+        """Sends the requests, or fewer if time runs out."""
+        return self.drive(Calls(self.system.port, path, argument, requests, clients, seconds_max))
+
+    def drive(self, calls: Calls) -> Outcome:
+        """Makes the calls through ``Client``. Raises BenchFailed if one of them fails."""
+        outcome = self.generator.run(drive, calls)
         if outcome.failures or not outcome.latencies:
             raise BenchFailed(
-                f"{self.system.name}: {outcome.failures} of {requests} calls to {path} failed: "
-                f"{outcome.statuses}"
+                f"{self.system.name}: {outcome.failures} of {outcome.answered} calls to "
+                f"{calls.path} failed: {outcome.statuses}"
             )
         return outcome
 
@@ -100,7 +102,12 @@ def run_throughput(session: Session) -> None:
             session.figures[f"throughput: {steps} steps, {clients} clients p99, ms"] = (
                 outcome.quantile_ms(0.99)
             )
+            if clients > 1:
+                busy = 100 * outcome.cpu_s / outcome.seconds
+                session.figures[f"generator: {steps} steps, {clients} clients, % of a core"] = busy
             if clients == 50:
+                client_cpu = outcome.cpu_s / outcome.answered * 1e3
+                session.figures[f"cpu: {steps} steps, client, ms"] = client_cpu
                 session.figures[f"cpu: {steps} steps, system, ms"] = cpu
                 session.figures[f"cpu: {steps} steps, service, ms"] = service_cpu
                 session.figures[f"cpu: {steps} steps, system and service, ms"] = cpu + service_cpu
@@ -113,10 +120,8 @@ def run_object(session: Session) -> None:
     hot = session.timed("/Counter/hot/add", 1, 50, seconds)
     session.figures["object: one hot key, 50 clients, /s"] = hot.rate
     session.figures["object: one hot key p99, ms"] = hot.quantile_ms(0.99)
-    load = Load(session.system.port, "/Counter/{n}/add", b"1", 10**9, 50)
-    many = session.generator.drive(load._replace(keys=1000, seconds_max=seconds))
-    if many.failures:
-        raise BenchFailed(f"{session.system.name}: calls to 1,000 keys failed: {many.statuses}")
+    calls = Calls(session.system.port, "/Counter/{n}/add", 1, 10**9, 50, seconds, keys=1000)
+    many = session.drive(calls)
     session.figures["object: 1,000 keys, 50 clients, /s"] = many.rate
     session.figures["object: 1,000 keys p99, ms"] = many.quantile_ms(0.99)
 
@@ -186,6 +191,18 @@ def run_kill(session: Session) -> None:
     session.figures["kill: all gone on, s"] = report["last_ms"] / 1e3 - begin
 
 
+def run_queue(session: Session) -> None:
+    """Enqueues tasks while no worker runs, one by one and in bulk, and then drains the queue."""
+    system, sizes = session.system, session.sizes
+    assert isinstance(system, TaskQueue)
+    warm_up = [system.enqueue(mode, 10) for mode in ("single", "bulk")]
+    single, bulk = system.enqueue("single", sizes.tasks), system.enqueue("bulk", sizes.bulk_tasks)
+    drain = system.drain(sum(each.tasks for each in (*warm_up, single, bulk)), sizes.drain_seconds)
+    for name, cost in (("enqueue one by one", single), ("enqueue in bulk", bulk), ("drain", drain)):
+        session.figures[f"queue: {name}, /s"] = cost.tasks / cost.seconds
+        session.figures[f"queue: {name}, CPU, ms"] = cost.cpu_s / cost.tasks * 1e3
+
+
 def probe_growth(session: Session, mark: int) -> None:
     """Measures the same load at each number of stored invocations."""
     name = f"growth: {mark:,} stored"
@@ -200,13 +217,9 @@ def probe_growth(session: Session, mark: int) -> None:
     session.figures[f"{name}, memory, MB"] = system.memory_bytes() / 1e6
 
 
-def fill(session: Session, stored: int, more: int) -> Outcome:
+def fill(session: Session, more: int) -> Outcome:
     """Stores more invocations. They have idempotency keys, so their results are kept."""
-    load = Load(session.system.port, "/Bench/steps", b"0", more, 50, deadline_s=1800)
-    outcome = session.generator.drive(load._replace(idempotency_key=f"fill-{stored}-{{n}}"))
-    if outcome.failures:
-        raise BenchFailed(f"{session.system.name}: storing invocations failed: {outcome.statuses}")
-    return outcome
+    return session.drive(Calls(session.system.port, "/Bench/steps", 0, more, 50, deadline_s=3600))
 
 
 def _start_sleepers(session: Session) -> tuple[int, int]:
@@ -254,6 +267,10 @@ SHARED: dict[str, Callable[[Session], None]] = {
     "payload": run_payload,
 }
 """Workloads that run one after the other on one started system."""
-DEDICATED: dict[str, Callable[[Session], None]] = {"sleep": run_sleep, "kill": run_kill}
+DEDICATED: dict[str, Callable[[Session], None]] = {
+    "sleep": run_sleep,
+    "kill": run_kill,
+    "queue": run_queue,
+}
 """Workloads that each need a system of their own."""
 WORKLOADS = ("start", *SHARED, *DEDICATED, "growth")

@@ -43,5 +43,6 @@ async def run(call: Caller, port: int) -> None:
     config = Config()
     config.bind = [f"127.0.0.1:{port}"]
     config.keep_alive_max_requests = sys.maxsize
+    config.backlog = 2_048  # every client opens its own connection
     config.loglevel = "ERROR"
     await serve(make_app(call), config, shutdown_trigger=asyncio.Event().wait)

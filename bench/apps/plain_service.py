@@ -11,7 +11,7 @@ bench = Service(os.environ.get("BENCH_SERVICE", "Bench"))
 _replayed = set[str]()
 
 
-@step(thread=False)
+@step
 def same(number: int) -> int:
     return number
 

@@ -2,6 +2,7 @@
 
 from bench.systems.base import System
 from bench.systems.dbos import Dbos, DbosSqlite
+from bench.systems.queues import QUEUES
 from bench.systems.restate_sdk import (
     Perdure,
     PerdureEmbedded,
@@ -24,5 +25,6 @@ _KINDS: tuple[type[System], ...] = (
     Dbos,
     DbosSqlite,
     Temporal,
+    *QUEUES,
 )
 SYSTEMS = {kind.name: kind for kind in _KINDS}

@@ -1,5 +1,6 @@
-"""A Python environment for the packages of the other systems."""
+"""Installs the other systems: a Python environment, and programs from conda-forge."""
 
+import shutil
 import subprocess
 import sys
 
@@ -11,15 +12,33 @@ PYTHON = _ENVIRONMENT / "bin" / "python"
 
 
 def install() -> None:
-    """Installs the packages in ``bench/peers.txt``, again whenever that file has changed."""
+    """Installs the packages in ``bench/peers.txt``, again whenever that file has changed.
+
+    All systems must use the same interpreter, so a change of interpreter also reinstalls them.
+    """
     stamp, requirements = _ENVIRONMENT / "installed", _REQUIREMENTS.read_text()
-    if stamp.exists() and stamp.read_text() == requirements:
+    wanted = f"{sys.base_prefix}\n{sys.version}\n{requirements}"
+    if stamp.exists() and stamp.read_text() == wanted:
         return
     steps = [
-        [sys.executable, "-m", "venv", str(_ENVIRONMENT)],
+        [sys.executable, "-m", "venv", "--clear", str(_ENVIRONMENT)],
         [str(PYTHON), "-m", "pip", "install", "--quiet", "-r", str(_REQUIREMENTS)],
     ]
     for step in steps:
         if subprocess.run(step).returncode:
             raise SystemUnavailable(f"pip can't install {', '.join(requirements.split())}")
-    stamp.write_text(requirements)
+    stamp.write_text(wanted)
+
+
+def find_or_install(program: str, package: str) -> str:
+    """Returns the path of a program. If it is missing, micromamba installs its package."""
+    own = CACHE / program
+    found = shutil.which(program) or shutil.which(program, path=str(own / "bin"))
+    if found:
+        return found
+    if not shutil.which("micromamba"):
+        raise SystemUnavailable(f"neither {program} nor micromamba is installed")
+    command = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(own)]
+    if subprocess.run([*command, "--channel", "conda-forge", package]).returncode:
+        raise SystemUnavailable(f"micromamba can't install {package}")
+    return str(own / "bin" / program)

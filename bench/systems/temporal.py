@@ -1,10 +1,8 @@
 """Temporal's development server, from PATH or conda-forge, and a worker."""
 
-import shutil
-import subprocess
 from pathlib import Path
 
-from bench.processes import CACHE, Process, SystemUnavailable, free_port
+from bench.processes import Process, free_port
 from bench.systems import peers
 from bench.systems.base import System
 
@@ -52,14 +50,4 @@ class Temporal(System):
 
 
 def _binary() -> str:
-    """Returns the command ``temporal``, which micromamba installs if it isn't there yet."""
-    own = CACHE / "temporal"
-    found = shutil.which("temporal") or shutil.which("temporal", path=str(own / "bin"))
-    if found:
-        return found
-    if not shutil.which("micromamba"):
-        raise SystemUnavailable("there is neither temporal nor micromamba, which could install it")
-    command = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(own)]
-    if subprocess.run([*command, "--channel", "conda-forge", "temporalio-cli"]).returncode:
-        raise SystemUnavailable("micromamba can't install temporalio-cli")
-    return str(own / "bin" / "temporal")
+    return peers.find_or_install("temporal", "temporalio-cli")
