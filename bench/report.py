@@ -1,12 +1,20 @@
-"""Writes the report of a run: a Markdown page, charts and JSON."""
+"""Writes the report of a run: a Markdown page, charts and JSON.
+
+``python -m bench.report FOLDER`` writes a report again from its JSON, for example after you have
+explained a missed target in ``targets.py``.
+"""
 
 import json
 import math
+import sys
+from dataclasses import asdict
 from pathlib import Path
 from statistics import median
 
 from bench import svg
 from bench.results import FLOORS, Results, floor_of
+from bench.sizes import Sizes
+from bench.systems import SYSTEMS
 from bench.targets import added_ms, median_ratio, sync_and_trip_ms, targets
 
 _PAIRS = (
@@ -15,6 +23,8 @@ _PAIRS = (
     ("perdure-plain", "perdure", "own SDK / Restate's"),
 )
 """System, the system it is compared with, and the title of the column with the ratio."""
+
+_GENERATOR_PERCENT_MAX = 80
 
 _GROUPS = {
     "cpu": (
@@ -50,6 +60,7 @@ def write(results: Results, folder: Path) -> str:
     (folder / "results.md").write_text(text)
     record = {
         "about": results.about,
+        "sizes": asdict(results.sizes),
         "systems": results.systems,
         "missing": results.missing,
         "failures": results.failures,
@@ -58,6 +69,13 @@ def write(results: Results, folder: Path) -> str:
     }
     (folder / "results.json").write_text(json.dumps(record, indent=1) + "\n")
     return text
+
+
+def read(folder: Path) -> Results:
+    """Returns the results that ``write`` has stored in a folder."""
+    record = json.loads((folder / "results.json").read_text())
+    sizes, samples = Sizes(**record.pop("sizes")), record.pop("latency_quantiles_ms")
+    return Results(**record, sizes=sizes, samples=samples)
 
 
 def page(results: Results, charts: list[str]) -> str:
@@ -70,11 +88,12 @@ def page(results: Results, charts: list[str]) -> str:
         "Restate's server, and ratios are computed within each round. A ratio below 1 is better "
         "for time, memory and CPU, and a ratio above 1 is better for rates. `floor` is a lower "
         "bound: the cost of the machine and the SDK without a server. See "
-        "docs/benchmarks.md for the method.",
+        "bench/README.md for the method.",
         "",
     ]
     lines += [f"- **{name} was not measured**: {why}" for name, why in results.missing.items()]
     lines += [f"- **failed**: {failure}" for failure in results.failures]
+    lines += _generator_warnings(results)
     lines.append("")
     lines += _target_table(results)
     for chart in charts:
@@ -93,6 +112,18 @@ def page(results: Results, charts: list[str]) -> str:
     )
 
 
+def _generator_warnings(results: Results) -> list[str]:
+    """Lists the rates that the load generator may have limited."""
+    return [
+        f"- **{name} may be faster than measured** with {key.split(': ')[1].rsplit(',', 1)[0]}: "
+        f"the load generator used {busy:.0f}% of a core"
+        for key in results.keys()  # noqa: SIM118 (not a dict)
+        if key.startswith("generator:")
+        for name in results.systems
+        if (busy := results.median_of(name, key)) >= _GENERATOR_PERCENT_MAX
+    ]
+
+
 def _table(results: Results, workload: str, keys: list[str]) -> list[str]:
     shown = [
         name
@@ -101,11 +132,18 @@ def _table(results: Results, workload: str, keys: list[str]) -> list[str]:
     ]
     pairs = [pair for pair in _PAIRS if pair[0] in shown and pair[1] in shown]
     head = ["", *shown, *(title for _, _, title in pairs)]
-    lines = [f"## {workload}", "", _row(head), _row(["---", *["---:"] * (len(head) - 1)])]
+    lines = [
+        f"## {workload}",
+        "",
+        format_row(head),
+        format_row(["---", *["---:"] * (len(head) - 1)]),
+    ]
     for key in keys:
         cells = [_cell(results.values(name, key)) for name in shown]
-        cells += [_format(results.ratio(key, system, baseline)) for system, baseline, _ in pairs]
-        lines.append(_row([key.split(": ", 1)[1], *cells]))
+        cells += [
+            format_figure(results.ratio(key, system, baseline)) for system, baseline, _ in pairs
+        ]
+        lines.append(format_row([key.split(": ", 1)[1], *cells]))
     return [*lines, ""]
 
 
@@ -120,28 +158,30 @@ def _floor_table(results: Results, keys: list[str]) -> list[str]:
         return []
     lines = ["## Distance to the floor", ""]
     lines += ["Latency minus `floor`. In brackets: latency divided by `floor`.", ""]
-    lines += [_row(["", *floored]), _row(["---", *["---:"] * len(floored)])]
-    for name in results.systems:
+    lines += [format_row(["", *floored]), format_row(["---", *["---:"] * len(floored)])]
+    for name in _with_latencies(results):
         cells: list[str] = []
         for key in floored:
             floor = results.median_of(floor_of(name), key)
             value = results.median_of(name, key)
             is_known = not math.isnan(value - floor)
-            cells.append(f"{_format(value - floor)} ({value / floor:.1f}x)" if is_known else "-")
-        lines.append(_row([name, *cells]))
+            cells.append(
+                f"{format_figure(value - floor)} ({value / floor:.1f}x)" if is_known else "-"
+            )
+        lines.append(format_row([name, *cells]))
     return [*lines, ""]
 
 
 def _target_table(results: Results) -> list[str]:
-    lines = ["## Targets", "", _row(["", "target", "measured", ""])]
-    lines.append(_row(["---", "---:", "---:", "---"]))
+    lines = ["## Targets", "", format_row(["", "target", "measured", ""])]
+    lines.append(format_row(["---", "---:", "---:", "---"]))
     measured = [target for target in targets(results) if not math.isnan(target.value)]
     if not measured:
         return []
     for target in measured:
         sign = "at most" if target.is_upper_bound else "at least"
-        bound = f"{sign} {_format(target.bound)} {target.unit}"
-        lines.append(_row([target.what, bound, _format(target.value), target.verdict]))
+        bound = f"{sign} {format_figure(target.bound)} {target.unit}"
+        lines.append(format_row([target.what, bound, format_figure(target.value), target.verdict]))
     return [*lines, ""]
 
 
@@ -157,8 +197,8 @@ def _added_latency(results: Results) -> list[str]:
         if known:
             times = median_ratio(added, floors)
             floor = [value for value in floors if not math.isnan(value)]
-            rows.append(_row([name, _cell(known), _cell(floor), _format(times)]))
-    return [*lines, _row(head), _row(["---", *["---:"] * 3]), *rows, ""] if rows else []
+            rows.append(format_row([name, _cell(known), _cell(floor), format_figure(times)]))
+    return [*lines, format_row(head), format_row(["---", *["---:"] * 3]), *rows, ""] if rows else []
 
 
 def _throughput_shares(results: Results) -> list[str]:
@@ -172,17 +212,23 @@ def _throughput_shares(results: Results) -> list[str]:
     if not kinds:
         return []
     lines = ["## Throughput, as a share of the SDK alone", ""]
-    lines.append(_row(["", *(f"{steps} steps, {clients} clients" for steps, clients in kinds)]))
-    lines.append(_row(["---", *["---:"] * len(kinds)]))
+    lines.append(
+        format_row(["", *(f"{steps} steps, {clients} clients" for steps, clients in kinds)])
+    )
+    lines.append(format_row(["---", *["---:"] * len(kinds)]))
     for name in _restate_systems(results):
         shares = [results.ratio(_rate(*kind), name, floor_of(name)) for kind in kinds]
-        lines.append(_row([name, *map(_format, shares)]))
+        lines.append(format_row([name, *map(format_figure, shares)]))
     return [*lines, ""]
 
 
 def _restate_systems(results: Results) -> list[str]:
     """Returns the systems that run the service with which the SDK alone was measured."""
-    return [name for name in results.systems if name.startswith(("perdure", "reference"))]
+    return [name for name in _with_latencies(results) if name.startswith(("perdure", "reference"))]
+
+
+def _with_latencies(results: Results) -> list[str]:
+    return [name for name in results.systems if "latency" in SYSTEMS[name].workloads]
 
 
 def _rate(steps: int, clients: int) -> str:
@@ -241,7 +287,7 @@ def _distribution(runs: list[list[float]]) -> list[tuple[float, float]]:
     return [(float(at), median(run[at] for run in runs)) for at in range(1, 100)]
 
 
-def _row(cells: list[str]) -> str:
+def format_row(cells: list[str]) -> str:
     return "| " + " | ".join(cells) + " |"
 
 
@@ -249,13 +295,18 @@ def _cell(values: list[float]) -> str:
     if not values:
         return "-"
     if len(values) == 1:
-        return f"{_format(values[0])} (1 run)"
-    return f"{_format(median(values))} [{_format(min(values))}, {_format(max(values))}]"
+        return f"{format_figure(values[0])} (1 run)"
+    middle, low, high = map(format_figure, (median(values), min(values), max(values)))
+    return f"{middle} [{low}, {high}]"
 
 
-def _format(value: float) -> str:
+def format_figure(value: float) -> str:
     if math.isnan(value):
         return "-"
     if abs(value) >= 100:
         return f"{value:,.0f}"
     return f"{value:.3g}" if abs(value) >= 0.01 else f"{value:.3f}"
+
+
+if __name__ == "__main__":
+    print(write(read(Path(sys.argv[1])), Path(sys.argv[1])))

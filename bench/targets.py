@@ -11,6 +11,7 @@ from statistics import median
 from typing import NamedTuple
 
 from bench.results import FLOORS, Results, floor_of
+from bench.systems.queues import OTHER_QUEUES, PerdureQueue
 
 _EACH_STEP = "latency: each further step, ms"
 _SDK_STEP = "floor: SDK alone, each further step, ms"
@@ -18,27 +19,36 @@ _SYNC, _TRIP = "floor: fdatasync of 512 bytes, ms", "floor: HTTP/2 round trip, m
 _THROUGHPUT = "throughput: 3 steps, 200 clients, /s"
 _RATE_50 = "throughput: 3 steps, 50 clients, /s"
 
+_NO_HOT_SPOT = "The server is written in Python, and its CPU time has no hot spot left to remove."
+_SHARED_COSTS = "The client, the SDK and the syncs take the same time with either server."
+_SDK_BOUND = "Restate's Python SDK is the bottleneck: see the rate relative to the SDK alone."
+_IMPORTS = "Most of a start is spent importing about a thousand Python modules."
+
 
 class Target(NamedTuple):
-    """A figure with its upper bound (``is_most``) or lower bound. ``value`` is nan if it wasn't
-    measured."""
+    """A figure with its upper or lower bound. ``value`` is nan if it wasn't measured."""
 
     what: str
     value: float
     bound: float
     is_upper_bound: bool
     unit: str
+    cause: str = ""
+    """Why the target is known to be hard to meet. The report shows it only if it is missed."""
+
+    @property
+    def is_met(self) -> bool:
+        return self.value <= self.bound if self.is_upper_bound else self.value >= self.bound
 
     @property
     def verdict(self) -> str:
-        is_met = self.value <= self.bound if self.is_upper_bound else self.value >= self.bound
-        return "met" if is_met else "not met"
+        return "met" if self.is_met else f"not met. {self.cause or 'The cause is unknown.'}"
 
 
 def targets(results: Results) -> list[Target]:
     """Returns all targets in the order of the report."""
     found = [*_costs(results), *_latencies(results), *_rates(results), *_comparisons(results)]
-    return [*found, *_footprint(results), *_own_sdk(results)]
+    return [*found, *_footprint(results), *_own_sdk(results), *_queues(results)]
 
 
 def added_ms(results: Results, system: str) -> list[float]:
@@ -89,7 +99,8 @@ def _costs(results: Results) -> list[Target]:
         ("perdure-plain", "own SDK, relative to reference with restate-sdk", 0.15),
     ):
         ratio = results.ratio("cpu: 3 steps, system, ms", system, "reference")
-        found.append(Target(f"CPU of a 3-step invocation, {what}", ratio, bound, True, "x"))
+        what = f"CPU of a 3-step invocation, {what}"
+        found.append(Target(what, ratio, bound, True, "x", _NO_HOT_SPOT))
     return found
 
 
@@ -98,16 +109,18 @@ def _latencies(results: Results) -> list[Target]:
     for system, baseline, name in _PAIRS:
         ratio = median_ratio(added_ms(results, system), added_ms(results, baseline))
         what = f"added latency of a step, {name}, relative to reference"
-        found.append(Target(what, ratio, 0.35, True, "x"))
+        cause = "This is the difference of two noisy latencies, and varies widely between rounds."
+        found.append(Target(what, ratio, 0.35, True, "x", cause))
     for (system, baseline, name), bounds in zip(_PAIRS, ((0.75, 0.75), (0.5, 0.5)), strict=True):
         for steps in (1, 10):
             for share, bound in zip(("p50", "p99"), bounds, strict=True):
                 ratio = results.ratio(f"latency: {steps} steps {share}, ms", system, baseline)
                 what = f"{share} latency of {steps} steps, {name}, relative to reference"
-                found.append(Target(what, ratio, bound, True, "x"))
+                found.append(Target(what, ratio, bound, True, "x", _SHARED_COSTS))
     bounds_ms = median_ratio(added_ms(results, "perdure"), sync_and_trip_ms(results, "perdure"))
     what = "added latency of a step, relative to one sync and one round trip"
-    return [*found, Target(what, bounds_ms, 1.5, True, "x")]
+    cause = "On a fast disk, the server's CPU time for a step is as long as the sync and the trip."
+    return [*found, Target(what, bounds_ms, 1.5, True, "x", cause)]
 
 
 def _rates(results: Results) -> list[Target]:
@@ -115,7 +128,7 @@ def _rates(results: Results) -> list[Target]:
     ratio = results.ratio(_THROUGHPUT, "perdure", "reference")
     share = results.ratio(_THROUGHPUT, "perdure", FLOORS["python"])
     return [
-        Target(f"{what} reference", ratio, 1.5, False, "x"),
+        Target(f"{what} reference", ratio, 1.5, False, "x", _SDK_BOUND),
         Target(f"{what} the SDK alone", share, 0.85, False, "x"),
     ]
 
@@ -130,7 +143,8 @@ def _comparisons(results: Results) -> list[Target]:
         # With one client, latency is the inverse of throughput.
         time = results.ratio("throughput: 3 steps, 1 clients, /s", other, "perdure")
         what = f"latency of a 3-step invocation, relative to {other}"
-        found.append(Target(what, time, 0.3, True, "x"))
+        cause = "Restate's Python SDK and the syncs alone take longer than the target allows."
+        found.append(Target(what, time, 0.3, True, "x", cause))
     return found
 
 
@@ -142,11 +156,13 @@ def _footprint(results: Results) -> list[Target]:
     start = results.ratio(first_result, "perdure", "reference")
     what = "memory of 10,000 suspended invocations"
     sleeping = each * 10_000 / 1e6 if crowd >= 1_000 else math.nan
+    start_s = results.median_of("perdure", first_result)
+    cause = "Most of it doesn't grow with their number: a million need less than 100 MB in all."
     return [
         Target("idle memory", idle, 80.0, True, "MB"),
-        Target("time to first result", results.median_of("perdure", first_result), 0.5, True, "s"),
-        Target("time to first result, relative to reference", start, 1.0, True, "x"),
-        Target(what, sleeping, 10.0, True, "MB"),
+        Target("time to first result", start_s, 0.5, True, "s", _IMPORTS),
+        Target("time to first result, relative to reference", start, 1.0, True, "x", _IMPORTS),
+        Target(what, sleeping, 10.0, True, "MB", cause),
     ]
 
 
@@ -154,27 +170,38 @@ def _own_sdk(results: Results) -> list[Target]:
     """perdure's own SDK beside Restate's, with the same server and without one."""
     own, other = FLOORS["plain"], FLOORS["python"]
     cost, both = "cpu: {} steps, {}, ms", "system and service"
-    ratios = [
-        *(
-            (f"CPU of the service, {steps} steps", cost.format(steps, "service"), own, other, 0.25)
-            for steps in (0, 3)
-        ),
-        ("CPU of the server, 3 steps", cost.format(3, "system"), "perdure-plain", "perdure", 0.8),
-    ]
-    found = [
-        Target(f"own SDK: {what}, relative to restate-sdk", results.ratio(*key), bound, True, "x")
-        for what, *key, bound in ratios
-    ]
-    for what, key, system, baseline, bound in (
-        ("of the service alone, relative to restate-sdk", _RATE_50, own, other, 4.0),
-        ("relative to restate-sdk", _THROUGHPUT, "perdure-plain", "perdure", 2.0),
-        ("relative to reference with restate-sdk", _THROUGHPUT, "perdure-plain", "reference", 4.0),
+    threads = "By default, each `def` step is handed to a thread and back."
+    found: list[Target] = []
+    for steps, cause in ((0, ""), (3, threads)):
+        ratio = results.ratio(cost.format(steps, "service"), own, other)
+        what = f"own SDK: CPU of the service, {steps} steps, relative to restate-sdk"
+        found.append(Target(what, ratio, 0.25, True, "x", cause))
+    ratio = results.ratio(cost.format(3, "system"), "perdure-plain", "perdure")
+    what = "own SDK: CPU of the server, 3 steps, relative to restate-sdk"
+    cause = "Most of the server's work is the same for both SDKs."
+    found.append(Target(what, ratio, 0.8, True, "x", cause))
+    rate = "own SDK: 3-step invocations/s"
+    what = f"{rate} of the service alone, relative to restate-sdk"
+    found.append(Target(what, results.ratio(_RATE_50, own, other), 4.0, False, "x", threads))
+    cause = "The client, the server and the service all run Python, and compete for the cores."
+    for what, baseline, bound in (
+        (f"{rate} relative to restate-sdk", "perdure", 2.0),
+        (f"{rate} relative to reference with restate-sdk", "reference", 4.0),
     ):
-        ratio = results.ratio(key, system, baseline)
-        found.append(Target(f"own SDK: 3-step invocations/s {what}", ratio, bound, False, "x"))
+        ratio = results.ratio(_THROUGHPUT, "perdure-plain", baseline)
+        found.append(Target(what, ratio, bound, False, "x", cause))
     ratio = results.ratio(cost.format(3, both), "perdure-embedded", "perdure-plain")
     what = "own SDK: CPU of 3 steps with the engine in the process, relative to two processes"
     return [*found, Target(what, ratio, 0.8, True, "x")]
+
+
+def _queues(results: Results) -> list[Target]:
+    found: list[Target] = []
+    for other in OTHER_QUEUES:
+        rate = results.ratio("queue: enqueue in bulk, /s", PerdureQueue.name, other.name)
+        what = f"tasks enqueued in bulk per second, relative to {other.name}"
+        found.append(Target(what, rate, 1.0, False, "x"))
+    return found
 
 
 _PAIRS = (("perdure", "reference", "Python"), ("perdure-ts", "reference-ts", "TypeScript"))
