@@ -20,6 +20,8 @@ from bench.systems.program import Program, ProgramInCluster, ReferenceProgram
 
 SHAPES = waiting.SHAPES | stored.SHAPES | many.SHAPES
 _WITH_REFERENCE = ("starts", "sleepers", "backlog")
+_DISK = "disk"
+"""Takes far longer than the others, so it runs only if it is named."""
 
 
 def main() -> int:
@@ -27,6 +29,8 @@ def main() -> int:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each start compiles modules again
     if not sandbox.is_inside():
         options.system.install()
+        if _DISK in options.shapes:
+            ReferenceProgram.install()
     return sandbox.run("bench.shapes", partial(_run, options))
 
 
@@ -46,7 +50,7 @@ def _parse() -> argparse.Namespace:
     options = parser.parse_args()
     options.reference = options.system is ReferenceProgram
     available = _WITH_REFERENCE if options.reference else tuple(SHAPES)
-    options.shapes = options.shapes or available
+    options.shapes = options.shapes or [name for name in available if name != _DISK]
     if not set(options.shapes) <= set(available):
         parser.error(f"choose shapes from {', '.join(available)}")
     if options.sizes and min(options.sizes) < 1:

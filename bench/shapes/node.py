@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -105,9 +105,9 @@ class Node:
     def stop_worker(self) -> None:
         """Leaves the server running without a worker, until ``crash``."""
         self.system.shut_down()
-        self.system.program = None
+        program, self.system.program = self.system.program, None
         self.system.launch()
-        self.system.program = PROGRAM
+        self.system.program = program
 
     def crash(self) -> float:
         """Kills the server and restarts it with a worker. Returns the seconds to the first result,
@@ -131,22 +131,35 @@ class Nodes:
     ) -> None:
         self.folder = folder
         self.due_in_s = due_in_s
-        self._generator = generator
+        self.generator = generator
         self._system = system
 
+    def using(self, system: type[Server]) -> "Nodes":
+        """Returns nodes of another system."""
+        return Nodes(self.folder, self.generator, system, self.due_in_s)
+
     @contextmanager
-    def start(self, *settings: str, extra_services: int = 0) -> Iterator[Node]:
-        """Starts a warmed-up node, and removes it afterwards."""
+    def start(
+        self,
+        *settings: str,
+        extra_services: int = 0,
+        program: Path | str = PROGRAM,
+        environment: Mapping[str, str] = {},
+        is_warm: bool = True,
+    ) -> Iterator[Node]:
+        """Starts a node, and removes it afterwards. The program must serve ``Other/ping``."""
         folder = Path(tempfile.mkdtemp(dir=self.folder))
-        system = self._system(folder, PROGRAM, settings)
-        node = Node(system, self._generator)
+        system = self._system(folder, program, settings)
+        system.environment = {"BENCH_URL": f"http://127.0.0.1:{system.port}", **environment}
+        node = Node(system, self.generator)
         node.marks.touch()
         outer = os.environ.copy()  # another node may be running, and may be restarted later
         os.environ.update(BENCH_MARKS=str(node.marks), BENCH_EXTRA_SERVICES=str(extra_services))
         try:
             system.launch()
             system.prepare()
-            node.warm_up()
+            if is_warm:
+                node.warm_up()
             yield node
         finally:
             system.stop()

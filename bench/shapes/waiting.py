@@ -11,10 +11,12 @@ from bench.footprint import Usage
 from bench.processes import BenchFailed
 from bench.shapes.node import FINISHED, STARTED, Node, Nodes
 from bench.shapes.shape import Figures, Shape, Target
+from bench.systems.program import ReferenceProgram
 
 _MONTH_SECONDS = 30 * 86_400
 _PILOT_MAX = 30_000
 _PILOT_MARGIN = 1.3
+_PLAIN_CALLS_MAX = 20_000
 _DISTANT_SECONDS = 70
 """Longer than the inactivity timeout, so that even the last sleeper is suspended."""
 _DRAIN_SECONDS = 60
@@ -28,10 +30,8 @@ def measure_starts(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     """Starting handlers that take a step and sleep for a month, against plain one-step calls"""
     for size in sizes:
         with nodes.start() as node:
-            before, started = node.usage(), time.perf_counter()
-            node.load("/Work/once/send", range(size))
-            node.wait_marked(FINISHED, size)
-            plain_s, between = time.perf_counter() - started, node.idle_usage()
+            before = node.usage()
+            plain_s, between = _run_plain_calls(node, size), node.idle_usage()
             sleepers_s = _start_sleepers(node, range(size), time.time() + _MONTH_SECONDS)
             yield {
                 "plain calls per second": size / plain_s,
@@ -46,6 +46,9 @@ def measure_sleepers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
     """Sleeping invocations, a restart after kill -9, and all of them waking at once"""
     due_in_s = nodes.due_in_s or _estimate_due_in_s(nodes, sizes[-1])
     with nodes.start() as node:
+        calls = min(sizes[-1], _PLAIN_CALLS_MAX)
+        plain_rate = calls / _run_plain_calls(node, calls)
+    with nodes.start() as node:
         empty, empty_mb = node.idle_usage(), node.disk_mb()
         due = time.time() + due_in_s
         print(
@@ -54,17 +57,26 @@ def measure_sleepers(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
         )
         seconds = 0.0
         for first, size in pairwise((0, *sizes)):
-            # In batches, because the reference server would overload its worker with a backlog.
-            for start in range(first, size, _FILL_CLIENTS):
-                batch = range(start, min(start + _FILL_CLIENTS, size))
-                seconds += _start_sleepers(node, batch, due, _FILL_CLIENTS)
+            seconds += _fill(node, range(first, size), due)
             figures = {"starts per second": size / seconds} | _held(node, size, empty, empty_mb)
             if size == sizes[-1]:
                 figures |= _restart(nodes, node)
                 for name, value in figures.items():  # in case the long wake-up is interrupted
                     print(f"  asleep: {name}: {value:,.2f}", flush=True)
-                figures |= _wake(node, size, due)
+                figures |= _wake(node, size, due, plain_rate)
             yield figures
+
+
+def measure_disk(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
+    """Disk space of sleeping invocations, in perdure and then in Restate's server"""
+    own = list(_sleepers_disk_mb(nodes, sizes))
+    other = _sleepers_disk_mb(nodes.using(ReferenceProgram), sizes)
+    for own_mb, other_mb in zip(own, other, strict=True):
+        yield {
+            "disk, MB": own_mb,
+            "disk of Restate's server, MB": other_mb,
+            _RELATIVE_DISK.figure: own_mb / other_mb,
+        }
 
 
 def measure_backlog(nodes: Nodes, sizes: Sequence[int]) -> Iterator[Figures]:
@@ -130,6 +142,30 @@ def _estimate_due_in_s(nodes: Nodes, size: int) -> float:
     return seconds / count * size * _PILOT_MARGIN + _DISTANT_SECONDS
 
 
+def _run_plain_calls(node: Node, count: int) -> float:
+    """Returns the seconds that it takes to send and run calls with one step."""
+    started = time.perf_counter()
+    node.load("/Work/once/send", range(count))
+    node.wait_marked(FINISHED, count)
+    return time.perf_counter() - started
+
+
+def _sleepers_disk_mb(nodes: Nodes, sizes: Sequence[int]) -> Iterator[float]:
+    with nodes.start() as node:
+        for first, size in pairwise((0, *sizes)):
+            _fill(node, range(first, size), time.time() + _MONTH_SECONDS)
+            node.idle_usage()
+            disk_mb = node.disk_mb()
+            print(f"  {node.system.name}: {disk_mb:,.0f} MB for {size:,}", flush=True)
+            yield disk_mb
+
+
+def _fill(node: Node, numbers: range, due: float) -> float:
+    """Starts sleepers in batches, because Restate's server would overload its worker otherwise."""
+    batches = (numbers[at : at + _FILL_CLIENTS] for at in range(0, len(numbers), _FILL_CLIENTS))
+    return sum(_start_sleepers(node, batch, due, _FILL_CLIENTS) for batch in batches)
+
+
 def _start_sleepers(node: Node, numbers: range, due: float, clients: int = 100) -> float:
     """Returns the seconds until all have taken their first step."""
     started = time.perf_counter()
@@ -174,7 +210,7 @@ def _drain(node: Node, size: int) -> Figures:
     }
 
 
-def _wake(node: Node, size: int, due: float) -> Figures:
+def _wake(node: Node, size: int, due: float, plain_rate: float) -> Figures:
     if time.time() > due:
         print("  WARNING: the sleepers woke during the measurements above: set --due-in")
     node.wait_until(lambda: time.time() >= due, "not due yet")
@@ -190,6 +226,8 @@ def _wake(node: Node, size: int, due: float) -> Figures:
     answered = [each for each in latencies.result() if each is not None] or [float("inf")]
     return {
         "all finished after, s": seconds,
+        "plain calls per second": plain_rate,
+        _WAKE_RATE.figure: 100 * size / seconds / plain_rate,
         "peak server memory while waking, MB": max(u.server.memory_mb for u in usages.result()),
         "peak worker memory while waking, MB": max(u.worker.memory_mb for u in usages.result()),
         "other service: median latency, s": median(answered),
@@ -219,6 +257,8 @@ def _watch_usage(node: Node, is_over: Event) -> list[Usage]:
 
 
 _RESTART = Target("first result, relative to an empty node", 2)
+_WAKE_RATE = Target("rate of wake-ups, % of plain calls", at_least=60)
+_RELATIVE_DISK = Target("disk, relative to Restate's server", 1)
 SHAPES = {
     "starts": Shape(
         measure_starts,
@@ -232,9 +272,11 @@ SHAPES = {
             Target("server memory, MB", 150),
             Target("worker memory, MB", 100),
             _RESTART,
+            _WAKE_RATE,
             Target("other service: calls failed or over 30 s", 0),
         ),
     ),
+    "disk": Shape(measure_disk, (1_000_000,), (_RELATIVE_DISK,)),
     "backlog": Shape(
         measure_backlog,
         (2_000, 20_000),

@@ -12,14 +12,19 @@ from bench.systems.restate_sdk import Perdure, Reference, node_command
 class Program(Perdure):
     """``perdure up PROGRAM``. While ``program`` is None, it starts without a worker."""
 
-    def __init__(self, folder: Path, program: Path | None, settings: Sequence[str] = ()) -> None:
+    def __init__(
+        self, folder: Path, program: Path | str | None, settings: Sequence[str] = ()
+    ) -> None:
         super().__init__(folder)
         self.program = program
+        self.environment: dict[str, str] = {}
         self._settings = settings
 
     def command(self) -> tuple[list[str], dict[str, str]]:
         ports = (self.port, self.admin_port, self.node_port)
-        return node_command(["up", *self._arguments()], self.folder / "data", ports), {}
+        return node_command(
+            ["up", *self._arguments()], self.folder / "data", ports
+        ), self.environment
 
     def _arguments(self) -> list[str]:
         program = [str(self.program), "--processes", "1"] if self.program else []
@@ -38,7 +43,9 @@ class ProgramInCluster(Program):
     """One of three nodes that run a program. The other two start and stop with it, get no
     requests, and aren't measured."""
 
-    def __init__(self, folder: Path, program: Path | None, settings: Sequence[str] = ()) -> None:
+    def __init__(
+        self, folder: Path, program: Path | str | None, settings: Sequence[str] = ()
+    ) -> None:
         super().__init__(folder, program, settings)
         self._addresses = {name: f"127.0.0.1:{free_pair()}" for name in ("data", "peer1", "peer2")}
         self._peers: list[Process] = []
@@ -72,7 +79,7 @@ class ProgramInCluster(Program):
             "PERDURE_CLUSTER__SECRET_FILE": str(self.folder / "secret"),
         }
         command = node_command(["server", *self._arguments()], self.folder / name, ports)
-        return Process(command, env, self.folder / f"{name}.log")
+        return Process(command, self.environment | env, self.folder / f"{name}.log")
 
     def _kill_peers(self) -> None:
         while self._peers:
@@ -84,11 +91,14 @@ class ReferenceProgram(Reference):
 
     language = "plain"
 
-    def __init__(self, folder: Path, program: Path | None, settings: Sequence[str] = ()) -> None:
+    def __init__(
+        self, folder: Path, program: Path | str | None, settings: Sequence[str] = ()
+    ) -> None:
         assert not settings, "these are perdure's settings"
         super().__init__(folder)
         self.service_port = free_port()
         self.program = program
+        self.environment: dict[str, str] = {}
 
     def command(self) -> tuple[list[str], dict[str, str]]:
         command, env = super().command()
@@ -103,7 +113,7 @@ class ReferenceProgram(Reference):
         if self.program and not self.services:
             command = [sys.executable, "-m", "perdure", "run", str(self.program)]
             command += ["--port", str(self.service_port)]
-            self.services.append(Process(command, {}, self.folder / "service.log"))
+            self.services.append(Process(command, self.environment, self.folder / "service.log"))
             self.services[0].wait_listening(self.service_port)
         if not self.program and self.services:
             self.services.pop().kill()
