@@ -19,8 +19,8 @@ PYTEST_OPTIONS = --quiet --numprocesses $(PROCESSES) --dist loadfile --no-loadsc
 PYTEST = $(BIN)/python -m pytest $(PYTEST_OPTIONS)
 
 .PHONY: help links install demo cluster-demo check quick test test-all test-slow test-pythons sdks compat \
-	release site proto ui-vendor test-ui test-kafka bench bench-cluster bench-features bench-growth chaos \
-	chaos-workers compose kubernetes crash grow sim sim-cluster soak soak-http histories
+	release site proto ui-vendor test-ui test-kafka bench bench-cluster bench-features bench-growth \
+	bench-ratios chaos chaos-workers compose kubernetes crash grow sim sim-cluster soak soak-http histories
 
 help:  ## List the targets.
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 22
@@ -119,6 +119,9 @@ bench-features: install  ## Benchmark streams and schedules, and their overhead 
 
 bench-growth: install  ## Run workloads at two sizes, and compare their costs with the targets (BENCH="sleepers --sizes 1000000").
 	$(BIN)/python -m bench.shapes $(BENCH)
+
+bench-ratios: install  ## Measure what features cost relative to their baselines, against the targets (BENCH="timers tracing").
+	$(BIN)/python -m bench.ratios $(BENCH)
 
 crash: install  ## Run kill -9 KILLS times under random load, and time a start with 100,000 invocations.
 	CRASH_KILLS=$(KILLS) $(BIN)/python -m pytest tests/process -s

@@ -18,9 +18,13 @@ work = Service("Work")
 other = Service("Other")
 
 
+def write_mark(number: int, progress: int) -> None:
+    os.pwrite(_marks, bytes([progress]), number)
+
+
 @step(thread=False)
 def mark(number: int, progress: int) -> None:
-    os.pwrite(_marks, bytes([progress]), number)
+    write_mark(number, progress)
 
 
 @step(thread=False)
@@ -30,7 +34,7 @@ def count_marks() -> int:
 
 @step
 async def hang(number: int) -> None:
-    os.pwrite(_marks, bytes([STARTED]), number)
+    write_mark(number, STARTED)
     await asyncio.sleep(3600)
 
 

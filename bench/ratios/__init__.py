@@ -1,0 +1,1 @@
+"""What the paths that applications take cost, each relative to a baseline from the same run."""
