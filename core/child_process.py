@@ -29,7 +29,7 @@ _F_SETSIG: int | None = getattr(fcntl, "F_SETSIG", None)  # only Linux has it
 _WATCHDOG = "trap '' HUP INT QUIT TERM; exec 3<&0; (read line <&3; kill -s KILL 0) &"
 _POLL_S = 0.01
 
-_lifelines = set["_Lifeline"]()
+_lifelines = set["Lifeline"]()
 """A fork closes its copies of these, which would otherwise keep the children alive."""
 
 
@@ -40,7 +40,7 @@ class Child:
     """
 
     def __init__(
-        self, pid: int, lifeline: "_Lifeline", popen: "subprocess.Popen[bytes] | None" = None
+        self, pid: int, lifeline: "Lifeline | None", popen: "subprocess.Popen[bytes] | None" = None
     ) -> None:
         self.pid = pid
         self.exit_code: int | None = None
@@ -126,7 +126,8 @@ class Child:
         self.exit_code = os.waitstatus_to_exitcode(status)
         if self._popen is not None:
             self._popen.returncode = self.exit_code
-        self._lifeline.close()
+        if self._lifeline is not None:
+            self._lifeline.close()
 
 
 def start_child(
@@ -146,7 +147,7 @@ def start_child(
     Raises:
         OSError: the process can't be started. See ``is_shortage``.
     """
-    lifeline = _Lifeline()
+    lifeline = Lifeline()
     theirs = lifeline.theirs
     seed = hash_seed.to_environment(hash_seed.supplied())
     try:
@@ -180,7 +181,7 @@ def fork_child() -> Child | None:
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError, AttributeError):
             stream.flush()
-    lifeline = _Lifeline()
+    lifeline = Lifeline()
     theirs = lifeline.theirs
     try:
         pid = os.fork()
@@ -195,6 +196,15 @@ def fork_child() -> Child | None:
     os.close(theirs)
     lifeline.attach(pid)
     return Child(pid, lifeline)
+
+
+def fork_with_lifeline(theirs: int) -> Child | None:
+    """Like ``fork_child``, but ties the child to the process that owns the ``Lifeline``."""
+    if pid := os.fork():
+        return Child(pid, None)
+    os.setsid()
+    _arm(theirs)
+    return None
 
 
 def arm_lifeline() -> bool:
@@ -256,7 +266,7 @@ def describe_exit(code: int) -> str:
     return f"exit code {code}"
 
 
-class _Lifeline:
+class Lifeline:
     """The pipes that tie a child to this process. The caller passes on and closes ``theirs``.
 
     If parent and child are killed together, the child's end may be gone before the kernel can

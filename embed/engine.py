@@ -19,7 +19,7 @@ from perdure.node.config.model import AdminConfig, Config, IngressConfig
 from perdure.node.config.modes import Risk
 from perdure.node.config.values import parse_address
 from perdure.sdk.api.django_tests import check_data_directory, embedded_urls
-from perdure.sdk.api.resources import close_resources_of_test
+from perdure.sdk.api.resources import close_resources_of_test, find_prepared_stopper
 from perdure.sdk.api.step_loops import step_loops
 from perdure.sdk.client.async_client import Client
 from perdure.sdk.client.sync_client import SyncClient
@@ -167,6 +167,8 @@ class Embedded(Client):
             await self._engine.stop()
             await self._endpoint.aclose(0)
         await self._close_step_thread()
+        if stop_prepared := find_prepared_stopper():
+            await asyncio.to_thread(stop_prepared)
         embedded_urls.pop(self, None)
         close_resources_of_test()
         self.close()

@@ -4,7 +4,7 @@ from datetime import datetime, timedelta
 from difflib import get_close_matches
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -80,6 +80,7 @@ def _classes(kind: type[msgspec.Struct]) -> dict[str, tuple[type[Any], ...]]:
     for name, hint in get_type_hints(kind).items():
         parts = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
         classes = [get_origin(part) or part for part in parts]
+        classes = [str if each is Literal else each for each in classes]  # the struct checks it
         found[name] = (*classes, int) if float in classes else tuple(classes)
     return found
 

@@ -36,7 +36,11 @@ from perdure.proto.automatic_keys import PREFIX
 from perdure.proto.frames import FrameReader, is_command
 from perdure.sdk.api import step_execution
 from perdure.sdk.api.handlers import BoundHandler, Handler, Method
-from perdure.sdk.api.resources import close_resources, close_resources_of_test
+from perdure.sdk.api.resources import (
+    close_resources,
+    close_resources_of_test,
+    find_prepared_stopper,
+)
 from perdure.sdk.api.steps import Step
 from perdure.sdk.client.sync_client import InlineRunner, SyncClient
 from perdure.sdk.errors import Failure, JournalMismatch, TerminalError, Unreachable
@@ -485,6 +489,8 @@ class Durable:
         self._engine.loop.close()
         self._watchdog.close()
         self._own_patches.undo()
+        if stop_prepared := find_prepared_stopper():
+            stop_prepared()
         close_resources_of_test()
 
     # --- Inside -----------------------------------------------------------------------------------

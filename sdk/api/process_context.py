@@ -13,6 +13,7 @@ from perdure.sdk.source_location import is_users
 
 stubbed = dict[str, object]()
 """The stubs of the running test, by the ``qualified_name`` of what they replace."""
+_libraries = dict[str, object]()  # the modules that `_find_variables` can skip
 
 
 class StepContext(NamedTuple):
@@ -44,9 +45,13 @@ def enter_context(step_context: StepContext) -> None:
 def _find_variables() -> Iterator[tuple[str, str, ContextVar[Any]]]:
     """Yields the global context variables of the program's modules, and those for log formats."""
     for module_name, module in sys.modules.copy().items():
+        if _libraries.get(module_name) is module:
+            continue
         with suppress(AttributeError):  # `vars` would make a lazy module load itself
             members = object.__getattribute__(module, "__dict__")
             if module in (logs, labels) or is_users(members.get("__file__") or "<none>"):
                 for name, value in members.copy().items():
                     if type(value) is ContextVar:
                         yield module_name, name, value
+            else:
+                _libraries[module_name] = module

@@ -13,6 +13,7 @@ from itertools import islice
 from types import MemberDescriptorType, TracebackType
 from typing import Any, NamedTuple
 
+from perdure.core.child_process import describe_exit
 from perdure.sdk.errors import TerminalError, text_of
 
 
@@ -76,6 +77,14 @@ def unpack_value(value: PackedValue) -> Any:
     with suppress(Exception):
         return pickle.loads(value.content)
     return _Placeholder(value)
+
+
+def make_exit_error(code: int | None) -> ChildProcessError:
+    """Returns the error for a process that has ended without a reply."""
+    ending = "without a result" if code is None else f"with {describe_exit(code)}"
+    error = ChildProcessError(f"the step's process ended {ending}")
+    vars(error)["returncode"] = code  # as on the errors of `subprocess`
+    return error
 
 
 def pack_error(error: BaseException) -> list[PackedError]:

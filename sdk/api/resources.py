@@ -144,6 +144,11 @@ def close_resources_of_test() -> None:
             ended._opened.close()
 
 
+def find_prepared_stopper() -> Callable[[], None] | None:
+    """Returns a blocking function that stops the prepared processes of steps, if any may exist."""
+    return getattr(sys.modules.get("perdure.sdk.api.step_forks"), "stop_prepared", None)
+
+
 async def close_resources() -> None:
     """Closes the running event loop's resources in reverse order of opening.
 

@@ -126,14 +126,20 @@ class _Step(CurrentStep):
 
 
 def main() -> None:
+    """Runs in a new interpreter: outside Linux, and for draining workers of release 0.6.0."""
     arm_lifeline()
     connection = socket.socket(fileno=int(sys.argv[1]))
     connection.set_inheritable(False)
+    run_job(connection)
+
+
+def run_job(connection: socket.socket, module: ModuleType | None = None) -> None:
+    """Receives a job and runs it. ``module`` is its module, if that has been imported already."""
     with connection.makefile("rb") as reader:
         job: Job = pickle.loads(reader.read(*LENGTH.unpack(reader.read(LENGTH.size))))
     step = _Step(connection, job.step)
     try:
-        value = _call(job, step)
+        value = _call(job, step, module or load_program(job))
     except BaseException as error:  # bulkhead: the worker raises it
         _send_error(job, step, error)
         return
@@ -152,7 +158,8 @@ def _send_error(job: Job, step: _Step, error: BaseException) -> None:
     step.send(Reply.RAISED, (_make_picklable(error), *trace))
 
 
-def _call(job: Job, step: _Step) -> Any:
+def load_program(job: Job) -> ModuleType:
+    """Imports the module of a job, in the same setting as the worker has."""
     sys.path[:], sys.argv[:] = job.sys_path, job.argv
     sys.meta_path[1:1] = job.finders
     if job.logs is not None:
@@ -161,7 +168,11 @@ def _call(job: Job, step: _Step) -> Any:
         import_module("perdure.sdk.api.django_tests").seal_process(job.test_settings)
     if job.has_django:
         import_module("django").setup()
-    function = find(_import(job), Location(job.module, job.function, job.index_in_module))
+    return _import(job)
+
+
+def _call(job: Job, step: _Step, module: ModuleType) -> Any:
+    function = find(module, Location(job.module, job.function, job.index_in_module))
     args, kwargs = pickle.loads(job.arguments)
     running_step.set(step)
     executing.add(step)

@@ -679,7 +679,7 @@ class StepExecution:
             elif step.function is step.process_function:  # not replaced by a test
                 from perdure.sdk.api.step_process import run_in_process  # it needs Unix
 
-                in_process = partial(run_in_process, attempt, step.function, self._given, run_async)
+                in_process = partial(run_in_process, attempt, step, self._given, run_async)
                 value = await self._wrap(in_process, is_async=True)()
             elif in_thread:
                 function = self._wrap(self._given) if around_steps else self._given

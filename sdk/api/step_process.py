@@ -1,6 +1,6 @@
 """Runs an attempt of a ``process=True`` step in a new process, and stops it with signals.
 
-The process is spawned rather than forked, because a worker has threads and open connections.
+It is never a fork of the worker, which has threads and open connections, but of a prepared process.
 """
 
 import asyncio
@@ -13,35 +13,38 @@ import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
-from perdure.core.child_process import Child, describe_exit, start_child
+from perdure.core.child_process import Child, start_child
 from perdure.core.limits import STEP_PROCESS_EXIT_MS, STEP_PROCESSES_MAX
 from perdure.sdk.api import django_tests
 from perdure.sdk.api.process_context import read_context
-from perdure.sdk.api.process_errors import unpack_error
+from perdure.sdk.api.process_errors import make_exit_error, unpack_error
 from perdure.sdk.api.process_functions import locate, split_call
 from perdure.sdk.api.process_logs import handle_record, read_settings
 from perdure.sdk.api.propagation import add_context
 from perdure.sdk.api.step_attempt import StepAttempt
 from perdure.sdk.api.step_child import CANCEL, LENGTH, MAIN_ALIAS, Job, Reply
+from perdure.sdk.api.step_forks import Fork, fork
 from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime import shutdown
 
+if TYPE_CHECKING:
+    from perdure.sdk.api.steps import Step
+
 _RunAsync = Callable[[Coroutine[Any, Any, Any]], Coroutine[Any, Any, Any]]
 _MAIN = "from perdure.sdk.api.step_child import main; main()"
+_CAN_FORK = sys.platform == "linux"  # the system libraries of macOS don't survive a fork
 _LAST_RECORDS_S = 1.0  # for reading what a cancelled step has logged before it exited
 _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 
 
 async def run_in_process(
-    attempt: StepAttempt, function: Callable[..., Any], call: partial[Any], run_async: _RunAsync
+    attempt: StepAttempt, step: "Step[..., Any]", call: partial[Any], run_async: _RunAsync
 ) -> Any:
-    """Returns the result of the call, once its process and all its descendants have ended.
-
-    ``function`` is the declared function, of which ``call`` may only have a copy.
-    """
+    """Returns the result of the call, once its process and all its descendants have ended."""
+    function = step.function  # `call` may only have a copy
     test_settings = None
     if django_tests.is_django_test():
         if not django_tests.real_process_blocks:
@@ -50,7 +53,8 @@ async def run_in_process(
     slots = _slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore(STEP_PROCESSES_MAX))
     async with slots:
         job = _make_job(attempt, function, split_call(call))
-        return await attempt.supervise(_run(attempt, job._replace(test_settings=test_settings)))
+        job = job._replace(test_settings=test_settings)
+        return await attempt.supervise(_run(attempt, job, step.options.process == "fork"))
 
 
 async def _run_in_test(
@@ -106,39 +110,44 @@ def _is_django_set_up() -> bool:
     return registry is not None and registry.ready and "DJANGO_SETTINGS_MODULE" in os.environ
 
 
-async def _run(attempt: StepAttempt, job: Job) -> Any:
+async def _run(attempt: StepAttempt, job: Job, is_preloaded: bool) -> Any:
     ours, theirs = socket.socketpair()
-    with ours:
-        with theirs:
+    with ours, theirs:
+        if not _CAN_FORK:
             command = [sys.executable, "-P", "-c", _MAIN, str(theirs.fileno()), attempt.name]
             child = start_child(command, pass_fds=[theirs.fileno()])
-        exited = asyncio.create_task(child.wait())
-        signalled = asyncio.Event()
-        outcome = asyncio.create_task(_converse(ours, attempt, job, signalled))
-        stop = partial(_ask_to_stop, child, ours)
-        relay = asyncio.create_task(_relay_signal(signalled, shutdown.signal_count, stop))
-        try:
-            await _wait_for_both(stop, exited, outcome, attempt.stop_grace_s)
-        finally:
-            child.kill()
-            outcome.cancel()
-            relay.cancel()
-            await asyncio.wait([exited, outcome, relay])
+            theirs.close()
+            return await _manage(child, ours, attempt, job)
+        program = job._replace(arguments=b"", step_context=None) if is_preloaded else None
+        async with fork(theirs, program) as process:
+            theirs.close()
+            return await _manage(process, ours, attempt, job)
+
+
+async def _manage(
+    child: Child | Fork, connection: socket.socket, attempt: StepAttempt, job: Job
+) -> Any:
+    exited = asyncio.create_task(child.wait())
+    signalled = asyncio.Event()
+    outcome = asyncio.create_task(_converse(connection, attempt, job, signalled))
+    stop = partial(_ask_to_stop, child, connection)
+    relay = asyncio.create_task(_relay_signal(signalled, shutdown.signal_count, stop))
+    try:
+        await _wait_for_both(stop, exited, outcome, attempt.stop_grace_s)
+    finally:
+        child.kill()
+        outcome.cancel()
+        relay.cancel()
+        await asyncio.wait([exited, outcome, relay])
     if outcome.cancelled() or (last := outcome.result()) is None:
-        raise _make_exit_error(exited.result())
+        raise make_exit_error(exited.result())
     reply, value = last
     if reply is Reply.RETURNED:
         return value
     raise unpack_error(value)
 
 
-def _make_exit_error(code: int) -> ChildProcessError:
-    error = ChildProcessError(f"the step's process ended with {describe_exit(code)}")
-    vars(error)["returncode"] = code  # as on the errors of `subprocess`
-    return error
-
-
-def _ask_to_stop(child: Child, connection: socket.socket) -> None:
+def _ask_to_stop(child: Child | Fork, connection: socket.socket) -> None:
     with suppress(OSError):  # the process has gone, or has yet to read its job
         connection.send(CANCEL, socket.MSG_DONTWAIT)
     child.signal_group(signal.SIGTERM)
@@ -155,7 +164,7 @@ async def _relay_signal(
 
 async def _wait_for_both(
     stop: Callable[[], None],
-    exited: "asyncio.Task[int]",
+    exited: "asyncio.Task[int | None]",
     outcome: "asyncio.Task[Any]",
     grace_s: float,
 ) -> None:

@@ -8,6 +8,7 @@ from typing import (
     Any,
     Concatenate,
     Generic,
+    Literal,
     ParamSpec,
     Protocol,
     Self,
@@ -76,7 +77,8 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
         process: If True, each attempt runs in a new process, which can be killed. The step must be
             declared when its module is imported, and its arguments and result must be picklable. It
             can't be a method of an object or workflow, or be combined with ``once`` or
-            ``thread=False``. Defaults to False.
+            ``thread=False``. With ``"fork"``, the process starts much faster, as a copy of one that
+            has already imported the step's module. Defaults to False.
         once: A function that opens a session or connection to your database. The step's result is
             then committed in the same transaction as your own rows, so its writes happen exactly
             once. Off by default.
@@ -89,15 +91,17 @@ class StepOptions(msgspec.Struct, frozen=True, kw_only=True):
     stall_timeout: Duration | None = None
     stop_grace: Duration = STOP_GRACE_MS / 1000
     thread: bool = True
-    process: bool = False
+    process: bool | Literal["fork"] = False
     once: Callable[[], Any] | None = None
 
     def __post_init__(self) -> None:
         if not isinstance(self.retry, Retry):
             raise TypeError(f"retry must be a Retry such as Retry(tries=5), not {self.retry!r}")
         to_exceptions("final", self.final)
+        if self.process not in (True, False, "fork"):
+            raise TypeError(f'process must be True, False or "fork", not {self.process!r}')
         if self.process and (self.once is not None or not self.thread):
-            raise TypeError("process=True can't be combined with once or thread=False")
+            raise TypeError(f"process={self.process!r} can't be combined with once or thread=False")
         if self.timeout is not None:
             check_duration("timeout", self.timeout)
             if not self.timeout:
@@ -315,7 +319,7 @@ def step(
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
     thread: bool = True,
-    process: bool = False,
+    process: bool | Literal["fork"] = False,
 ) -> Step[P, R]: ...
 @overload
 def step(
@@ -329,7 +333,7 @@ def step(
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
     thread: bool = True,
-    process: bool = False,
+    process: bool | Literal["fork"] = False,
 ) -> Step[P, R]: ...
 @overload
 def step(
@@ -341,7 +345,7 @@ def step(
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
     thread: bool = True,
-    process: bool = False,
+    process: bool | Literal["fork"] = False,
 ) -> _Decorator: ...
 @overload
 def step(  # type: ignore[overload-overlap]  # for Django, whose models find their connection

@@ -28,6 +28,7 @@ _EXIT_CODES = [code for each in STOP_SIGNALS for code in (-each, 128 + each)]
 signal_count = 0
 """The number of stop signals that this process has received."""
 _initial_child_usage: object = None  # None while no signal is watched
+_indirect_children = 0
 _interrupted = set[LiveStep]()
 
 
@@ -45,6 +46,12 @@ def watch_signals() -> None:
                 if sys.platform != "win32":
                     signal.siginterrupt(number, False)  # as event loops do
                 _initial_child_usage = _read_child_usage()
+
+
+def count_indirect_child() -> None:
+    """Notes the end of a subprocess that another process has reaped for this one."""
+    global _indirect_children
+    _indirect_children += 1
 
 
 async def has_caused(error: BaseException, earlier_signals: int) -> bool:
@@ -96,7 +103,7 @@ def _read_child_usage() -> object:
         return None
     import resource
 
-    return resource.getrusage(resource.RUSAGE_CHILDREN)
+    return resource.getrusage(resource.RUSAGE_CHILDREN), _indirect_children
 
 
 def _reports_signal(error: BaseException) -> bool:

@@ -25,7 +25,7 @@ from perdure import Embedded, Service, step
 
 tools = Service("Tools")
 
-@step(process=True)
+@step(process=MODE)
 def echo(port: int) -> None:
     with socket.create_connection(("127.0.0.1", port)) as connection:
         subprocess.run(["cat"], stdin=connection, stdout=connection)
@@ -47,13 +47,13 @@ child_process._kill_on_hangup = lambda end, group: True
 """
 
 
-def outlives_its_worker(folder: Path) -> bool:
+def outlives_its_worker(folder: Path, mode: bool | str = True) -> bool:
     """Kills a worker. Returns whether the program that its step has started still responds."""
-    (folder / "worker.py").write_text(_WORKER)
+    (folder / "worker.py").write_text(_WORKER.replace("MODE", repr(mode)))
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(_TIMEOUT_S)
         command = [sys.executable, "worker.py", str(listener.getsockname()[1]), "data"]
-        env = {**os.environ, "PYTHONPATH": str(folder)}
+        env = {**os.environ, "PYTHONPATH": os.pathsep.join([str(folder), *sys.path])}
         with subprocess.Popen(command, cwd=folder, env=env) as worker:
             try:
                 connection, _ = listener.accept()
@@ -74,8 +74,9 @@ def responds(connection: socket.socket) -> bool:
     return False
 
 
-def test_no_process_of_a_step_outlives_its_worker(tmp_path: Path) -> None:
-    assert not outlives_its_worker(tmp_path)
+@pytest.mark.parametrize("mode", [True, "fork"])
+def test_no_process_of_a_step_outlives_its_worker(tmp_path: Path, mode: bool | str) -> None:
+    assert not outlives_its_worker(tmp_path, mode)
 
 
 def test_mutation_without_the_lifeline_is_noticed(tmp_path: Path) -> None:

@@ -1,7 +1,7 @@
 """``task_options``: the settings of a task that Django's ``@task`` has no arguments for."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 import msgspec
 
@@ -21,7 +21,7 @@ class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
     tries: int | None = None
     timeout: Duration | None = None
     stop_grace: Duration = STOP_GRACE_MS / 1000
-    process: bool = False
+    process: bool | Literal["fork"] = False
 
 
 _DEFAULTS = TaskOptions()
@@ -35,7 +35,7 @@ def task_options(
     tries: int | None = None,
     timeout: Duration | None = None,
     stop_grace: Duration = STOP_GRACE_MS / 1000,
-    process: bool = False,
+    process: bool | Literal["fork"] = False,
 ) -> Callable[[T], T]:
     """Decorator that gives a Django task a schedule, a time limit or a number of attempts.
 
@@ -55,7 +55,8 @@ def task_options(
         stop_grace: How long the task has to stop after a timeout or cancellation. Defaults to 30
             seconds.
         process: If True, each attempt runs in a new process, so that a timeout interrupts even
-            synchronous code. The process is killed after ``stop_grace``. Defaults to False.
+            synchronous code. The process is killed after ``stop_grace``. With ``"fork"``, it
+            starts much faster, as a copy of one that has set up Django. Defaults to False.
     """
     if tries is not None and (type(tries) is not int or tries < 1):
         raise ValueError(f"tries must be a whole number of at least 1, not {tries!r}")

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 from django.conf import settings
 from django.utils import timezone
+from django.utils.module_loading import autodiscover_modules
 
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.django.declarations import options_of
@@ -168,6 +169,11 @@ async def _run_as_step(path: str, call: Enqueued) -> Outcome:
         report = step(_report_interruption, name="task_finished")
         outcome = await report(path, invocation().id, call, error._original, retry.tries or TRIES)
     return outcome
+
+
+def _import_before_fork() -> None:
+    """Called by the process from which tasks with ``process="fork"`` are forked."""
+    autodiscover_modules("tasks")
 
 
 def _report_interruption(

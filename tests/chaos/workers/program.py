@@ -8,6 +8,7 @@ import json
 import os
 import socket
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -53,6 +54,14 @@ def identify(pid: int) -> str:
     return f"{socket.gethostname()}/{pid}/{started}"
 
 
+def _find_owner() -> int:
+    """Returns the parent process, skipping the prepared one that forks the processes of steps."""
+    parent = os.getppid()
+    if "step_parent" not in str(sys.orig_argv):
+        return parent
+    return int(Path(f"/proc/{parent}/stat").read_text().rpartition(")")[2].split()[1])
+
+
 class Recorder:
     """Logs one execution of a step, and decides when it is over."""
 
@@ -61,8 +70,8 @@ class Recorder:
         self._linger = work.linger
         self._ends_at = time.monotonic() + work.seconds
         self.is_stopping = False
-        process, parent = identify(os.getpid()), identify(os.getppid())
         is_child = work.kind == "process" and not _IS_OLD
+        process, parent = identify(os.getpid()), identify(_find_owner())
         self.log(
             "start",
             job=job.name,

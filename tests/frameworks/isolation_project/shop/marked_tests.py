@@ -38,6 +38,12 @@ def test_real_process_has_the_settings_but_no_real_data(durable, settings, db):
             _ = durable.run(run, "delete", ["default"]).result
 
 
+def test_forked_task_is_imported_in_advance_with_the_present_settings(durable, settings):
+    with real_processes():
+        for settings.GREETING in ("one", "two"):
+            assert durable.run(run, "run_forked_task", []).result == [settings.GREETING, True]
+
+
 def test_default_urls_need_an_opt_in(settings):
     assert is_real_server("http://127.0.0.1:8080") and is_real_server("http://localhost:9070")
     assert isinstance(perdure.connected(url=os.environ["SHOP_URL"]), nullcontext)

@@ -16,10 +16,11 @@ from django.core.mail import send_mail
 from django.db import IntegrityError, transaction
 
 from perdure import Retry, Service, resource, step
-from perdure.django import tasks_api
+from perdure.django import arun_task, task_options, tasks_api
 from shop.models import Order
 
 shop = Service("Shop")
+IMPORTED_BY = os.getpid()
 task = import_module(tasks_api.Task.__module__).task
 ONCE = Retry(tries=1)
 
@@ -51,7 +52,7 @@ def greet() -> list[Any]:
     return [settings.GREETING, os.getpid()]
 
 
-@step(process=True, retry=ONCE)
+@step(process="fork", retry=ONCE)
 def store() -> str:
     send_mail(settings.GREETING, "", None, ["ada@example.com"])
     return default_storage.save(settings.GREETING, ContentFile(b""))
@@ -99,6 +100,16 @@ def write_to_real_database(connection: sqlite3.Connection) -> None:
 @step
 def read_resource() -> str:
     return greeting()
+
+
+@task
+@task_options(process="fork", tries=1)
+def describe_fork() -> list[Any]:
+    return [settings.GREETING, os.getppid() == IMPORTED_BY]
+
+
+async def run_forked_task() -> Any:
+    return await arun_task(describe_fork)
 
 
 @shop.handler

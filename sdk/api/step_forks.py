@@ -1,0 +1,244 @@
+"""The worker's side of prepared processes: starts them, and asks them for forks. Needs Linux.
+
+A fork has to look like a process that the worker has just started. A prepared process is therefore
+replaced whenever something that it inherited has changed, such as the environment.
+"""
+
+import asyncio
+import atexit
+import os
+import pickle
+import re
+import signal
+import socket
+import sys
+import threading
+from array import array
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
+from functools import partial
+from typing import Any
+
+from perdure.core.child_process import Lifeline, start_child
+from perdure.core.executor import start_thread
+from perdure.core.limits import STEP_PROCESS_EXIT_MS
+from perdure.sdk.api.process_errors import make_exit_error, unpack_error
+from perdure.sdk.api.step_child import LENGTH, Job
+from perdure.sdk.api.step_parent import Notice, Preparation
+from perdure.sdk.runtime import shutdown
+
+_MAIN = "from perdure.sdk.api.step_parent import main; main()"
+_INHERITED_STATUS = re.compile(rb"\n(?:Umask|Uid|Gid|Groups|SigIgn|Cpus_allowed):.*")
+_POLL_S = 0.02
+
+_lock = threading.RLock()  # event loops in several threads share the prepared processes
+_prepared = dict[str | None, "_Prepared"]()  # by the module that each has imported
+
+
+class Fork:
+    """The process of an attempt. It resembles a ``Child``, but the prepared process reaps it."""
+
+    def __init__(self, notices: socket.socket) -> None:
+        self.pid: int | None = None  # while it runs
+        self._notices = notices
+        self._received = b""
+
+    def signal_group(self, number: int) -> None:
+        if self.pid is not None:
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(self.pid, number)
+
+    def kill(self) -> None:
+        self.signal_group(signal.SIGKILL)
+
+    async def start(self) -> bool:
+        """Waits until the process exists. Returns False if the prepared process has died."""
+        match await self._receive():
+            case Notice.FORKED, pid:
+                self.pid = pid
+            case Notice.EXITED, code:
+                raise make_exit_error(code)
+            case Notice.FAILED, error:
+                raise unpack_error(error)
+        return self.pid is not None
+
+    async def wait(self) -> int | None:
+        """Returns the exit code, or None if it was lost with the prepared process."""
+        notice = await self._receive()
+        while notice is None and self._is_running():  # noqa: ASYNC110 - it isn't our child
+            await asyncio.sleep(_POLL_S)
+        self.pid = None
+        shutdown.count_indirect_child()
+        return None if notice is None else notice[1]
+
+    def _is_running(self) -> bool:
+        state = _read(f"/proc/{self.pid}/stat").rpartition(b") ")[2][:1]
+        return state not in (b"", b"Z", b"X")
+
+    async def _receive(self) -> tuple[Notice, Any] | None:
+        with suppress(EOFError, ConnectionError):
+            [length] = LENGTH.unpack(await self._read_exactly(LENGTH.size))
+            notice: tuple[Notice, Any] = pickle.loads(await self._read_exactly(length))
+            return notice
+        return None
+
+    async def _read_exactly(self, size: int) -> bytes:
+        while len(self._received) < size:
+            if not (more := await asyncio.get_running_loop().sock_recv(self._notices, 65_536)):
+                raise EOFError
+            self._received += more
+        content, self._received = self._received[:size], self._received[size:]
+        return content
+
+
+class _Prepared:
+    """A prepared process, and a thread that sends it its preparation and reaps it."""
+
+    def __init__(self, inherited: object, program: Job | None) -> None:
+        self.inherited = inherited
+        self.has_forked = False
+        self.is_retired = False
+        self.attempts = 0
+        self.exited = threading.Event()
+        package = sys.modules["perdure"]
+        names = [name for name in package.__all__ if name in vars(package)]  # those in use
+        content = pickle.dumps(Preparation(names, program))
+        with ExitStack() as ours, ExitStack() as theirs:
+            pairs = (socket.socketpair() for _ in range(2))
+            ends = [(ours.enter_context(a), theirs.enter_context(b)) for a, b in pairs]
+            numbers = [end.fileno() for _, end in ends]
+            for end in (*ends[0], *ends[1]):
+                end.setblocking(True)  # despite a default timeout that the program has set
+            command = [sys.executable, "-P", "-c", _MAIN, *map(str, numbers)]
+            self.child = start_child(command, pass_fds=numbers)
+            ours.callback(self.child.join)
+            ours.callback(self.child.kill)
+            self.requests = ends[0][0]
+            start_thread("prepared-process", partial(self._watch, ends[1][0], content))
+            ours.pop_all()
+
+    def _watch(self, sink: socket.socket, content: bytes) -> None:
+        with sink, suppress(OSError):
+            sink.sendall(content, socket.MSG_NOSIGNAL)
+        self.child.join()
+        self.retire()
+        self.exited.set()
+
+    def request(self, descriptors: list[int]) -> bool:
+        """Asks for a fork. Returns False if the process no longer accepts requests."""
+        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors))]
+        with suppress(ConnectionError):
+            if not self.is_retired:
+                self.requests.sendmsg([b"F"], rights, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+                return True
+        return False
+
+    def retire(self) -> None:
+        """Lets the process exit once its attempts have ended."""
+        with _lock:
+            if not self.is_retired:
+                self.is_retired = True
+                with self.requests, suppress(OSError):
+                    self.requests.shutdown(socket.SHUT_RDWR)  # a fork of ours may have a copy
+
+    def release(self, *, is_cancelled: bool) -> None:
+        with _lock:
+            self.attempts -= 1
+            if is_cancelled and not (self.attempts or self.has_forked):
+                self.retire()
+                self.child.kill()  # its import may never finish
+
+
+@asynccontextmanager
+async def fork(connection: socket.socket, program: Job | None) -> AsyncIterator[Fork]:
+    """Provides a new process that expects a job on a connection, and kills it afterwards.
+
+    If ``program`` is given, the process has already imported the module of that job.
+    """
+    while True:
+        with ExitStack() as stack:
+            lifeline = stack.enter_context(closing(Lifeline()))
+            with ExitStack() as sent:
+                sent.callback(os.close, lifeline.theirs)
+                notices, theirs = socket.socketpair()
+                stack.enter_context(notices).setblocking(False)
+                descriptors = [connection.fileno(), sent.enter_context(theirs).fileno()]
+                prepared = stack.enter_context(_request([*descriptors, lifeline.theirs], program))
+            process = Fork(notices)
+            if await process.start():
+                assert process.pid is not None
+                prepared.has_forked = True
+                lifeline.attach(process.pid)
+                yield process
+                return
+            prepared.retire()
+            if not prepared.has_forked:  # the import has crashed, and probably would again
+                while not prepared.exited.is_set():  # noqa: ASYNC110 - a thread sets it
+                    await asyncio.sleep(_POLL_S)
+                raise make_exit_error(prepared.child.exit_code)
+
+
+@contextmanager
+def _request(descriptors: list[int], program: Job | None) -> Iterator[_Prepared]:
+    module, inherited = program and program.module, _describe_inherited(program)
+    with _lock:
+        found = _prepared.get(module)
+        if found is None or found.inherited != inherited or not found.request(descriptors):
+            if found is not None:
+                found.retire()
+            found = _prepared[module] = _Prepared(inherited, program)
+            found.request(descriptors)  # if it has died already, the attempt gets no notice
+        found.attempts += 1
+    is_cancelled = False
+    try:
+        yield found
+    except asyncio.CancelledError:
+        is_cancelled = True
+        raise
+    finally:
+        found.release(is_cancelled=is_cancelled)
+
+
+def _describe_inherited(program: Job | None) -> object:
+    """Returns a value that changes if a new prepared process would differ from the last one."""
+    environment = dict(getattr(os.environ, "_data", os.environ))  # without decoding it
+    state: list[object] = [sys.executable, environment, os.getpriority(os.PRIO_PROCESS, 0)]
+    for file in (".", 1, 2):
+        with suppress(OSError):
+            status = os.stat(file)
+            state.append((status.st_dev, status.st_ino))
+    state += [_read("/proc/self/limits"), _INHERITED_STATUS.findall(_read("/proc/self/status"))]
+    if program is not None:
+        state += [[*program.sys_path], [*program.argv], program.file]
+        state += [program.has_django, program.test_settings]
+    return state
+
+
+def _read(path: str) -> bytes:
+    with suppress(FileNotFoundError, ProcessLookupError), open(path, "rb", buffering=0) as file:
+        return file.readall()
+    return b""
+
+
+@atexit.register
+def stop_prepared() -> None:
+    """Stops the prepared processes, and blocks until those without attempts have exited."""
+    with _lock:
+        stopping = [*_prepared.values()]
+        _prepared.clear()
+    for each in stopping:
+        each.retire()
+    for each in stopping:
+        if not each.attempts and not each.exited.wait(STEP_PROCESS_EXIT_MS / 1000):
+            each.child.kill()
+
+
+def _forget_prepared() -> None:
+    global _lock
+    _lock = threading.RLock()
+    for each in _prepared.values():
+        each.requests.close()
+    _prepared.clear()
+
+
+os.register_at_fork(after_in_child=_forget_prepared)
