@@ -110,9 +110,10 @@ FENCES = {
     "prometheus_client": ("admin/metrics/exposition.py",),
     "opentelemetry": (
         "node/tracing/otlp.py",
-        "node/tracing/otlp_grpc.py",
+        "node/tracing/otlp_http.py",
         "sdk/runtime/tracing.py",
     ),
+    "requests": ("node/tracing/otlp_http.py",),
     "rich": ("cli/",),
     "pydantic_ai": ("ai/pydantic_",),
     "agents": ("ai/openai_",),

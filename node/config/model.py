@@ -609,6 +609,13 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
         ALL_NODES.given("tracing-endpoint"),
         "Headers to send with each request to the collector, for example for authentication.",
     )
+    tracing_sample_ratio: float = setting(
+        1.0,
+        factor(0.0, 1.0),
+        ALL_NODES.given("tracing-endpoint"),
+        "The fraction of new traces to record. A request with a `traceparent` header follows its "
+        "caller's decision instead. Use the same value on all nodes, so that traces are complete.",
+    )
     http_core: HttpCore = setting(
         HttpCore.AUTO,
         choice(HttpCore),

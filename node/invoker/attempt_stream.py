@@ -627,7 +627,7 @@ class AttemptStream:
         Returns False if other entries must be sent first, in which case ``pump`` sends everything
         from the journal.
         """
-        if self._is_half_closed or not self._is_bidirectional or self.trace is not None:
+        if self._is_half_closed or not self._is_bidirectional:
             return False
         if not (self.session.can_send() and self._stream.is_writable()):
             return False

@@ -59,12 +59,15 @@ class AttemptTrace:
         context: Context,
         parent_id: int,
         attributes: dict[str, Value],
+        step_attributes: dict[str, Value],
     ) -> None:
         self._spans = spans
         self._name = name
         self.context = context
         self._parent_id = parent_id
         self._attributes = attributes
+        self._step_attributes = step_attributes
+        self._is_replaying = True
         self._start_ns = spans.now_ns()
         self._steps: dict[int, _Step] = {}
         self._events: list[SpanEvent] = []
@@ -82,25 +85,28 @@ class AttemptTrace:
 
     def sent(self, entry: Entry) -> None:
         """Begins or ends a step with a journal entry that is sent to the service."""
-        if entry.type == T.RUN_COMMAND:
+        if not self.context.is_sampled:
+            return
+        if entry.type == T.RUN_COMMAND and self._is_replaying:  # `received` has seen later ones
             self._begin_step(entry.payload)
         elif entry.type == T.RUN_COMPLETION:
             self._steps.pop(pb.NotificationMessage.FromString(entry.payload).completion_id, None)
 
     def received(self, effects: Sequence[Effect]) -> None:
         """Adds steps and events for effects that the service sent."""
+        if not self.context.is_sampled:
+            return
         for effect in effects:
-            match effect:
-                case Append() if effect.type_code == T.RUN_COMMAND:
+            if isinstance(effect, CompleteRun):
+                step = self._steps.pop(effect.completion_id, None)
+                if step is not None:
+                    self._end_step(step, _failure(effect.payload) if effect.failed else None)
+            elif isinstance(effect, Append):
+                self._is_replaying = False
+                if effect.type_code == T.RUN_COMMAND:
                     self._begin_step(effect.payload)
-                case Append() if effect.type_code not in _WITHOUT_EVENT:
+                elif effect.type_code not in _WITHOUT_EVENT:
                     self._add_event(type_name(effect.type_code))
-                case CompleteRun():
-                    step = self._steps.pop(effect.completion_id, None)
-                    if step is not None:
-                        self._end_step(step, _failure(effect.payload) if effect.failed else None)
-                case _:
-                    pass
 
     def end(self, outcome: str, error: str | None) -> None:
         """Ends the span; ``error`` is the reason if the attempt failed."""
@@ -143,11 +149,7 @@ class AttemptTrace:
                 parent_id=context.span_id,
                 start_ns=step.start_ns,
                 end_ns=self._spans.now_ns(),
-                attributes={
-                    name: value
-                    for name, value in self._attributes.items()
-                    if name.startswith("restate.invocation.")
-                },
+                attributes=self._step_attributes,
                 error=error,
             )
         )

@@ -57,7 +57,7 @@ def start_tracing(
     try:
         from perdure.node.tracing import otlp
     except ModuleNotFoundError as error:
-        if error.name is None or error.name.partition(".")[0] != "opentelemetry":
+        if error.name is None or error.name.partition(".")[0] not in ("opentelemetry", "requests"):
             raise
         raise InvalidConfiguration(
             f"tracing-endpoint is set, but {error.name} is not installed: "

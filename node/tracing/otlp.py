@@ -1,42 +1,55 @@
-"""Exports spans with OpenTelemetry; the only module that imports its libraries.
+"""Exports spans to an OTLP collector, in batches, on a thread of its own.
 
-The module is imported only if tracing is configured. The library sends batches on a thread of its
-own. If the collector is unreachable or slow, spans are dropped, and nothing else is affected.
+The module is imported only if tracing is configured. If the collector is unreachable or slow, spans
+are dropped, and nothing else is affected.
 """
 
 import logging
+import threading
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import Protocol
 
-from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
-from opentelemetry.sdk.resources import OTELResourceDetector, Resource
-from opentelemetry.sdk.trace import Event, ReadableSpan, SpanProcessor
-from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExporter, SpanExportResult
-from opentelemetry.sdk.util.instrumentation import InstrumentationScope
-from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags, TraceState
+from opentelemetry.sdk.resources import OTELResourceDetector
 
 from perdure.core.clock import Clock, SystemClock
+from perdure.core.executor import start_thread
 from perdure.core.limits import TRACE_EXPORT_MS, TRACE_SPANS_PER_BATCH_MAX, TRACE_SPANS_WAITING_MAX
 from perdure.core.structured_logging import logger
 from perdure.node.tracing.collector_address import CollectorAddress, read_collector_addresses
-from perdure.node.tracing.spans import Context, Span, Value
+from perdure.node.tracing.otlp_encoding import encode_request
+from perdure.node.tracing.otlp_http import HttpExporter
+from perdure.node.tracing.spans import Span, Value
 
 log = logger("traces")
 
 _EXPORT_INTERVAL_MS = 1_000
+_CLOSE_MS = 3 * TRACE_EXPORT_MS  # only reached if a request overruns its own timeout
+
+
+class Exporter(Protocol):
+    """A connection to the collector (otlp_http.py, otlp_grpc.py)."""
+
+    def export(self, request: bytes) -> bool:
+        """Returns whether the collector has accepted an encoded batch."""
+        ...
+
+    def close(self) -> None: ...
 
 
 class OtlpSink:
-    """Passes spans to the OpenTelemetry library."""
+    """Queues spans, and encodes and sends them once a second or whenever a batch is full."""
 
-    def __init__(
-        self, processor: SpanProcessor, exporter: "StoppableExporter", resource: Mapping[str, Value]
-    ) -> None:
-        self._processor = processor
+    def __init__(self, exporter: "StoppableExporter", resource: Mapping[str, Value]) -> None:
         self._exporter = exporter
         # OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES come first: an operator has set them.
-        self._resource = Resource(dict(resource)).merge(OTELResourceDetector().detect())
-        self._scope = InstrumentationScope("perdure")
+        detected = OTELResourceDetector().detect().attributes
+        self._resource = {**resource, **{name: str(value) for name, value in detected.items()}}
+        self._waiting = deque[Span](maxlen=TRACE_SPANS_WAITING_MAX)
+        self._is_closing = False
+        self._is_due, self._is_closed = threading.Event(), threading.Event()
+        start_thread("traces-export", self._export_until_closed)
 
     @property
     def problem(self) -> str:
@@ -44,41 +57,39 @@ class OtlpSink:
 
     def emit(self, span: Span) -> None:
         """Queues a span without blocking."""
-        parent = None
-        if span.parent_id:
-            parent = _context(span.context, span.parent_id, is_remote=True)
-        failed = Status(StatusCode.ERROR, span.error)
-        self._processor.on_end(
-            ReadableSpan(
-                name=span.name,
-                context=_context(span.context, span.context.span_id, is_remote=False),
-                parent=parent,
-                resource=self._resource,
-                attributes=span.attributes,
-                events=_events(span),
-                kind=SpanKind[span.kind.value],
-                status=failed if span.error is not None else Status(StatusCode.UNSET),
-                start_time=span.start_ns,
-                end_time=max(span.end_ns, span.start_ns),
-                instrumentation_scope=self._scope,
-            )
-        )
+        self._waiting.append(span)
+        if len(self._waiting) == TRACE_SPANS_PER_BATCH_MAX:
+            self._is_due.set()
 
     def close(self) -> None:
         """Sends queued spans until a deadline. Blocks, so it must not run on the event loop."""
         self._exporter.begin_shutdown()
-        self._processor.shutdown()
+        self._is_closing = True
+        self._is_due.set()
+        self._is_closed.wait(_CLOSE_MS / 1000)
+
+    def _export_until_closed(self) -> None:
+        waiting = self._waiting
+        while waiting or not self._is_closing:
+            self._is_due.clear()
+            if len(waiting) < TRACE_SPANS_PER_BATCH_MAX and not self._is_closing:
+                self._is_due.wait(_EXPORT_INTERVAL_MS / 1000)
+            if count := min(len(waiting), TRACE_SPANS_PER_BATCH_MAX):
+                batch = [waiting.popleft() for _ in range(count)]
+                self._exporter.export(partial(encode_request, self._resource, batch))
+        self._exporter.shutdown()
+        self._is_closed.set()
 
 
 class Sender:
     """An exporter for one protocol, which ``make`` makes when it is first needed."""
 
-    def __init__(self, protocol: str, make: Callable[[], SpanExporter]) -> None:
+    def __init__(self, protocol: str, make: Callable[[], Exporter]) -> None:
         self.protocol = protocol
         self._make = make
-        self._exporter: SpanExporter | None = None
+        self._exporter: Exporter | None = None
 
-    def open(self) -> SpanExporter:
+    def open(self) -> Exporter:
         """Connects if that wasn't done yet.
 
         Raises:
@@ -90,15 +101,15 @@ class Sender:
 
     def close(self) -> None:
         if self._exporter is not None:
-            self._exporter.shutdown()
+            self._exporter.close()
 
 
-class StoppableExporter(SpanExporter):
+class StoppableExporter:
     """Sends batches over the protocol that the collector speaks, and ends soon with the node.
 
     If the first of ``senders`` fails, the next one gets the same batch. The one that succeeds is
-    kept. After ``begin_shutdown``, the first failure or the deadline ends the export. The library
-    alone would try each queued batch, for half a minute.
+    kept. After ``begin_shutdown``, the first failure or the deadline ends the export, so that a
+    dead collector isn't tried once for each queued batch.
     """
 
     def __init__(self, senders: Sequence[Sender], endpoint: str, clock: Clock) -> None:
@@ -121,18 +132,20 @@ class StoppableExporter(SpanExporter):
         self._has_failed = False
         self._shutdown_deadline = self._clock.monotonic() + TRACE_EXPORT_MS / 1000
 
-    def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+    def export(self, encode: Callable[[], bytes]) -> bool:
         """Sends a batch, unless the node stops and the export has failed or the time is over."""
         if self._is_late() or (self._shutdown_deadline is not None and self._has_failed):
-            return SpanExportResult.FAILURE
-        result = self._send(spans)
-        has_failed = result is not SpanExportResult.SUCCESS
+            return False
+        try:
+            has_failed = not self._send(encode())
+        except Exception:  # bulkhead: the loss is reported below, and the next batch may succeed
+            has_failed = True
         if has_failed and not self._has_failed:
             log.warning("traces.export.failed", endpoint=self._endpoint)
         elif self._has_failed and not has_failed:
             log.info("traces.export.resumed", endpoint=self._endpoint)
         self._has_failed = has_failed
-        return result
+        return not has_failed
 
     def shutdown(self) -> None:
         """Ends the connections of all protocols that were tried."""
@@ -143,14 +156,14 @@ class StoppableExporter(SpanExporter):
         deadline = self._shutdown_deadline
         return deadline is not None and self._clock.monotonic() >= deadline
 
-    def _send(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+    def _send(self, request: bytes) -> bool:
         for sender in self._senders:
-            if sender.open().export(spans) is SpanExportResult.SUCCESS:
+            if sender.open().export(request):
                 self._keep(sender)
-                return SpanExportResult.SUCCESS
+                return True
             if self._is_late():
                 break
-        return SpanExportResult.FAILURE
+        return False
 
     def _keep(self, sender: Sender) -> None:
         if len(self._senders) == 1:
@@ -175,35 +188,12 @@ def open_sink(
     addresses = read_collector_addresses(endpoint)
     senders = [Sender(each.protocol, partial(_open_exporter, each, headers)) for each in addresses]
     senders[0].open()  # a certificate that can't be read ends the start
-    exporter = StoppableExporter(senders, endpoint, SystemClock())
-    processor = BatchSpanProcessor(
-        exporter,
-        max_queue_size=TRACE_SPANS_WAITING_MAX,
-        schedule_delay_millis=_EXPORT_INTERVAL_MS,
-        max_export_batch_size=TRACE_SPANS_PER_BATCH_MAX,
-        export_timeout_millis=TRACE_EXPORT_MS,
-    )
-    return OtlpSink(processor, exporter, resource)
+    return OtlpSink(StoppableExporter(senders, endpoint, SystemClock()), resource)
 
 
-def _open_exporter(address: CollectorAddress, headers: Sequence[tuple[str, str]]) -> SpanExporter:
+def _open_exporter(address: CollectorAddress, headers: Sequence[tuple[str, str]]) -> Exporter:
     if address.is_grpc:
-        from perdure.node.tracing.otlp_grpc import GrpcSpanExporter
+        from perdure.node.tracing.otlp_grpc import GrpcExporter
 
-        return GrpcSpanExporter(address, headers)
-    return OTLPSpanExporter(
-        endpoint=address.target, headers=dict(headers), timeout=TRACE_EXPORT_MS / 1000
-    )
-
-
-def _context(context: Context, span_id: int, *, is_remote: bool) -> SpanContext:
-    flags = TraceFlags(TraceFlags.SAMPLED if context.is_sampled else TraceFlags.DEFAULT)
-    state = TraceState.from_header([context.state]) if context.state else None
-    return SpanContext(context.trace_id, span_id, is_remote, flags, state)
-
-
-def _events(span: Span) -> list[Event]:
-    events = [Event(event.name, event.attributes, event.at_ns) for event in span.events]
-    if span.error is not None:
-        events.append(Event("exception", {"exception.message": span.error}, span.end_ns))
-    return events
+        return GrpcExporter(address, headers)
+    return HttpExporter(address.target, headers)

@@ -1,27 +1,22 @@
 """Sends spans to a collector over gRPC. Imported only with such an endpoint."""
 
-import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import grpc
-from opentelemetry.exporter.otlp.proto.common.trace_encoder import encode_spans
-from opentelemetry.sdk.trace import ReadableSpan
-from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.limits import TRACE_EXPORT_MS
 from perdure.core.text_files import explain_unreadable, read_utf8
 from perdure.node.tracing.collector_address import CollectorAddress
+from perdure.node.tracing.otlp_http import read_variable
 
 _METHOD = "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
-# The variables with which the library finds the collector's authority for HTTP.
-_AUTHORITIES = ("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE")
 
 
-class GrpcSpanExporter(SpanExporter):
-    """Sends each batch with one call, on the library's thread."""
+class GrpcExporter:
+    """Sends each batch with one call, on the export thread."""
 
     def __init__(self, address: CollectorAddress, headers: Sequence[tuple[str, str]]) -> None:
         self._headers = tuple(headers)
@@ -31,35 +26,29 @@ class GrpcSpanExporter(SpanExporter):
             else grpc.insecure_channel(address.target)
         )
         make_call: Any = self._channel.unary_unary  # typed by its messages
-        self._call = make_call(_METHOD, request_serializer=_serialize)
+        self._call = make_call(_METHOD)
 
-    def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+    def export(self, request: bytes) -> bool:
         """Sends a batch. Waits for a connection, but not longer than for a response."""
         try:
             self._call(
-                encode_spans(spans),
+                request,
                 timeout=TRACE_EXPORT_MS / 1000,
                 metadata=self._headers,
                 wait_for_ready=True,
             )
         except grpc.RpcError:
-            return SpanExportResult.FAILURE
-        return SpanExportResult.SUCCESS
+            return False
+        return True
 
-    def shutdown(self) -> None:
+    def close(self) -> None:
         """Ends the connection to the collector; further batches fail."""
         self._channel.close()
 
 
-def _serialize(message: Any) -> bytes:
-    content: bytes = message.SerializeToString()
-    return content
-
-
 def _read_authority() -> bytes | None:
     """Returns the authority's certificate, or None for those of the system."""
-    path = next((os.environ[name] for name in _AUTHORITIES if os.environ.get(name)), None)
-    if path is None:
+    if not (path := read_variable("CERTIFICATE")):
         return None
     try:
         return read_utf8(Path(path))

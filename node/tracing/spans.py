@@ -6,7 +6,7 @@ derived from the invocation's id, so they are the same after a restart.
 
 import hashlib
 import re
-from enum import Enum
+from enum import IntEnum
 
 import msgspec
 
@@ -24,15 +24,15 @@ _TRACESTATE = re.compile(r"[!-~]([ -~]{0,510}[!-~])?", re.ASCII)
 Value = str | int | bool
 
 
-class SpanKind(Enum):
-    """A span's side of a call, with the names of OpenTelemetry."""
+class SpanKind(IntEnum):
+    """A span's side of a call, with the numbers of OTLP."""
 
-    INTERNAL = "INTERNAL"
-    SERVER = "SERVER"
-    CLIENT = "CLIENT"
+    INTERNAL = 1
+    SERVER = 2
+    CLIENT = 3
 
 
-class Context(msgspec.Struct, frozen=True):
+class Context(msgspec.Struct, frozen=True, gc=False):
     """A position in a trace. ``state`` has the fields of tracing vendors, which are passed on."""
 
     trace_id: int
@@ -45,7 +45,7 @@ class Context(msgspec.Struct, frozen=True):
         return f"00-{self.trace_id:032x}-{self.span_id:016x}-{int(self.is_sampled):02x}"
 
 
-class SpanEvent(msgspec.Struct, frozen=True):
+class SpanEvent(msgspec.Struct, frozen=True, gc=False):
     """An event within a span; its time is in nanoseconds since the epoch."""
 
     name: str
@@ -53,7 +53,7 @@ class SpanEvent(msgspec.Struct, frozen=True):
     attributes: dict[str, Value]
 
 
-class Span(msgspec.Struct, frozen=True, kw_only=True):
+class Span(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A finished span. ``parent_id`` 0: the root of a trace. ``error`` None: it succeeded."""
 
     name: str
@@ -77,6 +77,11 @@ def parse_traceparent(text: str, state: str = "") -> Context | None:
         return None
     kept = state if _TRACESTATE.fullmatch(state) else ""
     return Context(int(match[2], 16), int(match[3], 16), bool(int(match[4], 16) & 1), kept)
+
+
+def is_in_sample(trace_id: int, ratio: float) -> bool:
+    """Decides whether to record a new trace. It depends only on the id, so all nodes agree."""
+    return trace_id % 2**64 < ratio * 2**64
 
 
 def trace_of(invocation: InvocationId) -> int:

@@ -26,6 +26,7 @@ from perdure.node.tracing.spans import (
     Value,
     ingress_span,
     invocation_span,
+    is_in_sample,
     parse_traceparent,
     trace_of,
 )
@@ -45,7 +46,10 @@ _CLOCK_DRIFT_NS_MAX = 50_000_000
 class Tracer:
     """The tracer of a node, used on the event loop."""
 
-    def __init__(self, emit: Callable[[Span], None], clock: Clock, entropy: Entropy) -> None:
+    def __init__(
+        self, emit: Callable[[Span], None], clock: Clock, entropy: Entropy, ratio: float = 1.0
+    ) -> None:
+        self._ratio = ratio  # of the traces that start here
         self._emit = emit
         self._clock = clock
         self._entropy = entropy
@@ -74,6 +78,8 @@ class Tracer:
         invocation, is_new = subject
         caller = _caller(headers)
         context = self._ingress_context(caller, invocation, is_new)
+        if not context.is_sampled:
+            return
         attributes: dict[str, Value] = {
             "http.request.method": method,
             "url.path": target.partition("?")[0],
@@ -99,15 +105,17 @@ class Tracer:
     def _ingress_context(
         self, caller: Context | None, invocation: InvocationId | None, is_new: bool
     ) -> Context:
-        span_id = self.span_id()
-        if invocation is not None and is_new:
-            span_id = ingress_span(invocation)
+        span_id = ingress_span(invocation) if invocation is not None and is_new else self.span_id()
         if caller is not None:
             return Context(caller.trace_id, span_id, caller.is_sampled, caller.state)
         if invocation is None:
-            return Context(self._entropy.bits(128) or 1, span_id)
-        cached = self._contexts.get(invocation)
-        return Context(cached[0].trace_id if cached else trace_of(invocation), span_id)
+            return self._root_context(self._entropy.bits(128) or 1, span_id)
+        if cached := self._contexts.get(invocation):
+            return Context(cached[0].trace_id, span_id, cached[0].is_sampled)
+        return self._root_context(trace_of(invocation), span_id)
+
+    def _root_context(self, trace_id: int, span_id: int) -> Context:
+        return Context(trace_id, span_id, is_in_sample(trace_id, self._ratio))
 
     # --- Invocations ----------------------------------------------------------------------------
 
@@ -129,13 +137,14 @@ class Tracer:
             "server.port": route.origin.port,
         }
         parent, _ = self._context_of(invocation, spec, store)
-        target = spec.target
+        target, names = spec.target, _names(invocation, spec)
         return AttemptTrace(
             self,
             f"attempt {target.service}/{target.handler}",
             Context(parent.trace_id, self.span_id(), parent.is_sampled, parent.state),
             parent.span_id,
-            {**_names(invocation, spec), **attributes},
+            names | attributes,
+            {INVOCATION_ID: names[INVOCATION_ID], TARGET: names[TARGET]},
         )
 
     def invocation_ended(
@@ -149,6 +158,8 @@ class Tracer:
         """Adds the span of an invocation that has its result."""
         context, parent_id = self._context_of(invocation, spec, store)
         self._contexts.pop(invocation, None)
+        if not context.is_sampled:
+            return
         failure = result if isinstance(result, Failure) else None
         attributes = _names(invocation, spec)
         attributes["perdure.invocation.outcome"] = OUTCOME_NAMES[outcome]
@@ -181,7 +192,7 @@ class Tracer:
             context = Context(caller.trace_id, span_id, caller.is_sampled, caller.state)
             parent_id = caller.span_id
         else:
-            context, parent_id = Context(trace_of(invocation), span_id), 0
+            context, parent_id = self._root_context(trace_of(invocation), span_id), 0
         if spec.source.kind == SourceKind.INGRESS:
             parent_id = ingress_span(invocation)
         self._contexts[invocation] = (context, parent_id)
@@ -215,15 +226,19 @@ class Tracer:
 
 
 def _names(invocation: InvocationId, spec: Spec) -> dict[str, Value]:
-    return {
+    names: dict[str, Value] = {
         INVOCATION_ID: format_invocation_id(invocation),
         TARGET: spec.target.text(),
         "rpc.method": f"{spec.target.service}/{spec.target.handler}",
-        **{LABEL_METADATA + name: value for name, value in spec.labels},
     }
+    for name, value in spec.labels:
+        names[LABEL_METADATA + name] = value
+    return names
 
 
 def _caller(headers: Headers) -> Context | None:
+    if b"traceparent" not in dict(headers):
+        return None
     combined = combine(headers)
     text = combined.get(TRACEPARENT)
     return parse_traceparent(text, combined.get(TRACESTATE, "")) if text else None

@@ -21,4 +21,4 @@ def open_tracing(
         "service.version": perdure.__version__,
     }
     tracing = export.start_tracing(config.tracing_endpoint, headers, resource)
-    return tracing, tracer.Tracer(tracing.emit, clock, entropy)
+    return tracing, tracer.Tracer(tracing.emit, clock, entropy, config.tracing_sample_ratio)

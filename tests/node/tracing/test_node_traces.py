@@ -15,7 +15,7 @@ from tests.node.tracing.collector import Collector, TracedScenarioRunner
 
 from perdure.core.ids import format_awakeable_id, parse_invocation_id
 from perdure.core.secret import Secret
-from perdure.node.tracing.spans import ingress_span, invocation_span, trace_of
+from perdure.node.tracing.spans import ingress_span, invocation_span, is_in_sample, trace_of
 
 pytestmark = pytest.mark.slow
 
@@ -238,6 +238,34 @@ def test_spans_over_grpc(
         await server.stop(None)
 
     runner = ScenarioRunner(harness)
+    try:
+        runner.run(scenario())
+    finally:
+        runner.close()
+
+
+def test_ratio_selects_whole_traces_unless_the_caller_has_decided(
+    tmp_path: Path, service: str
+) -> None:
+    runner = TracedScenarioRunner(tmp_path)
+    harness, collector = runner.harness, runner.collector
+
+    async def scenario() -> None:
+        harness.config = replace(harness.config, tracing_sample_ratio=0.5)
+        await harness.restart()
+        await harness.register(service)
+        traces = {True: set[int](), False: set[int]()}
+        while not all(traces.values()):
+            answer = await harness.call("/Probe/attempt_headers")
+            _, trace, _, flags = answer.json()["traceparent"].split("-")
+            assert (flags == "01") is is_in_sample(int(trace, 16), 0.5)
+            traces[flags == "01"].add(int(trace, 16))
+        await harness.call("/Probe/hello", "you", **caller(1, "00"))
+        await harness.call("/Probe/hello", "you", **caller(2**64 - 1))
+        for trace_id in (wanted := {*traces[True], 2**64 - 1}):
+            await collector.wait_trace(trace_id, 3)
+        assert {span.trace_id for span in collector.spans} == wanted
+
     try:
         runner.run(scenario())
     finally:

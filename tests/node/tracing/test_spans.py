@@ -1,34 +1,33 @@
-"""Trace contexts and their headers, derived ids, and the conversion to OpenTelemetry."""
+"""Trace contexts and their headers, derived ids, sampling, and the choice of a protocol."""
 
 import sys
-from collections.abc import Sequence
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from opentelemetry.sdk.trace import ReadableSpan
-from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExporter, SpanExportResult
-from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
-from opentelemetry.trace import StatusCode
 
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import InvalidConfiguration
 from perdure.core.ids import make_invocation_id
+from perdure.engine.commands.effects import Append, CompleteRun
+from perdure.engine.tables.journal import Entry
 from perdure.node import tracing
+from perdure.node.tracing.attempt_spans import AttemptTrace
 from perdure.node.tracing.export import start_tracing
-from perdure.node.tracing.otlp import OtlpSink, Sender, StoppableExporter
+from perdure.node.tracing.otlp import Exporter, Sender, StoppableExporter
 from perdure.node.tracing.spans import (
     Context,
     Span,
-    SpanEvent,
-    SpanKind,
     ingress_span,
     invocation_span,
+    is_in_sample,
     parse_traceparent,
     trace_of,
 )
 from perdure.node.tracing.tracer import Tracer
+from perdure.proto.frames import MessageType
+from perdure.proto.service_pb2 import RunCommandMessage
 
 GOOD = "00-0af7651916cd43dd8448eb211c80319c-00f067aa0ba902b7-01"
 
@@ -100,38 +99,29 @@ def test_derived_ids_are_fixed_and_differ() -> None:
     assert 0 < trace_of(two) < 1 << 128
 
 
-def sender(exporter: SpanExporter, protocol: str = "HTTP") -> Sender:
+def sender(exporter: Exporter, protocol: str = "HTTP") -> Sender:
     return Sender(protocol, lambda: exporter)
 
 
-def test_span_in_the_format_of_opentelemetry() -> None:
-    exporter = InMemorySpanExporter()
-    stoppable = StoppableExporter([sender(exporter)], "http://collector/", SystemClock())
-    sink = OtlpSink(SimpleSpanProcessor(exporter), stoppable, {"service.name": "perdure"})
-    wanted = Span(
-        name="run first",
-        kind=SpanKind.CLIENT,
-        context=Context(1, 2, True, "vendor=1"),
-        parent_id=3,
-        start_ns=1_000,
-        end_ns=2_000,
-        attributes={"text": "a", "number": 7},
-        events=(SpanEvent("Call", 1_500, {}),),
-        error="out of stock",
+def test_sample_has_its_ratio_and_includes_smaller_samples() -> None:
+    traces = [trace_of(make_invocation_id(1, number)) for number in range(1, 2_001)]
+    none, tenth, half, whole = (
+        {each for each in traces if is_in_sample(each, ratio)} for ratio in (0, 0.1, 0.5, 1)
     )
-    sink.emit(wanted)
-    (span,) = exporter.get_finished_spans()
-    assert span.name == "run first"
-    assert span.context is not None
-    assert span.parent is not None
-    assert (span.context.trace_id, span.context.span_id, span.parent.span_id) == (1, 2, 3)
-    assert span.context.trace_state.get("vendor") == "1"
-    assert (span.start_time, span.end_time) == (1_000, 2_000)
-    assert span.attributes == {"text": "a", "number": 7}
-    assert [event.name for event in span.events] == ["Call", "exception"]
-    assert (span.status.status_code, span.status.description) == (StatusCode.ERROR, "out of stock")
-    assert span.resource.attributes == {"service.name": "perdure"}
-    sink.close()
+    assert set() == none < tenth < half < whole == set(traces)
+    assert 150 < len(tenth) < 250
+    assert is_in_sample(2**128 - 1, 1.0)
+
+
+def test_finished_step_is_not_restarted_when_its_command_is_acknowledged() -> None:
+    spans = list[Span]()
+    tracer = Tracer(spans.append, SystemClock(), SystemEntropy())
+    trace = AttemptTrace(tracer, "attempt", Context(1, 2), 3, {}, {})
+    command = RunCommandMessage(name="pay", result_completion_id=1).SerializeToString()
+    trace.received([Append(MessageType.RUN_COMMAND, command), CompleteRun(1, b"", False)])
+    trace.sent(Entry(MessageType.RUN_COMMAND, command, 0))
+    trace.end("failed", "lost")
+    assert [(each.name, each.error) for each in spans] == [("run pay", None), ("attempt", "lost")]
 
 
 def test_missing_libraries_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -144,39 +134,40 @@ def test_missing_libraries_are_reported(monkeypatch: pytest.MonkeyPatch) -> None
         start_tracing("http://127.0.0.1:4318/", (), {})
 
 
-class _FailingExporter(SpanExporter):
-    """An exporter for a collector that never responds."""
-
-    def __init__(self) -> None:
+class _CountingExporter:
+    def __init__(self, *, is_accepted: bool) -> None:
         self.tries = 0
+        self._is_accepted = is_accepted
 
-    def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+    def export(self, request: bytes) -> bool:
         self.tries += 1
-        return SpanExportResult.FAILURE
+        return self._is_accepted
+
+    def close(self) -> None:
+        pass
 
 
 def test_shutdown_tries_a_failing_collector_once(caplog: pytest.LogCaptureFixture) -> None:
-    """The library alone would try every queued batch, for half a minute."""
-    failing = _FailingExporter()
+    failing = _CountingExporter(is_accepted=False)
     exporter = StoppableExporter([sender(failing)], "http://collector/", SystemClock())
     with caplog.at_level("INFO", logger="perdure"):
         for _ in range(3):
-            exporter.export(())
+            exporter.export(bytes)
     assert failing.tries == 3
     assert [record.getMessage() for record in caplog.records] == ["traces.export.failed"]
     exporter.begin_shutdown()
     for _ in range(16):
-        assert exporter.export(()) is SpanExportResult.FAILURE
+        assert not exporter.export(bytes)
     assert failing.tries == 4
 
 
 def test_the_protocol_that_works_is_kept(caplog: pytest.LogCaptureFixture) -> None:
-    failing, working = _FailingExporter(), InMemorySpanExporter()
+    failing, working = _CountingExporter(is_accepted=False), _CountingExporter(is_accepted=True)
     senders = [sender(failing), sender(working, "gRPC")]
     exporter = StoppableExporter(senders, "http://collector/", SystemClock())
     with caplog.at_level("INFO", logger="perdure"):
         for _ in range(2):
-            assert exporter.export(()) is SpanExportResult.SUCCESS
+            assert exporter.export(bytes)
     assert (failing.tries, exporter.problem) == (1, "")
     assert [record.getMessage() for record in caplog.records] == ["traces.protocol.found"]
 

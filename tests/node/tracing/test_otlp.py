@@ -1,0 +1,161 @@
+"""The bytes and requests that a collector receives, read with the official protobuf classes."""
+
+import gzip
+import threading
+import zlib
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from opentelemetry.proto.common.v1.common_pb2 import AnyValue, InstrumentationScope, KeyValue
+from opentelemetry.proto.resource.v1.resource_pb2 import Resource
+from opentelemetry.proto.trace.v1 import trace_pb2 as pb
+
+from perdure.core.errors import InvalidConfiguration
+from perdure.core.limits import TRACE_SPANS_PER_BATCH_MAX
+from perdure.node.tracing.otlp import open_sink
+from perdure.node.tracing.otlp_encoding import encode_request
+from perdure.node.tracing.otlp_http import HttpExporter
+from perdure.node.tracing.spans import Context, Span, SpanEvent, SpanKind, Value
+
+
+def make_span(number: int = 1, **attributes: Value) -> Span:
+    return Span(
+        name="run",
+        kind=SpanKind.SERVER,
+        context=Context(1, number),
+        parent_id=0,
+        start_ns=9,
+        end_ns=8,
+        attributes=attributes,
+    )
+
+
+def decode(content: bytes) -> list[pb.Span]:
+    return [*ExportTraceServiceRequest.FromString(content).resource_spans[0].scope_spans[0].spans]
+
+
+def text(key: str, value: str) -> KeyValue:
+    return KeyValue(key=key, value=AnyValue(string_value=value))
+
+
+@pytest.mark.parametrize("error", ["", "épuisé", "x" * 70_000], ids=len)
+def test_request_equals_the_official_message(error: str) -> None:
+    span = Span(
+        name="run first",
+        kind=SpanKind.CLIENT,
+        context=Context(2**128 - 2, 2**64 - 3, True, "vendor=1"),
+        parent_id=3,
+        start_ns=2**62,
+        end_ns=2**62 + 5,
+        attributes={"text": "a"},
+        events=(SpanEvent("Call", 1_500, {}),),
+        error=error,
+    )
+    raised = [text("exception.message", error)]
+    wanted = pb.Span(
+        trace_id=(2**128 - 2).to_bytes(16),
+        span_id=(2**64 - 3).to_bytes(8),
+        parent_span_id=(3).to_bytes(8),
+        trace_state="vendor=1",
+        flags=0x300,
+        name="run first",
+        kind=pb.Span.SPAN_KIND_CLIENT,
+        start_time_unix_nano=2**62,
+        end_time_unix_nano=2**62 + 5,
+        attributes=[text("text", "a")],
+        events=[
+            pb.Span.Event(name="Call", time_unix_nano=1_500),
+            pb.Span.Event(name="exception", time_unix_nano=2**62 + 5, attributes=raised),
+        ],
+        status=pb.Status(code=pb.Status.STATUS_CODE_ERROR, message=error),
+    )
+    scope = pb.ScopeSpans(scope=InstrumentationScope(name="perdure"), spans=[wanted, wanted])
+    group = pb.ResourceSpans(resource=Resource(attributes=[text("a", "b")]), scope_spans=[scope])
+    found = ExportTraceServiceRequest.FromString(encode_request({"a": "b"}, [span, span]))
+    assert found == ExportTraceServiceRequest(resource_spans=[group])
+
+
+def test_root_span_has_no_parent_no_status_and_no_negative_duration() -> None:
+    [span] = decode(encode_request({}, [make_span()]))
+    assert (span.parent_span_id, span.flags, span.HasField("status")) == (b"", 0x100, False)
+    assert span.start_time_unix_nano == span.end_time_unix_nano == 9
+
+
+def test_attributes_keep_their_types() -> None:
+    values: list[Value] = [1, True, 0, False, "", -1, 127, 128, 2**63 - 1, "ü" * 64, "\udc80"]
+    spans = decode(encode_request({}, [make_span(value=each) for each in values]))
+    found = [span.attributes[0].value.ListFields()[0][1] for span in spans]
+    assert repr(found) == repr([*values[:-1], "?"])
+
+
+class _Collector(HTTPServer):
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.url = f"http://127.0.0.1:{self.server_port}/v1/traces"
+        self.statuses = list[int]()  # of the next responses, before 200
+        self.requests = list[tuple[dict[str, str], bytes]]()
+
+
+class _Handler(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        assert isinstance(self.server, _Collector)
+        headers = {name.lower(): value for name, value in self.headers.items()}
+        self.server.requests.append((headers, self.rfile.read(int(headers["content-length"]))))
+        self.send_response_only(self.server.statuses.pop(0) if self.server.statuses else 200)
+        self.end_headers()
+
+
+@pytest.fixture
+def collector() -> Iterator[_Collector]:
+    with _Collector() as server:
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def test_closing_sends_every_queued_span_in_batches(collector: _Collector) -> None:
+    sink, numbers = open_sink(collector.url, (), {}), range(1, 2 * TRACE_SPANS_PER_BATCH_MAX + 9)
+    for number in numbers:
+        sink.emit(make_span(number))
+    sink.close()
+    batches = [decode(body) for _, body in collector.requests]
+    assert [int.from_bytes(span.span_id) for batch in batches for span in batch] == [*numbers]
+    assert max(map(len, batches)) <= TRACE_SPANS_PER_BATCH_MAX
+
+
+@pytest.mark.parametrize(
+    ("name", "decompress"), [("gzip", gzip.decompress), ("deflate", zlib.decompress)]
+)
+def test_variables_set_headers_and_compression(
+    collector: _Collector,
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    decompress: Callable[[bytes], bytes],
+) -> None:
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "X-Team=a%20b,X-Token=overridden")
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_COMPRESSION", "none")
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TRACES_COMPRESSION", name)
+    assert HttpExporter(collector.url, [("x-token", "setting")]).export(b"batch")
+    [(headers, body)] = collector.requests
+    assert (headers["x-team"], headers["x-token"]) == ("a b", "setting")
+    assert headers["content-type"] == "application/x-protobuf"
+    assert (headers["content-encoding"], decompress(body)) == (name, b"batch")
+
+
+@pytest.mark.parametrize(("status", "requests"), [(503, 2), (400, 1)])
+def test_only_transient_failures_are_retried(
+    collector: _Collector, status: int, requests: int
+) -> None:
+    collector.statuses.append(status)
+    assert HttpExporter(collector.url, ()).export(b"batch") is (requests == 2)
+    assert len(collector.requests) == requests
+
+
+def test_missing_credential_provider_is_reported(
+    collector: _Collector, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("OTEL_PYTHON_EXPORTER_OTLP_HTTP_CREDENTIAL_PROVIDER", "absent")
+    with pytest.raises(InvalidConfiguration, match="'absent' is not installed"):
+        open_sink(collector.url, (), {})
