@@ -2,6 +2,7 @@
 
 import base64
 import hashlib
+from operator import attrgetter
 
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.actions import OperatorResult
@@ -45,7 +46,7 @@ def first_state_entries(
 
 def _by_key(rows: list[tuple[bytes, StateEntry]]) -> list[StateEntry]:
     # Rows of long keys sort by a hash, but the entries have the complete keys.
-    return sorted((entry for _, entry in rows), key=lambda entry: entry.key)
+    return sorted([entry for _, entry in rows], key=attrgetter("key"))
 
 
 def get_state(store: PartitionStore, group: bytes, key: bytes) -> bytes | None:

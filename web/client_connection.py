@@ -264,16 +264,17 @@ class ClientConnection(asyncio.Protocol):
         self._is_flush_due = True
         if self._limits.pause_ms_max is not None:
             self._mark_queued()
-        is_only_bodies = True
+        may_have_capacity = False
         for event in events:
-            if isinstance(event, Body):
+            if type(event) is Body:
                 self._on_body(event)
                 continue
-            is_only_bodies = False
+            if type(event) is ResponseHead:
+                if (stream := self._streams.get(event.stream)) is not None:
+                    stream.listener.on_response(event.status, event.headers)
+                continue
+            may_have_capacity = True
             match event:
-                case ResponseHead():
-                    if (stream := self._streams.get(event.stream)) is not None:
-                        stream.listener.on_response(event.status, event.headers)
                 case End():
                     self._on_end(event)
                 case Writable():
@@ -291,7 +292,7 @@ class ClientConnection(asyncio.Protocol):
                 case _:
                     pass
         self._flush()
-        if not is_only_bodies and not self.is_closed:
+        if may_have_capacity and not self.is_closed:
             self._on_capacity(self)
 
     def _on_body(self, event: Body) -> None:

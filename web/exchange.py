@@ -95,6 +95,11 @@ class Exchange:
         self.on_writable: Callable[[], None] | None = None
 
     @property
+    def connection(self) -> Responder:
+        """The connection on which the request arrived."""
+        return self._connection
+
+    @property
     def remote(self) -> str:
         """Address of the client, for log messages."""
         return address_of(self.get_extra_info("peername"))

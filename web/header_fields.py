@@ -45,9 +45,8 @@ def combine(headers: Headers) -> dict[str, str]:
     fields: dict[str, str] = {}
     for raw_name, raw_value in headers:
         name, value = raw_name.decode("latin-1"), decode_text(raw_value)
-        known = fields.get(name)
-        if known is None:
+        if name not in fields:
             fields[name] = value
         elif name not in _SINGLE:
-            fields[name] = f"{known}{'; ' if name == 'cookie' else ', '}{value}"
+            fields[name] += f"{'; ' if name == 'cookie' else ', '}{value}"
     return fields

@@ -164,11 +164,12 @@ class ServerConnection(asyncio.Protocol):
         if codec is None or self._transport is None or exchange is None:
             return
         self.incoming.remove(stream)
-        server.shed_slow_readers(len(body))
+        size = len(body)
+        server.shed_slow_readers(size)
         if not self.is_connected:
             return
         self._idle_since = self._loop.time()
-        self._unflushed_bytes += len(body)
+        self._unflushed_bytes += size
         if status == _UNAUTHORIZED:
             self._rejected_count += 1
             if self._rejected_count == REJECTED_PER_CONNECTION_MAX:
@@ -177,7 +178,7 @@ class ServerConnection(asyncio.Protocol):
         if status in _BODILESS:
             body = b""
         else:
-            added.append((b"content-length", str(len(body)).encode()))
+            added.append((b"content-length", b"%d" % size))
         if exchange.method == "HEAD":
             body = b""
         if not _STATUS_MIN <= status <= _STATUS_MAX:
@@ -210,10 +211,11 @@ class ServerConnection(asyncio.Protocol):
 
     def write(self, stream: int, data: bytes) -> None:
         """Sends a chunk of a streamed response."""
-        self._server.shed_slow_readers(len(data))
+        size = len(data)
+        self._server.shed_slow_readers(size)
         if stream in self.streaming and self._codec is not None:
             self._codec.send(stream, data)
-            self._unflushed_bytes += len(data)
+            self._unflushed_bytes += size
             if self._unflushed_bytes > PIPELINED_BYTES_MAX:
                 self._flush()
             else:
@@ -338,7 +340,8 @@ class ServerConnection(asyncio.Protocol):
     def _continue(self, events: list[Event]) -> None:
         """Handles the next pipelined request; called after a response."""
         self._pipelined_bytes = 0
-        self._update_reading()
+        if self._is_read_paused:
+            self._update_reading()
         if events and not self._is_write_paused:
             self._handle(events)
         else:
@@ -380,7 +383,15 @@ class ServerConnection(asyncio.Protocol):
         self._is_handling = True
         while True:
             for event in events:
-                self._dispatch(event)
+                # Every request has these three, and class patterns are slow.
+                if type(event) is Body:
+                    self._collect(event)
+                elif type(event) is RequestHead:
+                    self._begin(event)
+                elif type(event) is End:
+                    self._complete(event.stream)
+                else:
+                    self._on_rare_event(event)
             if self._unflushed_bytes > PIPELINED_BYTES_MAX:
                 self._flush()
             if not self._deferred_events or self._is_write_paused:
@@ -389,14 +400,8 @@ class ServerConnection(asyncio.Protocol):
         self._is_handling = False
         self._flush()
 
-    def _dispatch(self, event: Event) -> None:
+    def _on_rare_event(self, event: Event) -> None:
         match event:
-            case Body():
-                self._collect(event)
-            case RequestHead():
-                self._begin(event)
-            case End():
-                self._complete(event.stream)
             case Reset():
                 self.reset_count += 1
                 self.incoming.remove(event.stream)
@@ -442,7 +447,8 @@ class ServerConnection(asyncio.Protocol):
             return
         self._unconsumed_bytes += len(event.data)
         exchange.on_data(event.data)
-        self._update_reading()
+        if self._unconsumed_bytes > limits.RECEIVE_PENDING_BYTES_HIGH:
+            self._update_reading()
 
     def _complete(self, stream: int) -> None:
         if self.incoming.finish(stream):

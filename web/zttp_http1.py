@@ -274,24 +274,23 @@ class Server:
         try:
             while True:
                 event = self._connection.next_event()
-                match event:
-                    case zttp.Request():
-                        self._stream += 1
-                        self._is_busy = True
-                        self._head = None
-                        self._is_head = event.method == b"HEAD"
-                        self._is_http10 = event.http_version == b"1.0"
-                        self._is_received = event.end_stream
-                        events.append(request_head(event, self._stream))
-                        if event.end_stream:
-                            events.append(End(self._stream))
-                    case zttp.Data():
-                        events.append(Body(self._stream, event.data))
-                    case zttp.EndOfMessage():
-                        self._is_received = True
+                if type(event) is zttp.Request:
+                    self._stream += 1
+                    self._is_busy = True
+                    self._head = None
+                    self._is_head = event.method == b"HEAD"
+                    self._is_http10 = event.http_version == b"1.0"
+                    self._is_received = event.end_stream
+                    events.append(request_head(event, self._stream))
+                    if event.end_stream:
                         events.append(End(self._stream))
-                    case _:
-                        return events
+                elif type(event) is zttp.Data:
+                    events.append(Body(self._stream, event.data))
+                elif type(event) is zttp.EndOfMessage:
+                    self._is_received = True
+                    events.append(End(self._stream))
+                else:
+                    return events
         except zttp.ProtocolError as error:
             events.append(self._reject(error))
             return events
@@ -302,9 +301,12 @@ class Server:
         An empty line ends heads and chunked bodies. The bytes of other bodies are counted.
         """
         self._last_bytes = (self._last_bytes + data[-4:])[-4:]
-        size = sum(len(event.data) for event in events if isinstance(event, Body))
-        if events and isinstance(events[0], RequestHead):
-            size += data.find(_HEAD_END) + len(_HEAD_END)
+        size = 0
+        if events and type(events[0]) is RequestHead:
+            size = data.find(_HEAD_END) + len(_HEAD_END)
+        for event in events:
+            if type(event) is Body:
+                size += len(event.data)
         rest = data[size:]
         was_at_end = bool(events) or self._is_at_end
         self._has_empty_line = was_at_end and rest != b"" and not rest.strip(_LINE_END)

@@ -6,7 +6,7 @@ retired long before (DESIGN.md).
 """
 
 import zttp
-from zttp import Data, EndOfMessage, NeedData, Request, Response
+from zttp import NEED_DATA, Data, EndOfMessage, Request, Response
 
 from perdure.core.limits import (
     CONNECTION_WINDOW_BYTES,
@@ -160,14 +160,13 @@ class Client(_Http2):
             scheme = b"https" if self._is_secure else b"http"
             pseudo = [(b":method", method), (b":scheme", scheme), (b":path", target)]
             check_size([*pseudo, *fields], self._header_list_bytes_max)
-        before = self._connection.data_to_send()
+        if before := self._connection.data_to_send():
+            self._output.append(before)
         try:
             stream = self._connection.send_request(method, target, b"2", fields)
         except zttp.LocalProtocolError as error:
-            self._output.append(before)
             raise ValueError(str(error)) from error
         head = self._connection.data_to_send()
-        self._output.append(before)
         self._output.append(head if self._is_secure else _with_http_scheme(head))
         self._streams[stream.stream_id] = stream
         return stream.stream_id
@@ -187,27 +186,24 @@ class Client(_Http2):
         is_writable = False
         try:
             connection.receive_data(data)
-            while True:
-                event = connection.next_event()
-                if isinstance(event, Data):  # this and the next three come for each request
+            while (event := connection.next_event()) is not NEED_DATA:
+                if type(event) is Data:  # this and the next two come for each request
                     if (known := chunks.get(event.stream_id)) is None:
                         chunks[event.stream_id] = [event.data]
                     else:
                         known.append(event.data)
                     continue
-                if isinstance(event, EndOfMessage):
+                if type(event) is EndOfMessage:
                     if (known := chunks.pop(event.stream_id, None)) is not None:
-                        events.append(_merged(event.stream_id, known))
+                        events.append(Body(event.stream_id, b"".join(known)))
                     events.append(End(event.stream_id, event.trailers))
                     self._half_close(event.stream_id)
                     continue
-                if isinstance(event, Response):
+                if type(event) is Response:
                     if event.status_code >= 200:
                         headers = lowered(event.headers)
                         events.append(ResponseHead(event.stream_id, event.status_code, headers))
                     continue
-                if isinstance(event, NeedData):
-                    break
                 match event:
                     case zttp.ConnectionClosed():
                         break
@@ -218,7 +214,7 @@ class Client(_Http2):
                         self._apply_settings(event)
                     case zttp.RstStream():
                         if (known := chunks.pop(event.stream_id, None)) is not None:
-                            events.append(_merged(event.stream_id, known))
+                            events.append(Body(event.stream_id, b"".join(known)))
                         self._translate(event, events)
                     case zttp.GoAway():
                         _merge_chunks(chunks, events)
@@ -308,20 +304,17 @@ class Server(_Http2):
         is_writable = False
         try:
             connection.receive_data(data)
-            while True:
-                event = connection.next_event()
-                if isinstance(event, Data):  # this and the next three come for each request
+            while (event := connection.next_event()) is not NEED_DATA:
+                if type(event) is Data:  # this and the next two come for each request
                     if event.stream_id in self._receiving:
                         events.append(Body(event.stream_id, event.data))
                     continue
-                if isinstance(event, EndOfMessage):
+                if type(event) is EndOfMessage:
                     self._end(event.stream_id, events)
                     continue
-                if isinstance(event, Request):
+                if type(event) is Request:
                     self._begin(event, events)
                     continue
-                if isinstance(event, NeedData):
-                    break
                 match event:
                     case zttp.ConnectionClosed():
                         break
@@ -379,10 +372,8 @@ class Server(_Http2):
         return False
 
     def unsent_bytes(self) -> int:
-        size = 0
-        for buffer in self._send_buffers.values():
-            size += buffer.size
-        return size
+        buffers = self._send_buffers
+        return sum(buffer.size for buffer in buffers.values()) if buffers else 0
 
     def is_closing(self) -> bool:
         return self._has_sent_final_goaway and not self._streams
@@ -491,12 +482,8 @@ def _merge_chunks(chunks: dict[int, list[bytes]], events: list[Event]) -> None:
     Most of a frame's cost is that of its event.
     """
     for stream, data in chunks.items():
-        events.append(Body(stream, data[0] if len(data) == 1 else b"".join(data)))
+        events.append(Body(stream, b"".join(data)))  # a single chunk isn't copied
     chunks.clear()
-
-
-def _merged(stream: int, data: list[bytes]) -> Body:
-    return Body(stream, data[0] if len(data) == 1 else b"".join(data))
 
 
 def _with_http_scheme(head: bytes) -> bytes:

@@ -5,7 +5,6 @@ So nothing is lost if a leader fails before it executes an action.
 """
 
 from enum import Enum
-from typing import NamedTuple
 
 import msgspec
 
@@ -275,7 +274,7 @@ class Rejected(msgspec.Struct, frozen=True):
     retry_after_ms: int
 
 
-class Recorded(NamedTuple):
+class Recorded(msgspec.Struct, frozen=True, gc=False):
     """The effects of an attempt were recorded.
 
     - ``indices``: journal index of each appended command or run completion, in order.

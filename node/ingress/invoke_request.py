@@ -167,7 +167,7 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
     path = normalize(target)
     if not path.isascii():
         path = decode_text(path.encode("latin-1"))
-    return (PATH_HEADER, path), *(each for each in fields.items() if _is_forwarded(each[0]))
+    return (PATH_HEADER, path), *[each for each in fields.items() if _is_forwarded(each[0])]
 
 
 def _always_recorded(fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:

@@ -10,6 +10,7 @@ node dies before that, the service runs the step again, as it would for any miss
 """
 
 import asyncio
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -68,6 +69,8 @@ KEY_HEADER_BYTES_MAX = 2 * KIB
 
 _STREAMS_HEADER = b"x-perdure-streams"
 _STREAM_FRAMES_HEADER = (stream_frames.HEADER.encode(), stream_frames.VERSION.encode())
+
+_UNRESERVED = re.compile(r"[\w.~-]*", re.ASCII)
 
 _CALL = int(MessageType.CALL_COMMAND)
 
@@ -137,7 +140,7 @@ class AttemptStream:
         self.is_busy = False  # counted by the service's concurrency limiter
         self._is_half_closed = False  # the request has ended, but the response may continue
         self._has_ended = False  # after a terminal frame, a failure or an abort
-        self.started_at_ms = session.ports.clock.now_ms()
+        self.started_at_ms = session.last_start_at_ms
         self.started = session.ports.clock.monotonic()
         self._row = row
         self._loop = asyncio.get_running_loop()
@@ -317,8 +320,9 @@ class AttemptStream:
         if not chunk:
             return
         self._mark_active()
-        self._limiter.add_sent(sum(map(len, chunk)))
-        if len(chunk[-1]) >= ENTRY_CHUNK_BYTES and len(chunk) > 1:
+        size = sum(map(len, chunk))
+        self._limiter.add_sent(size)
+        if size > ENTRY_CHUNK_BYTES and ENTRY_CHUNK_BYTES <= len(chunk[-1]) < size:
             self._stream.write(b"".join(chunk[:-1]))
             self._stream.write(chunk[-1])  # without a copy
         else:
@@ -740,7 +744,8 @@ def _protocol_headers(id: InvocationId, object_key: str | None, version: int) ->
         (b"x-restate-invocation-id", format_invocation_id(id).encode()),
     ]
     if object_key is not None:
-        key = quote(object_key, safe="").encode()
+        is_plain = _UNRESERVED.fullmatch(object_key)  # a fraction of the cost of `quote`
+        key = (object_key if is_plain else quote(object_key, safe="")).encode()
         if len(key) <= KEY_HEADER_BYTES_MAX:
             headers.append((b"x-restate-service-key", key))
     return headers

@@ -258,6 +258,7 @@ class Session(Protocol):
     ports: SessionPorts
     retry_state: RetryState
     is_retry_unrecorded: bool
+    last_start_at_ms: int
 
     def propose(self, effects: list[Effect], done: Callable[[Outcome], None]) -> bool:
         """Appends effects of the attempt to the log.

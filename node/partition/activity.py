@@ -63,13 +63,13 @@ class Activity:
         """Called after each record that was applied."""
         if is_leading:
             for action in actions:
-                if isinstance(action, InvocationEnded) and action.spec is not None:
+                if type(action) is InvocationEnded and action.spec is not None:
                     self._add_to_history(store, action)
-                elif isinstance(action, HookCalled):
+                elif type(action) is HookCalled:
                     self.hook_events[action.hook, action.event] += 1
-                elif isinstance(action, CallRejected):
+                elif type(action) is CallRejected:
                     self.rejected_calls[action.pattern] += 1
-                elif isinstance(action, CallsCoalesced):
+                elif type(action) is CallsCoalesced:
                     handler = action.target.text()
                     self.coalesced_runs[handler] += 1
                     self.coalesced_calls[handler] += action.count
