@@ -202,7 +202,7 @@ class StepExecution:
         return to_seconds("stop_grace", self._step.options.stop_grace)
 
     def start(self, invocation: Invocation) -> None:
-        loop, live = asyncio.get_running_loop(), invocation.hold_live_steps()
+        live = invocation.hold_live_steps()
         earlier = live.steps.get(self.completion)
         steps = invocation.steps
         if earlier or steps.failed_attempts or steps.crash or steps.retried_commands:
@@ -212,15 +212,16 @@ class StepExecution:
                 earlier.failed_attempts = self.failed_attempts
                 cast("StepExecution", earlier)._adopt(invocation)
             else:
+                loop = asyncio.get_running_loop()
                 loop.call_soon(invocation.end_step, self.completion, earlier.outcome)
             self._live = live
             return
         live.steps[self.completion], self._live = self, live
-        if (recorded := invocation.steps.progress.get(self.completion)) is not None:
+        if self.completion in steps.progress:
             try:
-                self.progress = invocation.payloads.decode(recorded.value)
+                self.progress = invocation.payloads.decode(steps.progress[self.completion].value)
             except UndecodablePayload as error:
-                loop.call_soon(self.fail_attempt, error, None)
+                asyncio.get_running_loop().call_soon(self.fail_attempt, error, None)
                 return
         if self._has_copies:
             self._copy_arguments()
@@ -232,7 +233,7 @@ class StepExecution:
             is_quick = False  # it may have to wait for its delay or a permit
         if not is_quick or not self._context.run(self._end_at_once):
             self.started_at_ms = invocation.clock.now_ms()
-            self._task = loop.create_task(self._run(), context=self._context)
+            self._task = asyncio.get_running_loop().create_task(self._run(), context=self._context)
 
     def _inherit_failed_attempts(self, earlier: LiveStep | None) -> None:
         """Continues the highest count that the server or this process has for the step."""

@@ -8,7 +8,7 @@ for the next one.
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -38,9 +38,15 @@ if TYPE_CHECKING:
 
 _START = int(MessageType.START)
 _INPUT = int(MessageType.INPUT_COMMAND)
+_PROPOSAL = int(MessageType.PROPOSE_RUN_COMPLETION)
 _PROPOSAL_ACK = int(MessageType.PROPOSE_RUN_COMPLETION_ACK)
 _NOTIFICATION_FIRST = 0x8000
 _PROPOSED_VALUE, _PROPOSED_FAILURE = 14, 15  # field numbers
+# The fields of the Start message that protobuf omits if they are empty or zero.
+_START_DEFAULTS: dict[int, Any] = {
+    **dict.fromkeys((1, 2, 6, 10, 1030), b""),
+    **dict.fromkeys((3, 5, 7, 9, 1021), 0),
+}
 _FIRST_SIGNAL = 17  # lower ones are reserved
 # The name of a step that no code calls, so that every replay stops at it, even in older releases.
 _MIX_UP_MARKER = "results were mixed up"
@@ -74,7 +80,7 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     attempts_report: bytes | None = None  # None: the server doesn't store the attempts of steps
 
 
-class Notification(NamedTuple):
+class Notification(msgspec.Struct, frozen=True, gc=False):
     """The result of a command, identified by completion ID, or a signal, by number or name.
 
     ``kind`` is the protobuf field number of the result. It is None for an acknowledgement that the
@@ -104,7 +110,7 @@ class Journal:
         self._codec = codec
         self.start: Start | None = None
         self.input = b""
-        self._headers: list[bytes] = []
+        self._input_fields: wire.Fields = []
         self.notifications: deque[Notification] = deque()
         self.is_input_closed = False
         self.is_ended = False
@@ -172,7 +178,7 @@ class Journal:
     @property
     def headers(self) -> dict[str, str]:
         """The headers of the request that began the invocation."""
-        pairs = (dict(wire.fields(header)) for header in self._headers)
+        pairs = (dict(wire.fields(header)) for field, header in self._input_fields if field == 1)
         return {pair.get(1, b"").decode(): pair.get(2, b"").decode() for pair in pairs}
 
     # --- From the code ----------------------------------------------------------------------------
@@ -343,8 +349,7 @@ class Journal:
             payload = wire.number(1, completion) + wire.data(_PROPOSED_VALUE, result)
         else:
             payload = wire.number(1, completion) + wire.failure(_PROPOSED_FAILURE, result)
-        kind = int(MessageType.PROPOSE_RUN_COMPLETION)
-        self._output.append(encode_frame(kind, payload, REQUESTED_ACK if is_awaited else 0))
+        self._output.append(encode_frame(_PROPOSAL, payload, REQUESTED_ACK if is_awaited else 0))
         self.has_unsent_value = True
         if self.arguments is not None and completion in self.arguments.changed_steps:
             self._has_foreign_result = True
@@ -363,7 +368,7 @@ class Journal:
         output, self.has_unsent_value, self._unsent_bytes = self._output, False, 0
         if not output:
             return b""
-        data = output[0] if len(output) == 1 else b"".join(output)
+        data = b"".join(output)  # a single frame isn't copied
         output.clear()
         return data
 
@@ -390,10 +395,9 @@ class Journal:
         return self.mismatch
 
     def _read_input(self, payload: bytes) -> None:
-        for field, content in wire.fields(payload):
-            if field == 1:
-                self._headers.append(content)
-            elif field == 14:
+        self._input_fields = wire.fields(payload)
+        for field, content in self._input_fields:
+            if field == 14:
                 self.input = wire.read_value(content)
 
 
@@ -407,7 +411,7 @@ def _ignore_stored(_: bytes) -> None:
 
 def _read_start(payload: bytes) -> Start:
     state: dict[str, bytes | None] = {}
-    found: dict[int, Any] = {}
+    found = dict(_START_DEFAULTS)
     for field, content in wire.fields(payload):
         if field == 4:
             entry = dict(wire.fields(content))
@@ -422,22 +426,22 @@ def _read_start(payload: bytes) -> Start:
 
         run = decode_run(found[1010])
     return Start(
-        id=found.get(1, b""),
-        name=found.get(2, b"").decode(),
-        known_entries=found.get(3, 0),
+        id=found[1],
+        name=found[2].decode(),
+        known_entries=found[3],
         state=state,
-        is_state_complete=not found.get(5, 0),
-        key=found.get(6, b"").decode(),
-        retries=found.get(7, 0),
-        seed=found.get(9, 0) if run is None else run.seed,
-        scope=found.get(10, b"").decode(),
+        is_state_complete=not found[5],
+        key=found[6].decode(),
+        retries=found[7],
+        seed=found[9] if run is None else run.seed,
+        scope=found[10].decode(),
         declared_input=found[1000].decode() if 1000 in found else None,
         step_report=found.get(1001),
         knows_runs=1010 in found,
         run=run,
         labels=found[1020].decode() if 1020 in found else None,
-        deadline_ms=found.get(1021, 0),
-        holdable_pools=found.get(1030, b""),
+        deadline_ms=found[1021],
+        holdable_pools=found[1030],
         is_unique=1031 in found,
         supports_hosts=1038 in found,
         attempts_report=found.get(1032),

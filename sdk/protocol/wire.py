@@ -49,9 +49,10 @@ def number(field: int, value: int) -> bytes:
 
 def data(field: int, value: bytes) -> bytes:
     """Returns a field that holds bytes, text or a message."""
-    if field < 16 and len(value) < 128:
-        return _SMALL[field << 3 | 2] + _SMALL[len(value)] + value
-    return varint(field << 3 | 2) + varint(len(value)) + value
+    size = len(value)
+    if field < 16 and size < 128:
+        return _SMALL[field << 3 | 2] + _SMALL[size] + value
+    return varint(field << 3 | 2) + varint(size) + value
 
 
 def text(field: int, value: str) -> bytes:

@@ -468,7 +468,8 @@ class Invocation:
     def hold_live_steps(self) -> LiveSteps:
         """Returns the invocation's live steps, and makes this attempt responsible for them."""
         if (live := self.steps.live) is None:
-            live = self._registry.get(self.start.id) or LiveSteps(self._registry, self.start.id)
+            id = self.start.id
+            live = self._registry.get(id) or LiveSteps(self._registry, id)
             earlier, live.attempt = live.attempt, self
             self.steps.live = live
             if earlier is not None:  # its connection is broken, but it hasn't noticed
@@ -836,7 +837,7 @@ class Invocation:
         else:
             self.fault = failure
             return
-        location = find_raising_line(failure) if failure is not None else ""
+        location = find_raising_line(failure) if failure is not None else "?"
         output = commands.output(result)
         if (self.next_declaration is not None or self.undone) and self.start.knows_runs:
             early = Counter({name: len(each) for name, each in self._early_signals.items()})

@@ -227,6 +227,8 @@ class StepTable:
 
         ``last_completion`` is the last ID that was used before this turn.
         """
+        if not (self._new or self._held):
+            return
         for step in (*self._new.values(), *self._held.values()):
             if step.completion > last_completion and not is_awaited(step.result):
                 if step.result.has_handle:

@@ -45,9 +45,10 @@ class StepPieces:
         return self.streams.open_channel()
 
     def begin_try(self) -> None:
+        if self._attempts:
+            self._used.clear()
+            self.writers.clear()
         self._attempts += 1
-        self._used.clear()
-        self.writers.clear()
 
     def name(self, piece: str) -> tuple[str, int]:
         """Returns a chunk name that is unique in the invocation, and the step's attempt number."""

@@ -14,7 +14,7 @@ import random
 import socket
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlencode, urlsplit
 from uuid import uuid4
 
@@ -191,15 +191,9 @@ class Connector:
                 backoff = min(2 * backoff, _DELAY_MAX_S)
 
     def _nodes_with_capacity(self) -> set[str]:
-        """Returns the nodes that have a connection which is below half of each of its limits."""
-        return {
-            node
-            for each, node in self._connections.items()
-            if each.is_connected
-            and len(each.exchanges) < limits.STREAMS_PER_CONNECTION_MAX // 2
-            and each.request_count < limits.REQUESTS_PER_CONNECTION_MAX // 2
-            and each.reset_count < limits.RESETS_PER_CONNECTION_MAX // 2
-        }
+        """Returns the nodes that have a connection with spare capacity."""
+        connections = self._connections.items()
+        return {node for each, node in connections if each.is_connected and _has_capacity(each)}
 
     def _wake_tasks(self) -> None:
         """Wakes the tasks of nodes that need another connection."""
@@ -209,13 +203,16 @@ class Connector:
                 is_changed.set()
 
     def _on_head(self, exchange: Exchange) -> None:
-        self._wake_tasks()
+        connection: Any = exchange.connection
+        if not _has_capacity(connection):
+            self._wake_tasks()
         self._endpoint.on_head(exchange)
 
     def _on_check(self, exchange: Exchange) -> Headers:
         """Handles the server's periodic request for credentials, which also lists its nodes."""
         if (nodes := exchange.header(NODES_HEADER)) is not None:
             self._set_nodes(nodes.decode().split())
+        self._wake_tasks()  # resets can use up a connection without a further request on it
         return credentials()
 
     async def _connect(self, node: str) -> None:
@@ -293,6 +290,15 @@ class Connector:
             "manifest": msgspec.Raw(manifest),
         }
         return await self._route.post(PATH, msgspec.json.encode(document))
+
+
+def _has_capacity(connection: "ServerConnection") -> bool:
+    """Returns whether a connection is below half of each of its limits."""
+    return (
+        len(connection.exchanges) < limits.STREAMS_PER_CONNECTION_MAX // 2
+        and connection.request_count < limits.REQUESTS_PER_CONNECTION_MAX // 2
+        and connection.reset_count < limits.RESETS_PER_CONNECTION_MAX // 2
+    )
 
 
 def check_url(text: str) -> None:

@@ -55,8 +55,13 @@ CREDENTIALS = "/credentials"
 _CLEAN_UP_S = 2.0  # for steps that are cancelled by a shutdown
 _CLOSE_S = 1.0  # for connections without requests
 _CLOSE_POLL_S = 0.005  # a connection usually closes after one round trip
+_STREAMS = HEADER.encode()
 _FRAMES, _FRAMES_VERSION = stream_frames.HEADER.encode(), stream_frames.VERSION.encode()
 _SERVER: tuple[bytes, bytes] = (b"x-restate-server", SERVER.encode())
+_RESPONSE_HEADERS: dict[int, Headers] = {
+    version: [(b"content-type", INVOCATION_TYPE.format(version).encode()), _SERVER]
+    for version in range(PROTOCOL_MIN, PROTOCOL_MAX + 1)
+}
 
 
 class Services(Protocol):
@@ -350,7 +355,8 @@ class Endpoint:
     def _begin_attempt(self, exchange: Exchange, path: str) -> "_Attempt | None":
         service, _, name = path.rpartition(_INVOKE)[2].partition("/")
         handler = self._app.find(service, name)
-        content_type = (exchange.header(b"content-type") or b"").decode("latin-1")
+        fields = dict(reversed(exchange.headers))  # the first of repeated headers wins
+        content_type = fields.get(b"content-type", b"").decode("latin-1")
         version = protocol_version(content_type)
         if handler is None:
             message = f"{service}/{name} doesn't exist here: register the service again"
@@ -364,10 +370,11 @@ class Endpoint:
         attempt = _Attempt(exchange, version, self)
         self._attempts.add(attempt)
         attempt.invocation = self._app.invoke(handler, version, attempt, self._clock)
-        attempt.invocation.traceparent = (exchange.header(b"traceparent") or b"").decode("latin-1")
+        if b"traceparent" in fields:
+            attempt.invocation.traceparent = fields[b"traceparent"].decode("latin-1")
         streams = attempt.invocation.steps.streams
-        streams.address = (exchange.header(HEADER.encode()) or b"").decode("latin-1")
-        if exchange.is_http2 and exchange.header(_FRAMES) == _FRAMES_VERSION:
+        streams.address = fields.get(_STREAMS, b"").decode("latin-1")
+        if exchange.is_http2 and fields.get(_FRAMES) == _FRAMES_VERSION:
             streams.offer_channel(attempt.invocation.journal, attempt.write, self._publishing)
         self.watch(attempt)
         if self._is_stopping:  # the request was already in flight
@@ -388,8 +395,7 @@ class _Attempt:
         self._turns = self._idle_checks = 0  # the invocation's turns; checks since they changed
         exchange.on_disconnect = self._on_disconnect
         exchange.on_writable = self._on_writable
-        kind = INVOCATION_TYPE.format(version).encode()
-        exchange.begin(200, [(b"content-type", kind), _SERVER])
+        exchange.begin(200, _RESPONSE_HEADERS[version])
 
     def on_streamed_data(self, data: bytes) -> None:
         self._exchange.consumed(len(data))
