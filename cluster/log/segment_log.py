@@ -49,6 +49,8 @@ log = logger("log")
 # Proposals that wait for room in the window. Further ones are rejected with a request to retry.
 WAITING_PROPOSALS_MAX = 16_384
 WAITING_BYTES_MAX = 64 * MIB
+# How long a record that isn't urgent waits for another one to share a sync with.
+SYNC_DEFERRAL_MS_MAX = 10
 
 
 ReplicaProblem = ReplicaSealed | ReplicaLost | Stalled
@@ -136,6 +138,7 @@ class SegmentLog(Generic[C]):
         self._waiting: deque[tuple[Proposal, C]] = deque()
         self._waiting_bytes = 0
         self._is_dirty = False
+        self._deferral: asyncio.TimerHandle | None = None
         self._is_abandoned = False
         self._is_draining = False
         self._drained: asyncio.Event | None = None
@@ -161,8 +164,17 @@ class SegmentLog(Generic[C]):
         """The exclusive end of the committed records."""
         return self.params.base_lsn + self._core.committed
 
-    def append(self, proposal: Proposal, context: C, *, wait_for_capacity: bool = False) -> None:
+    def append(
+        self,
+        proposal: Proposal,
+        context: C,
+        *,
+        wait_for_capacity: bool = False,
+        is_urgent: bool = True,
+    ) -> None:
         """Proposes a record. ``on_committed`` gets it back in order, or never.
+
+        A record that isn't urgent is written with the next urgent one, or after a short delay.
 
         Raises:
             DiskFull: there is no room for the record, unless it ``wait_for_capacity``.
@@ -190,7 +202,7 @@ class SegmentLog(Generic[C]):
             self._waiting.append((proposal, context))
             self._waiting_bytes += len(proposal.payload)
             return
-        self._sequence(proposal, context)
+        self._sequence(proposal, context, is_urgent)
 
     def statistics(self) -> SegmentLogStatistics:
         return SegmentLogStatistics(
@@ -204,6 +216,8 @@ class SegmentLog(Generic[C]):
     def abandon(self) -> list[C]:
         """Stops the log. Returns the contexts of the proposals whose outcome is unknown."""
         self._is_abandoned = True
+        if self._deferral is not None:
+            self._deferral.cancel()
         unresolved = [item.context for item in self._in_flight]
         unresolved.extend(context for _, context in self._waiting)
         if self._sender is not None:
@@ -330,16 +344,27 @@ class SegmentLog(Generic[C]):
 
     # --- Internals ------------------------------------------------------------------------------
 
-    def _sequence(self, proposal: Proposal, context: C) -> None:
+    def _sequence(self, proposal: Proposal, context: C, is_urgent: bool = True) -> None:
         lsn = self._core.propose(proposal)
-        if not self._timed_lsn:
-            self._timed_lsn, self._timed_since = lsn, self._loop.time()
         self._in_flight.append(CommittedRecord(lsn, proposal, context))
-        if not self._is_dirty:
-            self._is_dirty = True
-            if self._uncommitted_since is None:  # from now on, not from when the disk gets it
-                self._uncommitted_since = self._now()
-            self._batcher.add(self._store_batch)
+        if is_urgent and not self._timed_lsn:
+            self._timed_lsn, self._timed_since = lsn, self._loop.time()
+        if self._is_dirty:
+            return
+        if is_urgent:
+            self._request_store()
+        elif self._deferral is None:
+            self._deferral = self._loop.call_later(SYNC_DEFERRAL_MS_MAX / 1000, self._request_store)
+
+    def _request_store(self) -> None:
+        """Adds the records that haven't been stored yet to the next group commit."""
+        if self._deferral is not None:
+            self._deferral.cancel()
+            self._deferral = None
+        self._is_dirty = True
+        if self._uncommitted_since is None:  # from now on, not from when the disk gets it
+            self._uncommitted_since = self._now()
+        self._batcher.add(self._store_batch)
 
     def _store_batch(self) -> None:
         self._is_dirty = False

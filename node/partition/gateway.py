@@ -220,7 +220,7 @@ class LocalGateway:
         is_awaited: bool = False,
     ) -> None:
         self._partition_of(partition_key).leader.propose(
-            command, partition_key, on_applied, on_lost
+            command, partition_key, on_applied, on_lost, is_awaited
         )
 
     def wait(self, invocation: InvocationId, waiter: Waiter) -> Cancel:

@@ -56,6 +56,9 @@ from perdure.engine.commands.commands import (
 )
 from perdure.engine.commands.stream_commands import ForkDecided, StreamChanged
 from perdure.engine.data_loss_recovery import may_skip
+from perdure.engine.tables.invocations import HandlerKind
+from perdure.engine.tables.keys import object_group
+from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing, inbound_counter, is_expiry
 from perdure.node.invoker.invoker import Invoker, InvokerStatistics
 from perdure.node.partition.delay_scan import DelayScan
@@ -236,10 +239,12 @@ class Leader:
         partition_key: int,
         on_applied: OnApplied,
         on_lost: OnLost | None = None,
+        is_awaited: bool = False,
     ) -> None:
         """Appends a command to the partition's log; ``on_applied`` gets its outcome.
 
-        ``on_lost`` is called instead if this node can no longer learn the outcome.
+        ``on_lost`` is called instead if this node can no longer learn the outcome. ``is_awaited``
+        means that the command is a call, and that the caller is only waiting for its result.
 
         Raises:
             PartitionUnavailable: This node doesn't lead the partition, or the partition is halted.
@@ -264,7 +269,10 @@ class Leader:
             on_applied = self._undecided.hold(command.id, on_applied, on_lost)
         elif type(command) is ClaimKey and command.is_lookup:
             on_applied = self._undecided.hold(command.key, on_applied, on_lost)
-        self._append(encode_command(command), Proposed(command, on_applied, on_lost), partition_key)
+        # A call that will only join a queue can share the sync of the call that is running.
+        is_urgent = not (is_awaited and _joins_queue(processor.store, command))
+        proposed = Proposed(command, on_applied, on_lost)
+        self._append(encode_command(command), proposed, partition_key, is_urgent)
 
     def propose_effects(self, effects: Effects, on_applied: OnApplied) -> None:
         """Appends effects of an attempt, as ``propose`` does."""
@@ -548,7 +556,9 @@ class Leader:
             self._versions.check(command)
         self._append(encode_command(command), Proposed(command, on_applied), 0)
 
-    def _append(self, payload: bytes, proposed: Proposed, partition_key: int) -> None:
+    def _append(
+        self, payload: bytes, proposed: Proposed, partition_key: int, is_urgent: bool = True
+    ) -> None:
         assert self._log is not None
         if self._log.is_stopped:
             raise OutcomeUnknown("the log was taken over by another leader")
@@ -562,7 +572,18 @@ class Leader:
             self.fence.on_append()
         # A term can begin even while the disk is full: reads and waiting callers need a leader.
         is_term_command = isinstance(proposed.command, _TERM_COMMANDS)
-        self._log.append(proposal, proposed, wait_for_capacity=is_term_command)
+        self._log.append(proposal, proposed, wait_for_capacity=is_term_command, is_urgent=is_urgent)
+
+
+def _joins_queue(store: PartitionStore, command: Command) -> bool:
+    """Returns whether a command calls an object that already has calls waiting for its lock.
+
+    The running call doesn't count, because its end may be in the log already.
+    """
+    if type(command) is not Invoke or command.target.kind != HandlerKind.EXCLUSIVE or command.flow:
+        return False
+    lock = store.locks.get(object_group(command.target.service, command.target.key or ""))
+    return lock is not None and lock.head < lock.tail
 
 
 class _VersionGate:

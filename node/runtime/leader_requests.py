@@ -60,6 +60,7 @@ def propose_once(
     partition_key: int,
     on_applied: OnApplied,
     on_lost: OnLost,
+    is_awaited: bool = False,
 ) -> None:
     """Proposes a command, and reports ``OutcomeUnknown`` only if it may be in the log.
 
@@ -70,7 +71,11 @@ def propose_once(
     """
     try:
         leader.propose(
-            command, partition_key, on_applied, lambda error: on_lost(as_outcome_unknown(error))
+            command,
+            partition_key,
+            on_applied,
+            lambda error: on_lost(as_outcome_unknown(error)),
+            is_awaited,
         )
     except OutcomeUnknown as error:
         raise PartitionUnavailable(error.message) from error

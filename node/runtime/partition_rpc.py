@@ -85,7 +85,7 @@ class PartitionRpc:
             else:
                 respond(encode_outcome(outcome))
 
-        propose_once(leader, command, request.partition_key, applied, respond)
+        propose_once(leader, command, request.partition_key, applied, respond, request.is_awaited)
 
     def _respond_with_result(
         self,

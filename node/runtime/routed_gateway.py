@@ -197,7 +197,7 @@ class RoutedGateway:
 
             # A leader that is handing over, or was replaced, rejects the command: ask the next.
             with suppress(PartitionUnavailable, OutcomeUnknown):
-                local.leader.propose(command, partition_key, on_applied, lost)
+                local.leader.propose(command, partition_key, on_applied, lost, is_awaited)
                 return
         if not self._send(command, partition_key, on_applied, on_lost, is_awaited):
             self._start(self._propose(command, partition_key, on_applied, on_lost, is_awaited))

@@ -354,6 +354,7 @@ class NodeLife:
                     partition_key_of(request.command.id),
                     partial(self._on_accepted, request, reply),
                     partial(_resolve, reply),
+                    is_awaited=request.command.id[-1] % 2 == 0,
                 )
             except PerdureError:
                 await asyncio.sleep(0.02)

@@ -25,6 +25,7 @@ from perdure.engine.tables.invocations import (
     Success,
     Target,
 )
+from perdure.engine.tables.keys import object_group, state_suffix
 from perdure.node.runtime.partition_rpc import PartitionRpc
 from perdure.node.runtime.routed_gateway import ROUTE_PUSHED_RESULT_MS
 
@@ -149,5 +150,31 @@ def test_call_ends_if_its_leader_dies_before_the_push() -> None:
         await cluster.leader(0).machine.end("power")
         accepted, _ = await call
         assert accepted < 3
+
+    simulate(body)
+
+
+@pytest.mark.parametrize("is_leader_lost", [False, True])
+def test_calls_that_queue_for_one_object_each_run_once(is_leader_lost: bool) -> None:
+    """Their records are deferred, so some aren't on any disk when the leader dies."""
+
+    async def body(cluster: DistantCluster) -> None:
+        async def call_after(seconds: float) -> None:
+            await asyncio.sleep(seconds)
+            await cluster.call(caller, 0)
+
+        caller, leader = cluster.leader(1), cluster.leader(0)
+        calls = asyncio.gather(*(call_after(0.03 * number) for number in range(25)))
+        log = leader.host.partitions[0].leader._log
+        assert log is not None
+        async with asyncio.timeout(10):
+            while log._deferral is None:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+        if is_leader_lost:
+            await leader.machine.end("power")
+        await calls
+        state = cluster.leader(0).host.partitions[0].processor.store.state
+        entry = state.get(object_group("Counter", KEYS[0]), state_suffix(b"n"))
+        assert entry is not None and int(entry.value) == 25
 
     simulate(body)

@@ -1,5 +1,6 @@
 """Tests a partition's log on its leader: order, window, refusals and abandoned proposals."""
 
+import asyncio
 import random
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -9,7 +10,7 @@ from tests.cluster.log.log_server_harness import ME, LogServerHarness, run_loop
 from tests.sim.disk import SimDisk
 from tests.sim.loop import SimLoop, run
 
-from perdure.cluster.log.segment_log import WAITING_PROPOSALS_MAX, SegmentLog
+from perdure.cluster.log.segment_log import SYNC_DEFERRAL_MS_MAX, WAITING_PROPOSALS_MAX, SegmentLog
 from perdure.cluster.protocol.log_messages import SealSegment
 from perdure.cluster.protocol.log_types import (
     CommittedRecord,
@@ -49,9 +50,9 @@ class Partition:
             self.stopped.append,
         )
 
-    def append(self, name: str, payload: bytes = b"x", *, wait_for_capacity: bool = False) -> None:
+    def append(self, name: str, payload: bytes = b"x", **options: bool) -> None:
         proposal = Proposal(kind=1, payload=payload, created_at_ms=0)
-        self.log.append(proposal, name, wait_for_capacity=wait_for_capacity)
+        self.log.append(proposal, name, **options)
 
     @property
     def committed(self) -> list[tuple[int, str]]:
@@ -86,6 +87,46 @@ def test_partitions_share_group_commits() -> None:
             assert len(each.batches) == 1
         assert harness.wal.statistics().groups == 1
         assert partitions[0].log.statistics().committed_lsn == 4
+
+    _run(body)
+
+
+def test_deferred_records_share_the_sync_of_the_next_urgent_one() -> None:
+    async def body(harness: LogServerHarness) -> None:
+        partition = Partition(harness)
+        for name in "ab":
+            partition.append(name, is_urgent=False)
+            await run_loop()
+        assert partition.committed == []
+        partition.append("c")
+        await run_loop()
+        assert partition.committed == [(1, "a"), (2, "b"), (3, "c")]
+        await asyncio.sleep(2 * SYNC_DEFERRAL_MS_MAX / 1000)
+        assert harness.wal.statistics().groups == 1
+
+    _run(body)
+
+
+def test_later_deferred_records_do_not_extend_the_delay() -> None:
+    async def body(harness: LogServerHarness) -> None:
+        partition = Partition(harness)
+        for name in "ab":
+            partition.append(name, is_urgent=False)
+            await asyncio.sleep(0.6 * SYNC_DEFERRAL_MS_MAX / 1000)
+        assert partition.committed == [(1, "a"), (2, "b")]
+
+    _run(body)
+
+
+def test_deferred_record_is_committed_by_a_drain_but_not_after_abandoning() -> None:
+    async def body(harness: LogServerHarness) -> None:
+        drained, abandoned = Partition(harness, 0), Partition(harness, 1)
+        for each in (drained, abandoned):
+            each.append("a", is_urgent=False)
+        assert abandoned.log.abandon() == ["a"]
+        await drained.log.drain()
+        await run_loop()
+        assert (drained.committed, abandoned.committed) == ([(1, "a")], [])
 
     _run(body)
 

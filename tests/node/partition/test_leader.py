@@ -8,6 +8,7 @@ from tests.sim import simulated_node
 from tests.sim.loop import SimLoop, run
 from tests.sim.simulated_node import HEALED, NodeLife, SimulatedNode
 
+from perdure.cluster.log.segment_log import SYNC_DEFERRAL_MS_MAX
 from perdure.core.errors import PerdureError, ReadOnly
 from perdure.core.ids import make_invocation_id, partition_of
 from perdure.engine.commands.actions import Existing, LeaderAnnounced, Outcome, Rejected
@@ -103,6 +104,34 @@ def test_read_only_leader_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> No
         await asyncio.sleep(10)
         invocations = life.host.partitions[0].processor.store.invocations
         assert [type(invocations.get(id)) for id in ids] == [Completed, Completed]
+        await life.host.close()
+
+    run(1, work)
+
+
+@pytest.mark.parametrize(
+    ("earlier_calls", "is_awaited", "is_deferred"),
+    [(0, True, False), (1, True, False), (2, True, True), (2, False, False)],
+)
+def test_only_an_awaited_call_behind_a_queue_defers_its_sync(
+    earlier_calls: int, is_awaited: bool, is_deferred: bool
+) -> None:
+    target = Target("Counter", "add", "hot", HandlerKind.EXCLUSIVE)
+    source, entry = Source(SourceKind.INGRESS), input_entry([], b"[]")
+
+    async def work(loop: SimLoop) -> None:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        leader = life.host.partitions[0].leader
+        leader.invoker.stop()  # so that the first call keeps the lock
+        for number in range(earlier_calls + 1):
+            await asyncio.sleep(1)
+            id, accepted = make_invocation_id(0, number + 1), loop.create_future()
+            call = Invoke(id, target, source, None, 0, None, 0, 0, entry)
+            began = loop.time()
+            life.host.gateway.propose(call, 0, accepted.set_result, _ignore, is_awaited=is_awaited)
+            await accepted
+        assert (loop.time() - began > 0.9 * SYNC_DEFERRAL_MS_MAX / 1000) == is_deferred
         await life.host.close()
 
     run(1, work)

@@ -435,7 +435,9 @@ def test_request_in_progress_is_not_repeated_after_halt() -> None:
         remote = await RemoteLeader.start(harness)
         requests: list[object] = []
 
-        def halt(_: object, __: int, ___: object, on_lost: Callable[[PerdureError], None]) -> None:
+        def halt(
+            _: object, __: int, ___: object, on_lost: Callable[[PerdureError], None], ____: bool
+        ) -> None:
             requests.append(on_lost)
             on_lost(PartitionUnavailable("partition 0 was halted"))
 
