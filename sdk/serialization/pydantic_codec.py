@@ -9,6 +9,7 @@ import pydantic
 import pydantic_core
 
 from perdure.sdk.serialization.codec_interface import JSON, Codec
+from perdure.sdk.serialization.constant_defaults import with_constant_defaults
 from perdure.sdk.serialization.hints import has_bytes
 from perdure.sdk.serialization.json_text import dump_json, mark_items
 from perdure.sdk.serialization.markers import with_text_or_base64
@@ -85,9 +86,11 @@ def _codec_of(adapter: Any) -> Codec:
         *_, content = islice(contents(value), 2)
         return content
 
+    to_json = partial(adapter.serializer.to_json, warnings=False)
+    from_json = partial(adapter.validator.validate_json, **_BY_NAME)
     record = make_record(
-        write if has_secret else partial(adapter.serializer.to_json, warnings=False),
-        partial(adapter.validator.validate_json, **_BY_NAME),
+        write if has_secret else to_json,
+        from_json,
         lambda value: _explained(contents(value)),
         decode,
         partial(is_ambiguous, adapter.core_schema),
@@ -95,8 +98,9 @@ def _codec_of(adapter: Any) -> Codec:
     schema = cache(partial(_find_schema, adapter))
     codec = Codec(record, decode, JSON, schema, write, has_secret=has_secret)
     if has_part(adapter.core_schema, _has_default):
-        write_given = partial(adapter.serializer.to_json, warnings=False, exclude_unset=True)
-        codec = mark_unset(codec, write_given)
+        codec = mark_unset(codec, partial(to_json, exclude_unset=True))
+        if not has_secret:
+            codec = with_constant_defaults(codec, adapter.core_schema, to_json, from_json)
     if not has_part(adapter.core_schema, is_iterable):
         return codec
     return codec._replace(

@@ -1,0 +1,125 @@
+"""A fast path for ``unset_fields``, for the common case that the unset defaults are constants.
+
+Walking a value in Python costs twice as much as pydantic's own work. Instead, this module edits the
+JSON text, and lets pydantic read it without the unset fields. Every edit is verified against
+pydantic's output. If that fails, the general codec takes over, so both produce the same payloads.
+"""
+
+import re
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import Any
+
+from pydantic_core import SchemaError, SchemaValidator, to_json
+
+from perdure.sdk.serialization.codec_interface import Codec
+from perdure.sdk.serialization.markers import UNSET_FIELD
+from perdure.sdk.serialization.schemas import has_part
+from perdure.sdk.serialization.unset_fields import without_marks
+
+# The general codec rewrites the JSON with the standard library, which formats very large and very
+# small floats differently. State compares payloads to detect changes, so the bytes must match.
+_EXPONENT = re.compile(rb"e[-+]?\d+[,\]}]")
+_TINY_FLOAT = b"0.0000"
+
+
+def with_constant_defaults(
+    general: Codec, schema: Any, write: Callable[..., bytes], read: Callable[[bytes], Any]
+) -> Codec:
+    """Returns ``general`` with the fast path, if the type allows it."""
+    if has_part(schema, _depends_on_given_fields) or not (constants := _find_constants(schema)):
+        return general
+    editor = _Editor(constants)
+
+    def record(value: Any) -> tuple[bytes, Any]:
+        with suppress(Exception):  # the general codec reports the reason
+            content, given = write(value), write(value, exclude_unset=True)
+            marked = content if given == content else editor.mark_difference(content, given)
+            if marked is not None and (copy := read(given)) == value:
+                return marked, copy
+        return general.record(value)
+
+    def decode(data: bytes) -> Any:
+        if UNSET_FIELD in data and UNSET_FIELD not in (given := editor.omit_marked(data)):
+            with suppress(ValueError):
+                value = read(given)
+                # The type may have changed since the payload was stored.
+                if write(value) == without_marks(data):
+                    return value
+        return general.decode(data)
+
+    return general._replace(record=record, decode=decode)
+
+
+class _Editor:
+    """Marks and removes the members of JSON objects that have one of the given names and values."""
+
+    def __init__(self, constants: Collection[tuple[str, bytes]]) -> None:
+        # Without their opening quote, which gives the patterns a literal prefix to scan for.
+        self._marked = {
+            name.encode() + b'":' + value: name.encode() + UNSET_FIELD + value
+            for name, value in constants
+        }
+        plain, marked = (
+            b"|".join(map(re.escape, each)) for each in (self._marked, self._marked.values())
+        )
+        self._plain_member = re.compile(b'"(%s)(?=[,}])' % plain)
+        self._later_member = re.compile(b',"(?:%s)(?=[,}])' % marked)
+        self._first_member = re.compile(b'{"(?:%s)(?:,|(?=}))' % marked)
+
+    def mark_difference(self, content: bytes, given: bytes) -> bytes | None:
+        """Marks the members that ``given`` lacks, or returns None if they aren't the constants."""
+        parts = self._plain_member.split(content)
+        parts[1::2] = map(self._marked.__getitem__, parts[1::2])
+        marked = b'"'.join([parts[0], *map(bytes.__add__, parts[1::2], parts[2::2])])
+        if self.omit_marked(marked) != given or _TINY_FLOAT in given or _EXPONENT.search(given):
+            return None
+        return marked
+
+    def omit_marked(self, content: bytes) -> bytes:
+        return self._first_member.sub(b"{", self._later_member.sub(b"", content))
+
+
+def _depends_on_given_fields(schema: dict[str, Any]) -> bool:
+    """Returns whether omitting a field from the input may do more than leave it unset."""
+    kind = schema["type"]
+    if kind in ("union", "set", "frozenset"):
+        # A union picks a member by the fields present. Models in sets are never marked.
+        return has_part(schema, lambda part: part["type"] in ("model", "definition-ref"))
+    if kind == "model":
+        return bool(schema.get("post_init") or schema.get("custom_init"))
+    return isinstance(kind, str) and kind.startswith("function")
+
+
+def _find_constants(schema: Any) -> set[tuple[str, bytes]]:
+    """Returns the names and JSON values of the fields whose default is constant in every model."""
+    defaults: list[tuple[str, bytes | None]] = []
+
+    def collect(part: dict[str, Any]) -> None:
+        if part["type"] == "model":
+            for name, field in part["schema"].get("fields", {}).items():
+                if field["schema"]["type"] == "default":
+                    defaults.append((name, _constant_json(field["schema"], part.get("config"))))
+
+    has_part(schema, collect)
+    excluded = {name for name, value in defaults if value is None}
+    return {(name, value) for name, value in defaults if value and name not in excluded}
+
+
+def _constant_json(field: dict[str, Any], config: Any) -> bytes | None:
+    """Returns a default as JSON, provided that reading this JSON gives the very same value."""
+    factory = field.get("default_factory")
+    default = factory() if factory in (list, dict) else field.get("default", ...)
+    if default is None:
+        return b"null" if field["schema"]["type"] in ("nullable", "any", "none") else None
+    kind = type(default)
+    if kind in (list, dict):
+        is_plain = field["schema"]["type"] == kind.__name__ and "min_length" not in field["schema"]
+        return to_json(default) if is_plain and not default else None
+    if kind in (bool, int, str):
+        # pydantic doesn't validate defaults, so "red" may stand where an enum is declared.
+        with suppress(SchemaError, ValueError):
+            content = to_json(default)
+            read = SchemaValidator(field["schema"], config).validate_json(content)
+            return content if type(read) is kind and read == default else None
+    return None
