@@ -79,6 +79,9 @@ COUNT_REPORT_INTERVAL_MS = 1_000
 Read = Callable[[Notification], Any]
 """Returns the result in a notification, or raises the failure."""
 
+# A report reads every running step. With more than a few, each result doesn't get its own.
+_FEW_STEPS = 8
+_WIDE_REPORT_DELAY_S = 0.05
 _OUTDATED = StepReport(since_ms=-1)
 """Differs from every real report. It means that the server's copy is from an earlier attempt."""
 
@@ -276,7 +279,10 @@ class Invocation:
         if self.steps.failed_attempts and self.steps.are_running:
             self._report_counts()  # in a large gather, the report lists many steps
         elif self._reported is not NO_STEPS:
-            self._add_report()
+            if self.steps.running_count > _FEW_STEPS:
+                self._report_later(_WIDE_REPORT_DELAY_S)
+            else:
+                self._add_report()
         if self._is_driving:
             return
         if self.journal.is_input_closed:
