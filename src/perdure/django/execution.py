@@ -15,7 +15,7 @@ from django.utils import timezone
 from django.utils.module_loading import autodiscover_modules
 
 from perdure.core.limits import STEP_WAIT_MS
-from perdure.django.declarations import options_of
+from perdure.django.declarations import TaskOptions, options_of
 from perdure.django.failures import AttemptFailed, storable, to_task_error
 from perdure.django.json_values import check_size, to_json_value
 from perdure.django.lookup import restore_task
@@ -151,29 +151,34 @@ async def _run_as_step(path: str, call: Enqueued) -> Outcome:
     task = restore_task(path)
     options = options_of(task)
     tries = options.tries or getattr(task, "tries", None) or backend_of(call).options.get("tries")
-    retry = Retry(tries=tries or TRIES, first=_FIRST_DELAY_S)
-    work: Callable[..., Any] = _run_async if inspect.iscoroutinefunction(task.func) else _run
-    run = step(
-        work,
-        name=task.name,
-        retry=retry,
-        timeout=options.timeout,
-        stop_grace=options.stop_grace,
-        process=options.process,
-    )
+    run = _step_of(task.name, inspect.iscoroutinefunction(task.func), tries or TRIES, options)
     try:
         outcome: Outcome = await run(path, invocation().id, call)
     except StepFailed as error:
         if isinstance(error, TaskFailed) or not error.caused_by(TimeoutError, ChildProcessError):
             raise
         report = step(_report_interruption, name="task_finished")
-        outcome = await report(path, invocation().id, call, error._original, retry.tries or TRIES)
+        outcome = await report(path, invocation().id, call, error._original, tries or TRIES)
     return outcome
 
 
 def _import_before_fork() -> None:
     """Called by the process from which tasks with ``process="fork"`` are forked."""
     autodiscover_modules("tasks")
+
+
+@cache
+def _step_of(name: str, is_async: bool, tries: int, options: TaskOptions) -> Callable[..., Any]:
+    """Declares a task's step only once, because that analyses the type of its result."""
+    work: Callable[..., Any] = _run_async if is_async else _run
+    return step(
+        work,
+        name=name,
+        retry=Retry(tries=tries, first=_FIRST_DELAY_S),
+        timeout=options.timeout,
+        stop_grace=options.stop_grace,
+        process=options.process,
+    )
 
 
 def _report_interruption(
