@@ -131,3 +131,29 @@ def test_options_are_checked_and_leave_the_step_unchanged() -> None:
     assert (options.timeout, options.retry.tries, Gateway.fail.options.timeout) == (None, 1, 5)
     with pytest.raises(TypeError, match="timeout=0"):
         fail.using(timeout=0)
+
+
+def test_wide_gather_does_not_build_a_report_for_each_result(durable: Durable, monkeypatch) -> None:
+    make_report, sizes = invocation.make_report, list[int]()
+    wide, has_reported = Service("WideGather", elsewhere=True), asyncio.Event()
+
+    def count_steps(live, *arguments):
+        sizes.append(len(live.steps) if live else 0)
+        has_reported.set()
+        return make_report(live, *arguments)
+
+    @step
+    async def finish(number: int) -> None:
+        if number == 0:
+            current_step().progress(1)  # so that there is a report to keep up to date
+        await has_reported.wait()
+
+    @wide.handler
+    async def fan_out() -> None:
+        await asyncio.gather(*map(finish, range(400)))
+
+    monkeypatch.setattr(invocation, "make_report", count_steps)
+    monkeypatch.setattr(invocation, "_WIDE_REPORT_DELAY_S", 3600)
+    durable.serve(wide)
+    durable.run(fan_out)
+    assert 0 < sum(size > 8 for size in sizes) < 100
