@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 from django.conf import settings
 from django.utils import timezone
-from django.utils.module_loading import autodiscover_modules
+from django.utils.module_loading import autodiscover_modules, import_string
 
 from perdure.core.limits import STEP_WAIT_MS
 from perdure.django.declarations import TaskOptions, options_of
@@ -141,24 +141,39 @@ def find_separate_queues() -> set[str]:
 
 def backend_of(call: Enqueued) -> Any:
     """Returns the backend of a call, or another one if its alias has since been removed."""
-    aliases = [*task_backends]
-    return task_backends[
-        next(each for each in (call.backend, "default", *aliases) if each in aliases)
-    ]
+    return task_backends[_alias_of(call)]
+
+
+def _alias_of(call: Enqueued) -> str:
+    aliases = task_backends.settings
+    if call.backend in aliases:
+        return call.backend
+    return "default" if "default" in aliases else next(iter(aliases))
+
+
+def _settings_of(call: Enqueued) -> Any:
+    """Returns the backend's entry in ``TASKS``. Django would build a new backend for each task."""
+    return task_backends.settings[_alias_of(call)]
+
+
+def _sender_of(call: Enqueued) -> Any:
+    """Returns the backend's class, which is the sender of Django's signals."""
+    return import_string(_settings_of(call)["BACKEND"])
 
 
 async def _run_as_step(path: str, call: Enqueued) -> Outcome:
     task = restore_task(path)
     options = options_of(task)
-    tries = options.tries or getattr(task, "tries", None) or backend_of(call).options.get("tries")
-    run = _step_of(task.name, inspect.iscoroutinefunction(task.func), tries or TRIES, options)
+    default_tries = _settings_of(call).get("OPTIONS", {}).get("tries") or TRIES
+    tries = options.tries or getattr(task, "tries", None) or default_tries
+    run = _step_of(task.name, inspect.iscoroutinefunction(task.func), tries, options)
     try:
         outcome: Outcome = await run(path, invocation().id, call)
     except StepFailed as error:
         if isinstance(error, TaskFailed) or not error.caused_by(TimeoutError, ChildProcessError):
             raise
         report = step(_report_interruption, name="task_finished")
-        outcome = await report(path, invocation().id, call, error._original, tries or TRIES)
+        outcome = await report(path, invocation().id, call, error._original, tries)
     return outcome
 
 
@@ -189,7 +204,7 @@ def _report_interruption(
     set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
     set_fields(result, worker_ids=result.worker_ids[:1] * attempts)
     result.errors.append(TaskError(exception_class_path=exception, traceback=error.traceback))
-    task_finished.send_robust(type(backend_of(call)), task_result=result)
+    task_finished.send_robust(_sender_of(call), task_result=result)
     raise TaskFailed(
         f"{exception.rpartition('.')[2]}: {error.message}",
         exception=exception,
@@ -242,7 +257,7 @@ def make_result(path: str, id: str, call: Enqueued) -> Any:
         path,
         priority=call.priority,
         queue_name=call.queue,
-        backend=backend_of(call).alias,
+        backend=_alias_of(call),
         run_after=call.run_after,
     )
     return TaskResult(
@@ -263,7 +278,7 @@ def make_result(path: str, id: str, call: Enqueued) -> Any:
 
 def _run(path: str, id: str, call: Enqueued) -> Outcome:
     """Makes one attempt of a task in a thread."""
-    result, sender, has_returned = _begin(path, id, call), type(backend_of(call)), False
+    result, sender, has_returned = _begin(path, id, call), _sender_of(call), False
     try:
         task_started.send(sender, task_result=result)
         value = result.task.call(*_arguments(result), **result.kwargs)
@@ -281,7 +296,7 @@ def _run(path: str, id: str, call: Enqueued) -> Outcome:
 
 async def _run_async(path: str, id: str, call: Enqueued) -> Outcome:
     """Makes one attempt of an async task."""
-    result, sender, has_returned = _begin(path, id, call), type(backend_of(call)), False
+    result, sender, has_returned = _begin(path, id, call), _sender_of(call), False
     try:
         await task_started.asend(sender, task_result=result)
         value = await result.task.acall(*_arguments(result), **result.kwargs)
