@@ -32,6 +32,7 @@ from perdure.engine.tables.keys import is_hashed_group, object_group, outbox_key
 from perdure.engine.tables.objects import Lock, ObjectNames
 from perdure.engine.tables.partition_store import PartitionStore, Rows
 from perdure.engine.tables.pools import home_key, pools_of
+from perdure.engine.tables.timer_table import TimerTable
 from perdure.engine.tables.timers import Outgoing, TimerKind, outbox_counter
 
 TIME_MS_MAX = 0xFFFF_FFFF_FFFF_FFFF
@@ -118,9 +119,18 @@ class ApplyContext:
         self.actions.append(SendMessage(partition, sequence))
 
     def set_timer(
+        self, fire_at_ms: int, kind: TimerKind, target: InvocationId, spec: Spec, number: int = 0
+    ) -> None:
+        """Stores a timer that starts, wakes or cancels an invocation."""
+        timers = self.store.timers
+        key = timers.key_of(min(fire_at_ms, TIME_MS_MAX), kind, target, spec, number)
+        timers.put(key, spec.accepted_lsn)
+        self.actions.append(SetTimer(key))
+
+    def set_shared_timer(
         self, fire_at_ms: int, kind: TimerKind, target: InvocationId, lsn: int, number: int = 0
     ) -> None:
-        """Stores a timer for the invocation that was accepted at ``lsn``."""
+        """Stores an expiry or a timer of the pools, neither of which is queued by handler."""
         key = timer_key(min(fire_at_ms, TIME_MS_MAX), kind, target, number)
         timers_of(self.store, kind).put(key, lsn)
         self.actions.append(SetTimer(key))
@@ -188,6 +198,6 @@ class ApplyContext:
                 store.names.delete(group)
 
 
-def timers_of(store: PartitionStore, kind: TimerKind) -> Rows[int]:
+def timers_of(store: PartitionStore, kind: TimerKind) -> Rows[int] | TimerTable:
     """Returns the table that has the timers of this kind."""
     return store.expiries if kind.is_expiry else store.timers

@@ -18,7 +18,6 @@ from perdure.engine.tables.invocations import (
 )
 from perdure.engine.tables.journal import signal_suffix
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.timers import deadline_key
 
 CANCELED = Failure(409, "canceled")
 DEADLINE_EXCEEDED = Failure(409, DEADLINE_MESSAGE)
@@ -87,4 +86,4 @@ def is_expired(store: PartitionStore, invocation: InvocationId, spec: Spec) -> b
     """
     if not spec.deadline_ms:
         return False
-    return store.timers.get(deadline_key(spec.deadline_ms, invocation)) is None
+    return store.timers.get(store.timers.deadline_key(invocation, spec)) is None

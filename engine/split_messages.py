@@ -123,9 +123,9 @@ class _Partitions:
 
 def _renewal_timers(store: PartitionStore) -> Iterator[bytes]:
     lower = b""
-    while rows := store.timers.scan(lower, _TIMERS_PER_SCAN):
+    while rows := store.timers.shared.scan(lower, _TIMERS_PER_SCAN):
         yield from (key for key, _ in rows if _is_renewal(key))
-        lower = store.timers.after(rows[-1][0])
+        lower = store.timers.shared.after(rows[-1][0])
 
 
 def _is_renewal(timer: bytes) -> bool:

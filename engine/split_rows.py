@@ -39,10 +39,12 @@ from perdure.engine.tables.streams import (
     stream_partition_key,
 )
 from perdure.engine.tables.table_rows import TableId
+from perdure.engine.tables.timer_table import decode_stored_key
 from perdure.engine.tables.timers import (
     POOL_TICKET_COUNTER,
     POOLS_TO_SCAN,
     RESULT_REQUESTS,
+    SHARED_TIMERS_UNTIL,
     UNINDEXED_OUTCOMES,
     TimerKind,
     inbound_counter,
@@ -57,7 +59,13 @@ ChildRow = tuple[int, bytes, bytes]
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_STREAM = msgspec.msgpack.Decoder(Stream).decode
 _NUMBER_BYTES = 4  # of a partition, at the end of a counter's key
-_COPIED_COUNTERS = (POOL_TICKET_COUNTER, POOLS_TO_SCAN, STREAM_COUNTER, UNINDEXED_OUTCOMES)
+_COPIED_COUNTERS = (
+    POOL_TICKET_COUNTER,
+    POOLS_TO_SCAN,
+    SHARED_TIMERS_UNTIL,
+    STREAM_COUNTER,
+    UNINDEXED_OUTCOMES,
+)
 _CHANNEL_COUNTERS = (inbound_counter(0)[:-_NUMBER_BYTES], outbox_counter(0)[:-_NUMBER_BYTES])
 
 
@@ -200,6 +208,10 @@ def _divide_timers(split: Split, table: TableId) -> Iterator[ChildRow]:
             yield split.child_of(partition_key_of(target), key), key, value
 
 
+def _timer_owner(key: bytes) -> int:
+    return partition_key_of(split_timer_key(decode_stored_key(key))[2])
+
+
 def _count_invoked(split: Split, table: TableId) -> Iterator[ChildRow]:
     for key, _ in split.rows(table):
         order = split.rows(TableId.INVOKED_ORDER, key[1:])
@@ -264,6 +276,7 @@ DIVISIONS: dict[int, Division] = {
     TableId.PROMISES: _by_object,
     TableId.NAMES: _by_object,
     TableId.TIMERS: _divide_timers,
+    TableId.HANDLER_TIMERS: _by(_timer_owner),
     TableId.OUTBOX: _check_empty,
     TableId.SEQUENCES: _divide_sequences,
     TableId.EXPIRIES: _divide_timers,

@@ -22,6 +22,7 @@ from perdure.engine.commands.actions import (
 from perdure.engine.commands.apply_version import (
     APPLY_VERSION,
     FLOW_CONTROL,
+    HANDLER_TIMERS,
     HOST_QUEUES,
     INVOKED_INDEX,
     LIFECYCLE,
@@ -328,6 +329,8 @@ def _raise_apply_version(context: ApplyContext, command: RaiseApplyVersion) -> N
     store = context.store
     if store.apply_version < LIFECYCLE <= command.version:
         begin_outcome_index(store)
+    if store.apply_version < HANDLER_TIMERS <= command.version:
+        store.timers.begin_queues(context.lsn)
     if store.apply_version < INVOKED_INDEX <= command.version:
         build_invoked_index(store)
     lacks_host_queues = store.apply_version < HOST_QUEUES <= command.version

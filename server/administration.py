@@ -141,7 +141,7 @@ class Administration:
         """Returns how many invocations wait for each service whose workers connect."""
         waiting = Counter[str]()
         for local in self._node.runtime.partitions:
-            waiting += local.leader.invoker.count_waiting()
+            waiting += local.leader.invoker.count_waiting() + local.leader.timers.count_waiting()
         return {service: waiting[service] for service in self._count_processes()}
 
     def _read_handlers(self) -> HandlerFindings:

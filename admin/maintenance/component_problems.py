@@ -176,7 +176,8 @@ def _slow_queues(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     return {
         handler: f"some have waited for more than {format_duration(SLOW_QUEUE_MS)}"
         for local in node.runtime.partitions
-        for handler, waited_ms in local.leader.invoker.longest_waits()
+        for source in (local.leader.invoker, local.leader.timers)
+        for handler, waited_ms in source.longest_waits()
         if waited_ms >= SLOW_QUEUE_MS
     }
 

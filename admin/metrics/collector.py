@@ -254,7 +254,8 @@ HANDLERS: tuple[Row[NodeStatistics], ...] = (
     gauge(
         "perdure_service_waiting_invocations",
         "Invocations on this node that are ready to run but are waiting for a worker with a free "
-        "slot, or for any worker to connect. Includes those with a step that waits for a slot. "
+        "slot, or for any worker to connect. Includes those with a step that waits for a slot, "
+        "and an estimate of those whose timer is overdue. "
         "Excludes invocations held back by a limit, an object's lock or a retry delay. Scale "
         "workers on the sum over all nodes. Not reported for services registered by URL.",
         lambda n: sorted(n.service_waiting.items()),

@@ -415,8 +415,20 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
     ),
     gauge(
         "perdure_partition_timers",
-        "Timers loaded in memory. Timers that are due later are stored only in the table.",
+        "Timers loaded in memory. Most timers are stored only in the tables.",
         lambda p: p.leader.timers,
+        "partition",
+    ),
+    gauge(
+        "perdure_partition_overdue_timers",
+        "Estimated number of due timers that are waiting until their handler has room.",
+        lambda p: p.leader.overdue_timers,
+        "partition",
+    ),
+    gauge(
+        "perdure_partition_timer_delay_seconds",
+        "How late the oldest due timer is that is waiting for its turn.",
+        lambda p: p.leader.timer_delay_ms / 1000,
         "partition",
     ),
     gauge(

@@ -288,7 +288,7 @@ class EngineInTest:
 def _is_pool_due(partitions: Iterable[LocalPartition], at_ms: int) -> bool:
     """Returns whether pools are the only reason for the durable timers up to this time."""
     stores = (local.processor.store for local in partitions)
-    timers = (split_timer_key(key) for store in stores for key, _ in store.timers.scan(b"", 2))
+    timers = (split_timer_key(key) for store in stores for key in store.timers.earliest(2))
     return {kind for due_ms, kind, *_ in timers if due_ms <= at_ms} == {TimerKind.POOLS_DUE}
 
 

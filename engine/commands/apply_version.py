@@ -110,6 +110,8 @@ CODE_MOVES = 7
 """An invocation's row records its latest move to another deployment."""
 SPLITS_IN_PLACE = 7
 """All nodes take part in ``perdure cluster split``."""
+HANDLER_TIMERS = 7
+"""The timers of invocations are queued by handler."""
 ATTEMPT_HISTORIES = 7
 """The failed and interrupted attempts of steps and handlers are stored."""
 

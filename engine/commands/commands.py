@@ -95,7 +95,7 @@ class Effects(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class FireTimers(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Fires timers that are due, by their keys in ``timers`` and ``expiries``."""
+    """Fires timers that are due, by their keys (``tables/timer_table.py``)."""
 
     keys: list[bytes]
 

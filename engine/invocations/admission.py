@@ -72,7 +72,7 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
     if (command.labels or command.deadline_ms) and context.store.apply_version >= LABELS:
         spec = msgspec.structs.replace(spec, labels=command.labels, deadline_ms=command.deadline_ms)
         if spec.deadline_ms:
-            context.set_timer(spec.deadline_ms, TimerKind.DEADLINE, command.id, context.lsn)
+            context.set_timer(spec.deadline_ms, TimerKind.DEADLINE, command.id, spec)
     if command.host and context.store.apply_version >= HOST_QUEUES:
         spec = msgspec.structs.replace(spec, host=command.host)
     entry = Entry(MessageType.INPUT_COMMAND, command.input, context.now_ms)
@@ -80,7 +80,7 @@ def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
     if command.execute_at_ms:
         context.store.invocations.put(command.id, Scheduled(spec, False, group))
         update_indexes(context.store, command.id, spec, None, Status.SCHEDULED)
-        context.set_timer(command.execute_at_ms, TimerKind.START, command.id, context.lsn)
+        context.set_timer(command.execute_at_ms, TimerKind.START, command.id, spec)
     elif command.flow is None and command.target.kind != HandlerKind.EXCLUSIVE:
         # Fast path for ``start_or_queue``.
         run_first_session(context, command.id, spec, False, None)

@@ -40,8 +40,8 @@ from perdure.engine.tables.invocations import (
     attacher_suffix,
 )
 from perdure.engine.tables.journal import Entry
-from perdure.engine.tables.keys import index_suffix, timer_key
-from perdure.engine.tables.timers import TimerKind, deadline_key
+from perdure.engine.tables.keys import index_suffix
+from perdure.engine.tables.timers import TimerKind
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
@@ -155,8 +155,8 @@ def _join(
     if not options.count:
         _put_entry(context, shared, command.input)
         due_ms = min(context.now_ms + options.quiet_ms, group.first_at_ms + options.wait_ms)
-        store.timers.delete(timer_key(spec.execute_at_ms, TimerKind.START, shared, 0))
-        context.set_timer(due_ms, TimerKind.START, shared, spec.accepted_lsn)
+        store.timers.delete(store.timers.start_key(shared, spec))
+        context.set_timer(due_ms, TimerKind.START, shared, spec)
     spec = msgspec.structs.replace(
         spec,
         execute_at_ms=due_ms,
@@ -186,9 +186,9 @@ def _merge_options(
     if deadline_ms == spec.deadline_ms:
         return spec
     if spec.deadline_ms:
-        context.store.timers.delete(deadline_key(spec.deadline_ms, shared))
+        context.store.timers.delete(context.store.timers.deadline_key(shared, spec))
     if deadline_ms:
-        context.set_timer(deadline_ms, TimerKind.DEADLINE, shared, spec.accepted_lsn)
+        context.set_timer(deadline_ms, TimerKind.DEADLINE, shared, spec)
     return msgspec.structs.replace(spec, deadline_ms=deadline_ms)
 
 
@@ -263,8 +263,7 @@ def _start_now(context: ApplyContext, group: OpenGroup) -> None:
     """Starts a full batch without waiting for its timer."""
     row = context.store.invocations.get(group.invocation)
     assert isinstance(row, Scheduled)
-    key = timer_key(row.spec.execute_at_ms, TimerKind.START, group.invocation, 0)
-    context.store.timers.delete(key)
+    context.store.timers.delete(context.store.timers.start_key(group.invocation, row.spec))
     start_coalesced(context, group.invocation, row)
 
 

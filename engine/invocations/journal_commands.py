@@ -276,10 +276,9 @@ def _complete_promise(invocation: CommandContext, command: Append) -> None:
 
 def _sleep(invocation: CommandContext, command: Append) -> None:
     message = pb.SleepCommandMessage.FromString(command.payload)
-    lsn = invocation.spec.accepted_lsn
     completion_id = message.result_completion_id
     invocation.context.set_timer(
-        message.wake_up_time, TimerKind.SLEEP, invocation.id, lsn, completion_id
+        message.wake_up_time, TimerKind.SLEEP, invocation.id, invocation.spec, completion_id
     )
 
 

@@ -58,7 +58,7 @@ def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
 def _check_later(context: ApplyContext, key: InvocationId, claim: KeyClaim) -> None:
     at_ms = min(context.now_ms + claim.check_interval_ms, TIME_MS_MAX)
     context.store.calls.put(key, CLAIM, replace(claim, check_at_ms=at_ms))
-    context.set_timer(at_ms, TimerKind.FORGET_CALL, key, context.lsn)
+    context.set_shared_timer(at_ms, TimerKind.FORGET_CALL, key, context.lsn)
 
 
 def _look_up(context: ApplyContext, command: ClaimKey) -> Existing | None:

@@ -49,7 +49,6 @@ def release_key(end: Termination) -> None:
         row = store.invocations.get(holder.successor)
         invariant(isinstance(row, Scheduled), "a successor waits for its key", id=holder.successor)
         assert row is not None
-        spec = row.spec
-        context.set_timer(spec.execute_at_ms, TimerKind.START, holder.successor, spec.accepted_lsn)
+        context.set_timer(row.spec.execute_at_ms, TimerKind.START, holder.successor, row.spec)
     if end.result is QUEUE_FULL or end.result is ERASED:
         store.joined.delete(end.id)  # its client may repeat the call

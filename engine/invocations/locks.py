@@ -17,9 +17,8 @@ from perdure.engine.tables.invocations import (
     Spec,
     Status,
 )
-from perdure.engine.tables.keys import sequence_suffix, timer_key
+from perdure.engine.tables.keys import sequence_suffix
 from perdure.engine.tables.objects import Lock, WaitingInvocation, WaitingMutation
-from perdure.engine.tables.timers import TimerKind
 
 
 def release_lock(context: ApplyContext, spec: Spec, holder: InvocationId) -> None:
@@ -59,8 +58,7 @@ def withdraw(context: ApplyContext, target: InvocationId, row: Invocation) -> No
     """Removes an invocation from its queue, or deletes the timer that would start it."""
     match row:
         case Scheduled():
-            timer = timer_key(row.spec.execute_at_ms, TimerKind.START, target, 0)
-            context.store.timers.delete(timer)
+            context.store.timers.delete(context.store.timers.start_key(target, row.spec))
             if row.group:
                 forget_group(context, target, row)
         case Inboxed():

@@ -37,7 +37,7 @@ from perdure.engine.tables.invocations import (
     Spec,
     Status,
 )
-from perdure.engine.tables.keys import sequence_suffix, timer_key
+from perdure.engine.tables.keys import sequence_suffix
 from perdure.engine.tables.objects import Lock, WaitingMutation, WaitingQueue
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.pools import (
@@ -70,7 +70,7 @@ def back_off(
     row = Queued(spec, progress, 0, retry_at_ms, effect.retries, effect.failures, needs_start)
     store.invocations.put(target, row)
     update_indexes(context.store, target, spec, Status.INVOKED, Status.QUEUED)
-    context.set_timer(retry_at_ms, TimerKind.RETRY, target, spec.accepted_lsn)
+    context.set_timer(retry_at_ms, TimerKind.RETRY, target, spec)
     assert spec.flow is not None
     context.leave_pools(target, spec.flow)
 
@@ -128,7 +128,7 @@ def start_waiting(context: ApplyContext, tree: PoolTree) -> None:
 def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
     """Sets timers for pools whose rates let nothing start now."""
     for at_ms in tree.plan_wakeups():
-        context.set_timer(at_ms, TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
+        context.set_shared_timer(at_ms, TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
 
 
 def take_granted(
@@ -147,7 +147,7 @@ def take_granted(
 def wake_rate_limited(context: ApplyContext, at_ms: int) -> None:
     """Starts what rates of pools allow now, when the timer for ``at_ms`` has fired."""
     if context.pool_tree().wake_rate_limited(at_ms):
-        context.set_timer(max(context.now_ms, at_ms), TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
+        context.set_shared_timer(max(context.now_ms, at_ms), TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
 
 
 def scan_later(context: ApplyContext) -> None:
@@ -236,4 +236,5 @@ def _join_queue(context: ApplyContext, target: InvocationId, row: Queued) -> Non
 
 
 def _delete_timer(context: ApplyContext, target: InvocationId, row: Queued) -> None:
-    context.store.timers.delete(timer_key(row.retry_at_ms, TimerKind.RETRY, target, 0))
+    timers = context.store.timers
+    timers.delete(timers.key_of(row.retry_at_ms, TimerKind.RETRY, target, row.spec))

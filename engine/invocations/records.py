@@ -41,10 +41,10 @@ def write_record(end: Termination) -> None:
     if outcome and not is_success:
         store.outcomes.put(outcome_key(outcome, spec.created_at_ms, target), 0)
     expiry = context.now_ms + spec.completion_retention_ms
-    context.set_timer(expiry, TimerKind.EXPIRE_COMPLETION, target, spec.accepted_lsn)
+    context.set_shared_timer(expiry, TimerKind.EXPIRE_COMPLETION, target, spec.accepted_lsn)
     if 0 < spec.journal_retention_ms < spec.completion_retention_ms:
         expiry = context.now_ms + spec.journal_retention_ms
-        context.set_timer(expiry, TimerKind.EXPIRE_JOURNAL, target, spec.accepted_lsn)
+        context.set_shared_timer(expiry, TimerKind.EXPIRE_JOURNAL, target, spec.accepted_lsn)
 
 
 def supersede_record(rerun: RerunHandover) -> None:

@@ -189,7 +189,7 @@ def _generation(store: PartitionStore, invocation: InvocationId) -> bytes:
 
 
 def _expire_after(context: ApplyContext, call: InvocationId, delay_ms: int) -> None:
-    context.set_timer(context.now_ms + delay_ms, TimerKind.FORGET_CALL, call, context.lsn)
+    context.set_shared_timer(context.now_ms + delay_ms, TimerKind.FORGET_CALL, call, context.lsn)
 
 
 def _set_latest(

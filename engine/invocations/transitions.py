@@ -45,7 +45,6 @@ from perdure.engine.tables.invocations import (
     lock_of,
 )
 from perdure.engine.tables.table_rows import TableId
-from perdure.engine.tables.timers import deadline_key
 from perdure.proto.frames import is_command
 
 T = TypeVar("T")
@@ -100,12 +99,14 @@ def _leave_queue(end: Termination) -> None:
 
 
 def _delete_deadline(end: Termination) -> None:
-    end.context.store.timers.delete(deadline_key(end.spec.deadline_ms, end.id))
+    timers = end.context.store.timers
+    timers.delete(timers.deadline_key(end.id, end.spec))
 
 
 def _drop_deadline(rerun: RerunHandover) -> None:
     if rerun.spec.deadline_ms and not isinstance(rerun.row, Completed):
-        rerun.context.store.timers.delete(deadline_key(rerun.spec.deadline_ms, rerun.id))
+        timers = rerun.context.store.timers
+        timers.delete(timers.deadline_key(rerun.id, rerun.spec))
     rerun.set_spec(deadline_ms=0)
 
 
@@ -186,7 +187,7 @@ RESOURCES = (
     ),
     Resource(
         name="deadline",
-        tables=(TableId.TIMERS,),
+        tables=(TableId.TIMERS, TableId.HANDLER_TIMERS),
         on_continue="It applies to all runs together.",
         on_rerun=_drop_deadline,
         on_end=If("spec.deadline_ms", _delete_deadline),

@@ -22,8 +22,6 @@ from perdure.engine.invocations.shared_calls import (
 from perdure.engine.outcomes import CANCELED
 from perdure.engine.tables.coalescing import CoalescingOptions
 from perdure.engine.tables.invocations import FROM_SERVICES, CancelReason, Failure
-from perdure.engine.tables.keys import timer_key
-from perdure.engine.tables.timers import TimerKind
 from perdure.engine.tables.unique import KeyHolder, OnConflict
 
 CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own unique key: use send")
@@ -79,7 +77,9 @@ def _resolve_conflict(
         return holder.invocation
     due_ms = command.execute_at_ms or context.now_ms
     accept(context, replace(command, sink=None, execute_at_ms=due_ms))
-    store.timers.delete(timer_key(due_ms, TimerKind.START, command.id, 0))
+    successor = store.invocations.get(command.id)
+    assert successor is not None, "delayed calls are never rejected"
+    store.timers.delete(store.timers.start_key(command.id, successor.spec))
     store.unique.put(options.group, KeyHolder(holder.invocation, command.id))
     if replaces:
         cancel(context, holder.invocation, CancelReason.REPLACED, is_awaited=True)

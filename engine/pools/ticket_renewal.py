@@ -90,7 +90,7 @@ def _renew(context: ApplyContext, lower: bytes, reason: int, last: int) -> None:
             _report(context, target, row.spec, ticket, isinstance(row, Inboxed), reason)
     if len(rows) == POOLS_PER_RECORD_MAX:
         target = InvocationId(rows[-1][0])
-        context.set_timer(context.now_ms, TimerKind.RENEW_TICKETS, target, last, reason)
+        context.set_shared_timer(context.now_ms, TimerKind.RENEW_TICKETS, target, last, reason)
 
 
 def _enter_in_order(

@@ -48,6 +48,7 @@ from perdure.engine.tables.scrubs import Scrub
 from perdure.engine.tables.sources import ParkedRecord, SourcePartition
 from perdure.engine.tables.streams import Stream, StreamItem, StreamWriter
 from perdure.engine.tables.table_rows import ENCODE_KEY, TABLE_COUNT, Groups, Layers, Rows, TableId
+from perdure.engine.tables.timer_table import TimerTable
 from perdure.engine.tables.timers import Outgoing
 from perdure.engine.tables.unique import KeyHolder
 from perdure.engine.tables.workflow_uses import Use
@@ -135,10 +136,10 @@ class PartitionStore(Layers):
         self.listeners: Groups[CallerSink] = Groups(self, TableId.LISTENERS, CallerSink)
         self.workflow_uses: Rows[Use] = Rows(self, TableId.WORKFLOW_USES, Use)
         self.names: Rows[ObjectNames] = Rows(self, TableId.NAMES, ObjectNames)
-        self.timers: Rows[int] = Rows(self, TableId.TIMERS, int)
         self.expiries: Rows[int] = Rows(self, TableId.EXPIRIES, int)
         self.outbox: Rows[Outgoing] = Rows(self, TableId.OUTBOX, Outgoing)
         self.sequences: Rows[int] = Rows(self, TableId.SEQUENCES, int)
+        self.timers = TimerTable(self, self.sequences)
         self.streams: Rows[Stream] = Rows(self, TableId.STREAMS, Stream)
         self.stream_items: Groups[StreamItem] = Groups(self, TableId.STREAM_ITEMS, StreamItem)
         self.stream_writers: Groups[StreamWriter] = Groups(

@@ -2,12 +2,12 @@
 
 | table | key | row |
 | --- | --- | --- |
-| ``timers`` | time, kind, id, number | ``accepted_lsn`` of the invocation |
 | ``expiries`` | time, kind, id, number | ``accepted_lsn`` of the invocation |
 | ``outbox`` | target partition, sequence | ``Outgoing`` |
 | ``sequences`` | counter | last sequence number, or an LSN |
 
-Retention has its own table, ``expiries``, so that other timers never wait for it.
+Retention has its own table, ``expiries``, so that other timers never wait for it. Those are in
+``timer_table.py``.
 """
 
 from enum import IntEnum
@@ -54,7 +54,7 @@ def is_expiry(key: bytes) -> bool:
 
 
 def deadline_key(deadline_ms: int, invocation: InvocationId) -> bytes:
-    """Returns the key of the timer for an invocation's deadline."""
+    """Returns the key of a deadline in the shared queue. See ``TimerTable.deadline_key``."""
     return timer_key(deadline_ms, TimerKind.DEADLINE, invocation, 0)
 
 
@@ -81,6 +81,8 @@ POOLS_TO_SCAN = b"pools"
 """Key of the LSN since which all pools must be looked at, if they must."""
 UNINDEXED_OUTCOMES = b"outcomes"
 """Key of the latest creation time of an invocation that may be missing from ``outcomes``."""
+SHARED_TIMERS_UNTIL = b"timers"
+"""Key of the LSN before which runs keep their timers in the shared queue, if any do."""
 RESULT_REQUESTS = b"ask"
 
 

@@ -11,6 +11,7 @@ Invariants: ``cursor <= journal length``; frames after a terminal frame are igno
 returned in the order of their frames.
 """
 
+from collections.abc import Mapping
 from enum import Enum
 from functools import lru_cache
 from http import HTTPStatus
@@ -216,6 +217,11 @@ class Attempt:
             return not self._runs_open
         # A step that a worker has cancelled never gets a completion.
         return self.has_reported_wait and (self.takes_reports or not self._runs_open)
+
+    @property
+    def timers(self) -> Mapping[int, int]:
+        """The wake-up times of all sleeps so far, replayed or new, by completion id."""
+        return self._timers or {}
 
     def sleeps_until_ms(self) -> int | None:
         """Returns the earliest wake-up time if the handler awaits only timers, otherwise None."""

@@ -80,6 +80,10 @@ class Backlog:
         self._windows.queues.pop(queue, None)
         self._horizons.pop(queue, None)
 
+    def is_short(self, queue: str) -> bool:
+        """Returns whether a queue has a backlog, and all of it fits in the window."""
+        return queue in self.queues and queue not in self._horizons
+
     def queue_of(self, id: InvocationId, row: Invoked) -> str:
         host = self._store.invoked.host_of(id) if row.progress.host else ""
         return queue_name(row.spec.target.handler_name(), host)

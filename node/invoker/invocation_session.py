@@ -47,7 +47,6 @@ from perdure.engine.outcomes import CANCELED, DEADLINE_EXCEEDED
 from perdure.engine.tables.invocations import FlowControl, Invocation, Invoked, Pin, Worker
 from perdure.engine.tables.journal import AttemptFailure
 from perdure.engine.tables.partition_store import PartitionStore
-from perdure.engine.tables.timers import deadline_key
 from perdure.node.invoker.attempt_protocol import (
     Behavior,
     Ended,
@@ -336,7 +335,7 @@ class InvocationSession:
     def _stop_if_expired(self, row: Invoked) -> bool:
         """After the deadline, lets an attempt start only to deliver the cancellation."""
         store, deadline_ms = self.ports.store, row.spec.deadline_ms
-        has_fired = store.timers.get(deadline_key(deadline_ms, self.id)) is None
+        has_fired = store.timers.get(store.timers.deadline_key(self.id, row.spec)) is None
         if not has_fired and self.ports.clock.now_ms() < deadline_ms:
             return False
         if not has_begun(store, self.id, row):

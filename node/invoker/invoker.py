@@ -180,6 +180,15 @@ class Invoker:
             if session.missing_host:
                 session.retry_now()
 
+    def is_starting(self, invocation: InvocationId) -> bool:
+        """Returns whether an invocation is waiting for an attempt, behind a few others at most."""
+        if (session := self._sessions.get(invocation)) is not None:
+            return session.is_held_back and not session.attempt_count
+        row = self._ports.store.invocations.get(invocation)
+        if not isinstance(row, Invoked):
+            return False
+        return self._backlog.is_short(self._backlog.queue_of(invocation, row))
+
     def is_host_missing(self, invocation: InvocationId, row: Invoked) -> bool:
         """Returns whether an invocation is in the queue of a host that has no worker for it."""
         return self._backlog.queue_of(invocation, row) in self._missing.closed

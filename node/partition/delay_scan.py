@@ -20,7 +20,7 @@ from perdure.core.timer import Timer
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import FireTimers
 from perdure.engine.tables.invocations import Invocation, Queued, Status, split_status_key
-from perdure.engine.tables.keys import index_suffix, timer_key
+from perdure.engine.tables.keys import index_suffix
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import TimerKind
 
@@ -105,4 +105,4 @@ class DelayScan:
             return []
         if event.failure.error_code not in _HELPED_BY_DEPLOYMENT:
             return []
-        return [timer_key(row.retry_at_ms, TimerKind.RETRY, id, 0)]
+        return [self._store.timers.key_of(row.retry_at_ms, TimerKind.RETRY, id, row.spec)]

@@ -71,6 +71,7 @@ from perdure.node.partition.leader_ports import (
     StreamDuties,
 )
 from perdure.node.partition.leader_tasks import Duties, Part
+from perdure.node.partition.leader_timers import LeaderTimers
 from perdure.node.partition.lost_call_scan import LostCallScan
 from perdure.node.partition.outbox_sender import OutboxSender
 from perdure.node.partition.pending_admissions import UndecidedCalls, Waiter
@@ -78,7 +79,7 @@ from perdure.node.partition.pool_scan import PoolScan
 from perdure.node.partition.processor import OnApplied, OnLost, Processor, Proposed
 from perdure.node.partition.rule_adoption import RuleAdoption, RuleSource
 from perdure.node.partition.stuck_invocations import check_waiting
-from perdure.node.partition.timers import TimerService
+from perdure.node.partition.timers import TimerService, TimerWindow
 from perdure.node.tracing.tracer_type import Tracer
 from perdure.storage.wal_format import ProducerKind
 
@@ -104,6 +105,8 @@ class LeaderStatistics(msgspec.Struct, frozen=True):
         timers: Timers held in memory, including those that delete expired results.
         outbox_in_flight: Messages that were sent but not yet acknowledged.
         outbox_sent: Messages sent since the node started.
+        overdue_timers: An estimate of the due timers that are waiting for their turn.
+        timer_delay_ms: How late the oldest of them is.
     """
 
     is_leading: bool
@@ -113,6 +116,8 @@ class LeaderStatistics(msgspec.Struct, frozen=True):
     outbox_sent: int
     log: SegmentLogStatistics
     invoker: InvokerStatistics
+    overdue_timers: int = 0
+    timer_delay_ms: int = 0
 
 
 class Leader:
@@ -178,13 +183,9 @@ class Leader:
             store, self._propose_own, lambda id, row: self.invoker.delayed_failures.note(id, row)
         )
         self.rule_adoption = RuleAdoption(store, lambda: self.rule_source, self._propose_own)
-        self.timers = TimerService(
-            lambda lower, limit: [key for key, _ in store.timers.scan(lower, limit)],
-            self._clock,
-            self._fire,
-        )
+        self.timers = LeaderTimers(store, self._clock, self._fire, lambda: self.invoker)
         self.expiries = TimerService(
-            lambda lower, limit: [key for key, _ in store.expiries.scan(lower, limit)],
+            TimerWindow(lambda lower, limit: [key for key, _ in store.expiries.scan(lower, limit)]),
             self._clock,
             self._fire,
             pause_ms=EXPIRY_PAUSE_MS,
@@ -508,6 +509,8 @@ class Leader:
             self.outbox_sender.sent_count,
             self._log.statistics() if self._log is not None else _NO_LOG,
             self.invoker.statistics(),
+            self.timers.count_overdue(),
+            self.timers.delay_ms(),
         )
 
     def waiting(self) -> int:

@@ -9,6 +9,7 @@ timers that are due at once don't block other work.
 import asyncio
 import heapq
 from collections.abc import Callable
+from typing import Protocol
 
 from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
@@ -27,6 +28,16 @@ Scan = Callable[[bytes, int], list[bytes]]
 
 Fire = Callable[[list[bytes], Callable[[], None]], None]
 """Proposes due timers; calls the callback once they are applied. May raise PerdureError."""
+
+
+class DueTimers(Protocol):
+    """Chooses the timers to fire: a ``TimerWindow``, or the handlers' ``TimerQueues``."""
+
+    def __len__(self) -> int: ...
+    def add(self, key: bytes) -> bool: ...
+    def next_at_ms(self) -> int | None: ...
+    def take_due(self, now_ms: int, limit: int) -> list[bytes]: ...
+    def put_back(self, keys: list[bytes]) -> None: ...
 
 
 class TimerWindow:
@@ -90,16 +101,8 @@ class TimerService:
     ``pause_ms``: how long to wait after each record.
     """
 
-    def __init__(
-        self,
-        scan: Scan,
-        clock: Clock,
-        fire: Fire,
-        *,
-        window: int = TIMER_WINDOW_COUNT,
-        pause_ms: int = 0,
-    ) -> None:
-        self._window = TimerWindow(scan, window)
+    def __init__(self, timers: DueTimers, clock: Clock, fire: Fire, *, pause_ms: int = 0) -> None:
+        self._timers = timers
         self._clock = clock
         self._fire = fire
         self._pause_seconds = pause_ms / 1000
@@ -114,13 +117,13 @@ class TimerService:
 
     def add(self, key: bytes) -> None:
         """Adds a timer that was just stored."""
-        if self._window.add(key) and not self._is_firing:
+        if self._timers.add(key) and not self._is_firing:
             self._arm()
 
     @property
     def next_at_ms(self) -> int | None:
         """The time of the next timer, or None if there is none."""
-        return self._window.next_at_ms()
+        return self._timers.next_at_ms()
 
     def stop(self) -> None:
         self._is_stopped = True
@@ -128,13 +131,13 @@ class TimerService:
             self._handle.cancel()
 
     def __len__(self) -> int:
-        return len(self._window)
+        return len(self._timers)
 
     def _arm(self, pause_seconds: float = 0.0) -> None:
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
-        at_ms = self._window.next_at_ms()
+        at_ms = self._timers.next_at_ms()
         if at_ms is not None and not self._is_stopped:
             due_in = (at_ms - self._clock.now_ms()) / 1000
             delay = max(min(due_in, _SLEEP_SECONDS_MAX), pause_seconds)
@@ -142,7 +145,7 @@ class TimerService:
 
     def _wake(self) -> None:
         self._handle = None
-        due = self._window.take_due(self._clock.now_ms(), TIMERS_PER_RECORD_MAX)
+        due = self._timers.take_due(self._clock.now_ms(), TIMERS_PER_RECORD_MAX)
         if not due:
             self._arm()
             return
@@ -151,7 +154,7 @@ class TimerService:
             self._fire(due, self._on_applied)
         except PerdureError:
             self._is_firing = False
-            self._window.put_back(due)
+            self._timers.put_back(due)
             self._handle = self._loop.call_later(_REJECTED_RETRY_SECONDS, self._wake)
 
     def _on_applied(self) -> None:

@@ -62,6 +62,7 @@ from perdure.engine.tables.invocations import (
     Paused,
     Pin,
     Result,
+    Scheduled,
     Source,
     SourceKind,
     Status,
@@ -192,8 +193,8 @@ class EngineHarness:
         fired = 0
         for partition in self.partitions:
             while True:
-                tables = partition.store.timers, partition.store.expiries
-                keys = [key for table in tables for key, _ in table.scan(b"", 100)]
+                keys = partition.store.timers.earliest(100)
+                keys += [key for key, _ in partition.store.expiries.scan(b"", 100)]
                 due = [key for key in keys if int.from_bytes(key[:8]) <= self.now_ms]
                 if not due:
                     break
@@ -447,13 +448,16 @@ def check_indexes(store: PartitionStore) -> None:
     assert dict(store.statuses.scan(b"", 100_000)) == statuses
     assert dict(store.outcomes.scan(b"", 100_000)) == outcomes
     assert dict(store.targets.scan(b"", 100_000)) == targets
-    for key, _ in store.timers.scan(b"", 100_000):
-        at_ms, kind, id, _ = split_timer_key(key)
+    for key in store.timers.earliest(100_000):
+        _, kind, id, _ = split_timer_key(key)
+        owner = store.invocations.get(id)
+        if kind == TimerKind.START:
+            assert isinstance(owner, Scheduled)
+            assert key == store.timers.start_key(id, owner.spec)
         if kind == TimerKind.DEADLINE:
-            owner = store.invocations.get(id)
             assert owner is not None
             assert not isinstance(owner, Completed)
-            assert owner.spec.deadline_ms == at_ms
+            assert key == store.timers.deadline_key(id, owner.spec)
     assert dict(store.labels.scan(b"", 100_000)) == labels
 
 

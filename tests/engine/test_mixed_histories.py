@@ -197,10 +197,10 @@ class History:
                 if (caller := running.get(sink.caller)) and is_adopted(caller.spec, sink):
                     yield sink.caller, caller.spec.accepted_lsn, sink.completion_id
         for partition in self.harness.partitions:
-            for key, lsn in partition.store.timers.scan(b"", _ALL):
+            for key in partition.store.timers.earliest(_ALL):
                 _, kind, id, number = split_timer_key(key)
                 if kind == TimerKind.SLEEP:
-                    yield id, lsn, number
+                    yield id, partition.store.timers.get(key) or 0, number
 
     def _propose(self, partition_key: int, command: Command) -> None:
         """Proposes a command, unless its leader would have to wait for the upgrade."""

@@ -84,7 +84,7 @@ def test_rate_delays_starts_and_not_what_goes_on() -> None:
         finish(harness, id)
     harness.advance(30_000)
     store = harness.partitions[0].store
-    for table in (store.pools, store.pool_turns, store.pool_times, store.timers):
+    for table in (store.pools, store.pool_turns, store.pool_times, store.timers.shared):
         assert not table.scan(b"", 10), "pools that aren't used any more take no space"
     harness.check()
 
@@ -120,7 +120,7 @@ def test_rate_goes_on_if_the_clock_went_back_before_its_timer() -> None:
     harness.set_rules(s=Rule(rate=(1, 1000)))
     ids = submit(harness, "", "")
     (partition,) = harness.partitions
-    (timer, _), *_ = partition.store.timers.scan(b"", 9)
+    (timer, _), *_ = partition.store.timers.shared.scan(b"", 9)
     harness.now_ms += 999
     harness.propose(FireTimers([timer]), partition)
     assert running(harness, ids) == [0]

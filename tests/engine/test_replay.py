@@ -279,7 +279,7 @@ def test_new_leader_finds_all_work_in_tables() -> None:
     disk = MemoryStore(MemoryTables(harness.partitions[0].tables()))
     harness.partitions[0] = reopened = Partition(0, 2, disk)
     assert invoked(harness) == [(running, harness.session(running))]
-    assert len(reopened.store.timers.scan(b"", 10)) == 2
+    assert len(reopened.store.timers.earliest(10)) == 2
     assert outgoing_count(reopened) == 1
     harness.deliver_messages()
     assert harness.status(child) == "invoked"

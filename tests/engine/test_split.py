@@ -390,7 +390,7 @@ def test_recovery_from_data_loss_continues(monkeypatch: pytest.MonkeyPatch) -> N
         harness.invoke(id=harness.new_id(partition), flow=flow)
     harness.deliver_messages()
     harness.propose(DataLoss(1), harness.partitions[0])
-    assert harness.partitions[0].store.timers.scan(b"", 1), "tickets are being renewed"
+    assert harness.partitions[0].store.timers.shared.scan(b"", 1), "tickets are being renewed"
     split(harness, 2)
     check_shared_pools(harness)
     pending = [set(partitions_to_query(each.store, 4)) for each in harness.partitions]

@@ -12,7 +12,7 @@ from types import ModuleType
 from perdure.cluster.log import group_commit, segment_log
 from perdure.cluster.protocol import sequencer
 from perdure.node.invoker import backlog, effect_batches
-from perdure.node.partition import outbox_sender, processor, timers
+from perdure.node.partition import outbox_sender, processor, timer_queues, timers
 
 OVERRIDES: tuple[tuple[ModuleType, str, tuple[int, ...]], ...] = (
     (sequencer, "WINDOW_RECORDS_MAX", (1, 2, 16)),
@@ -25,6 +25,7 @@ OVERRIDES: tuple[tuple[ModuleType, str, tuple[int, ...]], ...] = (
     (effect_batches, "EFFECTS_PER_RECORD_MAX", (1, 2)),
     (effect_batches, "EFFECT_BYTES_PER_RECORD_MAX", (1, 60)),
     (timers, "TIMERS_PER_RECORD_MAX", (1, 2)),
+    (timer_queues, "ROOM_WAIT_MS_MAX", (1, 100)),
     (backlog, "BACKLOG_WINDOW_COUNT", (1, 2)),
     (outbox_sender, "_SCAN_COUNT", (1, 2)),
     (outbox_sender, "OUTBOX_WINDOW_COUNT", (1, 2)),

@@ -72,6 +72,7 @@ TABLES: dict[TableId, Treatment] = {
     TableId.PROMISES: _WITH_OBJECT,
     TableId.NAMES: _WITH_OBJECT,
     TableId.TIMERS: _NO_USER_DATA,
+    TableId.HANDLER_TIMERS: _NO_USER_DATA,
     TableId.OUTBOX: Erased("each step waits until its messages have been delivered"),
     TableId.SEQUENCES: _NO_USER_DATA,
     TableId.EXPIRIES: _NO_USER_DATA,

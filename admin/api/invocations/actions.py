@@ -63,8 +63,7 @@ from perdure.engine.tables.invocations import (
     Suspended,
     Target,
 )
-from perdure.engine.tables.keys import index_suffix, timer_key
-from perdure.engine.tables.timers import TimerKind
+from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.permissions import Permission
 from perdure.node.registry.catalogue import Route
 from perdure.node.registry.manifest import PROTOCOL_VERSION_MAX
@@ -166,12 +165,13 @@ async def start(context: Context, target: InvocationId) -> int:
         NotFound, Conflict: there is no such invocation; it isn't scheduled.
     """
     text = format_invocation_id(target)
-    row = context.gateway.store(partition_key_of(target)).invocations.get(target)
+    store = context.gateway.store(partition_key_of(target))
+    row = store.invocations.get(target)
     if row is None:
         raise NotFound(f"there is no invocation {text}")
     if not isinstance(row, Scheduled):
         raise Conflict(f"{text} has already started: only scheduled invocations can be started")
-    timer = timer_key(row.spec.execute_at_ms, TimerKind.START, target, 0)
+    timer = store.timers.start_key(target, row.spec)
     await context.propose(FireTimers([timer]), partition_key_of(target))
     log.info("admin.invocation.changed", verb="start", id=text)
     return 200

@@ -11,6 +11,7 @@ from tests.sim.simulated_node import HEALED, NodeLife, SimulatedNode
 from perdure.cluster.log.segment_log import SYNC_DEFERRAL_MS_MAX
 from perdure.core.errors import PerdureError, ReadOnly
 from perdure.core.ids import make_invocation_id, partition_of
+from perdure.core.limits import TIMERS_PER_RECORD_MAX
 from perdure.engine.commands.actions import Existing, LeaderAnnounced, Outcome, Rejected
 from perdure.engine.commands.commands import AdoptRules, Invoke, Kill, TrimOutbox
 from perdure.engine.invocations.notifications import input_entry
@@ -27,6 +28,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.pools import home_key
 from perdure.engine.tables.ruleset import Rule, rule_key
 from perdure.engine.tables.unique import OnConflict
+from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter
 from perdure.node.partition.leader import Leader
 from perdure.node.runtime.interfaces import RuntimeOptions
 
@@ -198,3 +200,41 @@ def test_client_that_joins_an_undecided_call_is_rejected_with_it() -> None:
 
 def _ignore(outcome: Outcome) -> None:
     """The test doesn't need it."""
+
+
+def test_timers_that_wait_for_room_are_reported_until_they_have_fired(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    ids = [make_invocation_id(0, number) for number in range(1, 151)]
+    target, source = Target("Worker", "go", None, HandlerKind.SERVICE), Source(SourceKind.INGRESS)
+    entry = input_entry([], b"[]")
+
+    async def work(loop: SimLoop) -> None:
+        life = NodeLife(SimulatedNode(1), HEALED, loop)
+        await life.boot()
+        local, due_ms = life.host.partitions[0], life.clock.now_ms() + 5_000
+        leader = local.leader
+        for id in ids:
+            call = Invoke(id, target, source, None, due_ms, None, 3_600_000, 0, entry)
+            leader.propose(call, 0, lambda _: None)
+        await asyncio.sleep(4)
+        assert (leader.statistics().overdue_timers, leader.statistics().timer_delay_ms) == (0, 0)
+
+        for name in ("can_start", "_has_capacity"):  # the service is busy
+            monkeypatch.setattr(ConcurrencyLimiter, name, lambda _: False)
+        await asyncio.sleep(3)
+        statistics, late_ms = leader.statistics(), life.clock.now_ms() - due_ms
+        assert statistics.invoker.held_back + statistics.invoker.queued == TIMERS_PER_RECORD_MAX
+        assert statistics.overdue_timers == len(ids) - TIMERS_PER_RECORD_MAX
+        assert statistics.timer_delay_ms == late_ms
+        assert leader.timers.count_waiting() == {"Worker": statistics.overdue_timers}
+        assert dict(leader.timers.longest_waits()) == {"Worker/go": late_ms}
+
+        monkeypatch.undo()
+        await asyncio.sleep(2)
+        assert {type(local.processor.store.invocations.get(id)) for id in ids} == {Completed}
+        assert (leader.statistics().overdue_timers, leader.statistics().timer_delay_ms) == (0, 0)
+        assert not dict(leader.timers.longest_waits())
+        await life.host.close()
+
+    run(1, work)

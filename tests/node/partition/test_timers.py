@@ -101,7 +101,7 @@ class TimerHarness:
         self.in_progress = 0
         self.rejections = 0
         self.service = TimerService(
-            self.table.scan, self.clock, self._fire, window=100, pause_ms=pause_ms
+            TimerWindow(self.table.scan, 100), self.clock, self._fire, pause_ms=pause_ms
         )
 
     def add_timer(self, delay_ms: int, count: int = 1) -> None:

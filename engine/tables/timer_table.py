@@ -1,0 +1,128 @@
+"""The timers of a partition, other than expiries, in queues that are ordered by time.
+
+| table | key | row |
+| --- | --- | --- |
+| ``handler_timers`` | queue, time, kind, id, number | ``accepted_lsn`` of the invocation |
+| ``timers`` | time, kind, id, number | the same |
+
+From apply version ``HANDLER_TIMERS`` on, each handler has a queue for its deadlines and another for
+its remaining timers. ``timers`` is the shared queue. It has the timers of pools, and those of the
+runs that began before that version, so that an upgrade neither moves nor reorders any.
+
+Commands and actions identify a timer by its ``timer_key``, followed by its queue if it has one.
+"""
+
+from collections.abc import Iterator
+from functools import lru_cache
+from heapq import merge
+from itertools import islice
+from zlib import crc32
+
+from perdure.core.ids import InvocationId
+from perdure.engine.commands.apply_version import HANDLER_TIMERS
+from perdure.engine.tables.invocations import Spec
+from perdure.engine.tables.keys import after_prefix, timer_key
+from perdure.engine.tables.table_rows import Layers, Rows, TableId
+from perdure.engine.tables.timers import SHARED_TIMERS_UNTIL, TimerKind
+
+TIMER_KEY_BYTES = 37
+
+_QUEUE_BYTES = 3
+_NUMBER_OFFSET = 33
+# Numbers are usually small. Storing them in one byte makes up for the bytes of the queue.
+_LONG_NUMBER = b"\xff"
+_SHORT_NUMBER_PADDING = bytes(3)
+_HANDLERS_CACHED = 1024
+
+
+class TimerTable:
+    """Reads and writes timers by their keys, whichever queue they are in."""
+
+    def __init__(self, store: Layers, sequences: Rows[int]) -> None:
+        self._store = store
+        self._sequences = sequences
+        self._queued: Rows[int] = Rows(store, TableId.HANDLER_TIMERS, int)
+        self.shared: Rows[int] = Rows(store, TableId.TIMERS, int)
+
+    def begin_queues(self, lsn: int) -> None:
+        """Keeps the runs that began before ``lsn`` in the shared queue, if that has any timers."""
+        if self.shared.scan(b"", 1):
+            self._sequences.put(SHARED_TIMERS_UNTIL, lsn)
+
+    def key_of(
+        self, at_ms: int, kind: TimerKind, id: InvocationId, spec: Spec, number: int = 0
+    ) -> bytes:
+        """Returns the key under which a timer of an invocation is stored, or would be."""
+        key = timer_key(at_ms, kind, id, number)
+        if self._store.apply_version < HANDLER_TIMERS:
+            return key
+        until_lsn = self._sequences.get(SHARED_TIMERS_UNTIL)
+        # A deadline outlives its run, so a later run can have one in the shared queue.
+        if until_lsn and (spec.accepted_lsn < until_lsn or self.shared.get(key) is not None):
+            return key
+        return key + _queue_of(spec.target.service, spec.target.handler, kind is TimerKind.DEADLINE)
+
+    def deadline_key(self, id: InvocationId, spec: Spec) -> bytes:
+        return self.key_of(spec.deadline_ms, TimerKind.DEADLINE, id, spec)
+
+    def start_key(self, id: InvocationId, spec: Spec) -> bytes:
+        return self.key_of(spec.execute_at_ms, TimerKind.START, id, spec)
+
+    def get(self, key: bytes) -> int | None:
+        return self._queued.get(_encode(key)) if key[TIMER_KEY_BYTES:] else self.shared.get(key)
+
+    def put(self, key: bytes, accepted_lsn: int) -> None:
+        if key[TIMER_KEY_BYTES:]:
+            self._queued.put(_encode(key), accepted_lsn)
+        else:
+            self.shared.put(key, accepted_lsn)
+
+    def delete(self, key: bytes) -> None:
+        if key[TIMER_KEY_BYTES:]:
+            self._queued.delete(_encode(key))
+        else:
+            self.shared.delete(key)
+
+    def heads(self) -> Iterator[bytes]:
+        """Yields the first timer of each handler's queues."""
+        lower = b""
+        while rows := self._queued.scan(lower, 1):
+            yield decode_stored_key(rows[0][0])
+            lower = after_prefix(rows[0][0][:_QUEUE_BYTES])
+
+    def read(self, first: bytes, limit: int) -> list[bytes]:
+        """Returns up to ``limit`` timers of a handler's queue, starting at the key ``first``."""
+        queue = first[TIMER_KEY_BYTES:]
+        rows = self._queued.scan(_encode(first), limit)
+        return [decode_stored_key(key) for key, _ in rows if key[:_QUEUE_BYTES] == queue]
+
+    def earliest(self, limit: int) -> list[bytes]:
+        """Returns the first ``limit`` timers by time. This reads every queue."""
+        shared = [key for key, _ in self.shared.scan(b"", limit)]
+        return list(islice(merge(shared, *(self.read(key, limit) for key in self.heads())), limit))
+
+
+def deadline_queue(queue: bytes) -> bytes:
+    """Returns the queue that has the deadlines of the same handler, which may be this one."""
+    return queue[:-1] + bytes((queue[-1] | 1,))
+
+
+def decode_stored_key(stored: bytes) -> bytes:
+    """Returns the key of a timer, given that of its row in ``handler_timers``."""
+    end = _QUEUE_BYTES + _NUMBER_OFFSET
+    number = stored[end + 1 :] or _SHORT_NUMBER_PADDING + stored[end:]
+    return stored[_QUEUE_BYTES:end] + number + stored[:_QUEUE_BYTES]
+
+
+def _encode(key: bytes) -> bytes:
+    number = key[_NUMBER_OFFSET:TIMER_KEY_BYTES]
+    is_short = number < _SHORT_NUMBER_PADDING + _LONG_NUMBER
+    stored_number = number[-1:] if is_short else _LONG_NUMBER + number
+    return key[TIMER_KEY_BYTES:] + key[:_NUMBER_OFFSET] + stored_number
+
+
+@lru_cache(maxsize=_HANDLERS_CACHED)
+def _queue_of(service: str, handler: str, has_deadlines: bool) -> bytes:
+    """Returns 23 bits of a hash and a flag. Handlers with the same hash just share their turns."""
+    digest = crc32(f"{service}/{handler}".encode())
+    return (digest >> 9 << 1 | has_deadlines).to_bytes(_QUEUE_BYTES)
