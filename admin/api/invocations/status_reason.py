@@ -27,6 +27,7 @@ from perdure.admin.api.invocations.running_steps import (
 )
 from perdure.core.errors import JournalMismatch
 from perdure.core.ids import InvocationId, format_invocation_id
+from perdure.core.timestamps import parse_time
 from perdure.engine.outcomes import OUTCOME_NAMES, guess_outcome, outcome_of
 from perdure.engine.tables.invocations import (
     Completed,
@@ -94,6 +95,9 @@ Action = Literal[
 
 SILENT_MS = 300_000
 """An attempt that records nothing for so long is called silent, unless a worker reports a step."""
+
+OVERDUE_MS = 2_000
+"""A timer that is so late is reported as overdue."""
 
 _SHORT_CHARACTERS = 200
 _MESSAGE_CHARACTERS = 1_000
@@ -203,6 +207,10 @@ def reason_of(facts: ReasonInputs) -> Reason:
     reason = _by_status(facts)
     if (error := _error_of(facts, reason.code)) is not None:
         reason.error = _one_line(error)
+    if reason.code in ("later", "timer") or (
+        isinstance(facts.row, Queued) and facts.row.retry_at_ms
+    ):
+        _note_overdue(reason, facts)
     if not isinstance(facts.row, Completed) and (cancel_reason := cancel_reason_of(facts.row)):
         reason.name_cancellation(cancel_reason, facts.waits_for_cleanup)
     return reason
@@ -283,6 +291,18 @@ def _error_of(facts: ReasonInputs, code: ReasonCode) -> str | None:
     else:
         failure = session.failure if session.failures_since_command and code in _RETRYING else None
     return failure.message if failure is not None else None
+
+
+def _note_overdue(reason: Reason, facts: ReasonInputs) -> None:
+    """Corrects the reason of an invocation that waits for a timer, if that should have fired."""
+    due = reason.next_at
+    if due is UNSET or parse_time(due) > facts.now_ms - OVERDUE_MS:
+        return
+    reason.code, cause = "service_busy", "is queued behind other due timers"
+    if facts.is_read_only:
+        reason.code, cause = "node_busy", "will fire once the node is restarted without `read-only`"
+    reason.short, reason.sentence = "timer is overdue", f"its timer was due at {due}, and {cause}"
+    reason.since, reason.next_at = due, UNSET
 
 
 def _scheduled(row: Scheduled, facts: ReasonInputs) -> Reason:

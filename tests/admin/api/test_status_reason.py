@@ -14,6 +14,7 @@ from perdure.admin.api.invocations.awaited import (
     waiting_for,
 )
 from perdure.admin.api.invocations.status_reason import (
+    OVERDUE_MS,
     SILENT_MS,
     Queue,
     ReasonInputs,
@@ -38,6 +39,7 @@ from perdure.engine.tables.invocations import (
     Invoked,
     Paused,
     Progress,
+    Queued,
     RunningSteps,
     Scheduled,
     Source,
@@ -485,3 +487,29 @@ def test_stopping_step_is_attributed_to_a_key_only_with_a_lock(target: Target, o
 
 def test_brief_row_of_an_older_record_claims_no_outcome() -> None:
     assert invocation_json.summary(ME, completed(False), None, None, None).result.outcome is UNSET
+
+
+@pytest.mark.parametrize(
+    ("late_ms", "is_read_only", "code"),
+    [(OVERDUE_MS - 1, False, None), (OVERDUE_MS, False, "service_busy"), (9**9, True, "node_busy")],
+)
+def test_overdue_timer_is_not_reported_as_a_future_one(
+    late_ms: int, is_read_only: bool, code: str | None
+) -> None:
+    due = format_time(SPEC.execute_at_ms)
+    facts = ReasonInputs(
+        row=Scheduled(SPEC, False),
+        now_ms=SPEC.execute_at_ms + late_ms,
+        waiting=Waiting((AwaitedStep(kind="timer", until=due),), 1),
+        is_read_only=is_read_only,
+    )
+    rows: dict[str, Invocation] = {
+        "later": facts.row,
+        "timer": Suspended(SPEC, PROGRESS, Future(Combinator.UNKNOWN, (1,), (), (), ()), 0),
+        "failing": Queued(SPEC, PROGRESS, 0, SPEC.execute_at_ms, 1, 1),
+    }
+    for usual, row in rows.items():
+        reason = reason_of(replace(facts, row=row))
+        assert reason.code == (code or usual)
+        assert due in reason.sentence
+        assert reason.next_at == (UNSET if code else due)
