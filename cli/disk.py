@@ -86,10 +86,14 @@ def _show(document: Document) -> None:
 
 
 def _compaction(row: Document) -> str:
+    is_migrating = row.get("is_migrating")  # nodes of 0.6.0 don't send it
     if "copied_bytes" in row:
-        return f"copied {_mib(row['copied_bytes'])} of {_mib(row['live_bytes'])}"
+        verb = "migrated" if is_migrating else "copied"
+        return f"{verb} {_mib(row['copied_bytes'])} of {_mib(row['live_bytes'])}"
     if "failure" in row:
         return f"failed: {row['failure']}"
+    if is_migrating:
+        return "waiting to migrate"
     return "waiting" if row["is_compacting"] else "-"
 
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 _PACKAGES = frozenset(
     [
         *("click", "cryptography", "google", "grpc", "jwt", "lmdb", "prometheus_client"),
-        *("pysyncobj", "rich", "uvloop", "xxhash"),
+        *("pysyncobj", "rich", "uvloop", "xxhash", "zstandard"),
     ]
 )
 

@@ -18,12 +18,14 @@ Row = tuple[bytes, bytes]
 class Usage(NamedTuple):
     """Size of a store's file, and of the pages in it that hold rows.
 
-    ``commits`` counts the commits since the store was opened.
+    ``commits`` counts the commits since the store was opened. ``is_migrating`` is true while the
+    file has rows in the layout of earlier releases that a rewrite would pack.
     """
 
     file_bytes: int
     live_bytes: int
     commits: int = 0
+    is_migrating: bool = False
 
     @property
     def reclaimable_bytes(self) -> int:
@@ -38,6 +40,10 @@ class Compaction(Protocol):
         """Returns the size of the copy so far. Any thread may call it."""
         ...
 
+    def progress_bytes(self) -> int:
+        """Returns how much of the live data has been copied. Any thread may call it."""
+        ...
+
     def copy(self) -> None:
         """Writes and syncs the copy, on a thread of its own. Commits continue meanwhile.
 
@@ -47,7 +53,7 @@ class Compaction(Protocol):
         ...
 
     def rewrite(self) -> None:
-        """Like ``copy``, but slower, and leaves no trace of deleted keys in the copy."""
+        """Like ``copy``, but slower. Leaves no trace of deleted keys, and completes a migration."""
         ...
 
     def cancel(self, reason: str) -> None:

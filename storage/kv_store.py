@@ -1,7 +1,8 @@
 """Ordered key-value store of a partition: the interface, and its implementation with LMDB.
 
 A commit is durable when it returns, and a crash can't damage the file. Reads see the same committed
-state until ``refresh`` is called. Only one storage thread writes.
+state until ``refresh`` is called. Only one storage thread writes. Callers see only rows, however
+the file stores them (``blocks.py``).
 """
 
 import fcntl
@@ -9,6 +10,7 @@ import os
 import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
+from itertools import pairwise
 from pathlib import Path
 from typing import Protocol, TypeVar
 
@@ -17,9 +19,11 @@ import lmdb
 from perdure.core.errors import PartitionUnavailable, SnapshotDamaged, StoreUnreadable
 from perdure.core.failpoint import failpoint
 from perdure.core.limits import LMDB_KEY_BYTES_MAX, LMDB_MAP_BYTES_INITIAL, MIB
+from perdure.storage.blocks import BlockDamaged, Row, pack, pack_singly
 from perdure.storage.compaction import MissedChanges, Usage
 from perdure.storage.disk import sync_path
 from perdure.storage.lmdb_lock import lock_file_in_memory
+from perdure.storage.lmdb_rows import LAYOUT_KEY, Layout, RowReader, read_layout, write_rows
 
 # Concurrent read transactions of a partition. SQL statements of all nodes need one each.
 LMDB_READERS_MAX = 1024
@@ -32,13 +36,16 @@ LMDB_REOPEN_ROWS = 1024
 
 COMPACTION_PREFIX = "compacting-"  # of the folder for a copy, inside the store's folder
 _DATA_FILE = "data.mdb"
-# Rows per native call: enough to make calls rare, and few enough to release the interpreter lock
-# often.
-_PUT_BATCH_COUNT = 256
 # Address space for writes during a backup. It uses no memory until it is needed.
 _BACKUP_HEADROOM_BYTES = 1024 * MIB
 _META_PAGES = 2
-_DAMAGE = (lmdb.InvalidError, lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.BadTxnError)
+_DAMAGE = (
+    lmdb.InvalidError,
+    lmdb.CorruptedError,
+    lmdb.PageNotFoundError,
+    lmdb.BadTxnError,
+    BlockDamaged,
+)
 # Readers that snapshots must leave free: for the store itself, for backups, and for transactions
 # that the library keeps open.
 _READERS_RESERVED = 8
@@ -122,10 +129,13 @@ class KeyValueStore(Protocol):
         cleared: Sequence[tuple[bytes, bytes]],
         deleted: Sequence[bytes],
         written: Sequence[tuple[bytes, bytes]],
+        may_pack: bool = False,
     ) -> None:
         """Deletes the ranges ``[lower, upper)`` and the keys, then writes entries, atomically.
 
         The commit is durable on return. It may run on the storage thread while other threads read.
+        From the first commit with ``may_pack``, the store may use a layout that releases before
+        0.7.0 can't read, until a commit clears all of its rows.
 
         Raises:
             MapFull: the map is too small. Nothing was written.
@@ -169,7 +179,7 @@ class LmdbStore:
         try:
             self._env = _open(folder, map_bytes)
             self._grow_to_content()
-            self._reader = self._env.begin(buffers=False)
+            self._reader = RowReader(self._env)
             self._snapshots: set[LmdbSnapshot] = set()
             self._snapshots_lock = threading.Lock()
             self._backup_count = 0
@@ -185,6 +195,7 @@ class LmdbStore:
         self._has_page_pool = False  # that a large commit has left behind
         self._compaction: LmdbCompaction | None = None
         self._replaced: lmdb.Environment | None = None  # by a compaction, but still being read
+        self._layout = Layout.PLAIN
         self.usage = self._measure()
         # LMDB syncs its files, but not their folder. The first commit to a file does that: the
         # last process may have been killed just after it created or renamed the file.
@@ -192,6 +203,12 @@ class LmdbStore:
         if self._path.stat().st_size < self.usage.live_bytes:  # a read would end in SIGBUS
             self.close()
             raise StoreUnreadable(f"the file {self._path} is truncated", is_damaged=True)
+        try:
+            self._layout = read_layout(self._reader.txn)
+        except _DAMAGE as error:
+            self.close()
+            raise self._report_damage(error) from error
+        self.usage = self._measure()
         if self._env.max_key_size() < LMDB_KEY_BYTES_MAX:
             raise StoreUnreadable(
                 f"this build of LMDB supports keys of {self._env.max_key_size()} bytes, perdure "
@@ -206,35 +223,22 @@ class LmdbStore:
 
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
         # The lock keeps the map from growing and the file from being replaced.
-        with self._snapshots_lock, self._env.begin(buffers=True) as txn:
+        with self._snapshots_lock, closing(RowReader(self._env)) as reader:
             try:
-                value = txn.get(key)
+                return reader.peek(key, read)
             except _DAMAGE as error:
                 raise self._report_damage(error) from error
-            return None if value is None else read(value)
 
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
         try:
-            with self._reader.cursor() as cursor:
-                if not cursor.set_range(lower):
-                    return
-                for key, value in cursor:
-                    if key >= upper:
-                        return
-                    yield key, value
+            yield from self._reader.scan(lower, upper)
         except _DAMAGE as error:
             raise self._report_damage(error) from error
 
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
         try:
-            with self._reader.cursor() as cursor:
-                is_there = cursor.prev() if cursor.set_range(upper) else cursor.last()
-                if not is_there:
-                    return
-                for key in cursor.iterprev(values=False):
-                    if key < lower:
-                        return
-                    yield key
+            for key, _ in self._reader.scan_back(lower, upper, has_values=False):
+                yield key
         except _DAMAGE as error:
             raise self._report_damage(error) from error
 
@@ -243,13 +247,14 @@ class LmdbStore:
         cleared: Sequence[tuple[bytes, bytes]],
         deleted: Sequence[bytes],
         written: Sequence[tuple[bytes, bytes]],
+        may_pack: bool = False,
     ) -> None:
         if not self._is_folder_synced:
             sync_path(self._path.parent)
             sync_path(self._path.parent.parent)
             self._is_folder_synced = True
         try:
-            _write(self._env, cleared, deleted, written)
+            self._layout = _write(self._env, cleared, deleted, written, may_pack)
         except _DAMAGE as error:
             raise self._report_damage(error) from error
         if (compaction := self._compaction) is not None:
@@ -264,10 +269,10 @@ class LmdbStore:
             release_mapped_pages(self._path)
 
     def refresh(self) -> None:
-        self._reader.abort()
+        self._reader.close()
         if self._has_page_pool:
             self._reopen_if_unused()
-        self._reader = self._env.begin(buffers=False)
+        self._reader = RowReader(self._env)
 
     def snapshot(self) -> Snapshot:
         if len(self._snapshots) >= LMDB_READERS_MAX - _READERS_RESERVED:
@@ -275,7 +280,7 @@ class LmdbStore:
             raise PartitionUnavailable(
                 "the partition has too many concurrent readers: try again shortly"
             )
-        return LmdbSnapshot(self._env, self._snapshots, self._snapshots_lock)
+        return LmdbSnapshot(self._env, self._snapshots, self._snapshots_lock, self._report_damage)
 
     def begin_backup(self) -> "LmdbBackup":
         """Returns the state of the last commit for copying. No commit may be running."""
@@ -313,11 +318,11 @@ class LmdbStore:
         with self._snapshots_lock:
             if self._backup_count:
                 return False
-            self._reader.abort()
+            self._reader.close()
             for snapshot in self._snapshots:
                 snapshot.release()
             self._env.set_mapsize(self._env.info()["map_size"] * 2)
-            self._reader = self._env.begin(buffers=False)
+            self._reader = RowReader(self._env)
             for snapshot in self._snapshots:
                 snapshot.begin()
             return True
@@ -329,7 +334,7 @@ class LmdbStore:
             for snapshot in self._snapshots:
                 snapshot.release()
             self._snapshots.clear()
-            self._reader.abort()
+            self._reader.close()
             self._is_closing = True
             if not self._backup_count:  # otherwise the end of the backup closes it
                 self._close_files()
@@ -345,12 +350,13 @@ class LmdbStore:
         with self._snapshots_lock:
             if self._snapshots or self._backup_count or self._is_compacting:
                 return False
-            self._reader.abort()
+            self._reader.close()
             self._env.close()
             remove_file()
             self._env = _open(self._path.parent, LMDB_MAP_BYTES_INITIAL)
-            self._reader = self._env.begin(buffers=False)
+            self._reader = RowReader(self._env)
         self._is_folder_synced = False
+        self._layout = Layout.PLAIN
         self.usage = self._measure()
         return True
 
@@ -376,9 +382,9 @@ class LmdbStore:
                 raise StoreUnreadable(f"can't reopen the store at {folder}: {error}") from error
             self._has_page_pool = False
 
-    def _end_backup(self, txn: "lmdb.Transaction[bytes]") -> None:
+    def _end_backup(self, reader: RowReader) -> None:
         with self._snapshots_lock:
-            txn.abort()
+            reader.close()
             self._backup_count -= 1
             if self._is_closing and not self._backup_count:
                 self._close_files()
@@ -389,8 +395,11 @@ class LmdbStore:
             self._replaced.close()
 
     def _replace_file(self, env: lmdb.Environment, path: Path) -> None:
+        with env.begin(buffers=True) as txn:
+            layout = read_layout(txn)
         path.rename(self._path)
         self._is_folder_synced = False
+        self._layout = layout
         with self._snapshots_lock:
             self._replaced, self._env = self._env, env
             self._compaction = None
@@ -415,7 +424,8 @@ class LmdbStore:
         stat = self._env.stat()
         pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] + _META_PAGES
         file_pages = self._env.info()["last_pgno"] + 1
-        return Usage(file_pages * stat["psize"], pages * stat["psize"], self._commits)
+        is_migrating = self._layout is Layout.MIGRATING
+        return Usage(file_pages * stat["psize"], pages * stat["psize"], self._commits, is_migrating)
 
     def _grow_to_content(self) -> None:
         info = self._env.info()
@@ -431,54 +441,29 @@ class LmdbSnapshot:
     """A separate read transaction. All snapshots of a store share one lock."""
 
     def __init__(
-        self, env: lmdb.Environment, peers: "set[LmdbSnapshot]", lock: threading.Lock
+        self,
+        env: lmdb.Environment,
+        peers: "set[LmdbSnapshot]",
+        lock: threading.Lock,
+        report_damage: Callable[[Exception], StoreUnreadable],
     ) -> None:
         self.env = env
         self._peers = peers
         self._lock = lock
-        self._txn: lmdb.Transaction[bytes] | None = None
+        self._report_damage = report_damage
+        self._reader: RowReader | None = None
         with lock:
             self.begin()
             peers.add(self)
 
     def get(self, key: bytes) -> bytes | None:
-        with self._lock:
-            return self._transaction().get(key)
+        return self._read(lambda reader: reader.get(key))
 
-    def scan(
-        self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
-    ) -> list[tuple[bytes, bytes]]:
-        rows: list[tuple[bytes, bytes]] = []
-        size = 0
-        with self._lock, self._transaction().cursor() as cursor:
-            if not cursor.set_range(lower):
-                return rows
-            for key, value in cursor:
-                if key >= upper:
-                    break
-                rows.append((key, value))
-                size += len(value)
-                if len(rows) >= rows_max or size >= bytes_max:
-                    break
-        return rows
+    def scan(self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int) -> list[Row]:
+        return self._read(lambda reader: _take(reader.scan(lower, upper), rows_max, bytes_max))
 
-    def scan_back(
-        self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
-    ) -> list[tuple[bytes, bytes]]:
-        rows: list[tuple[bytes, bytes]] = []
-        size = 0
-        with self._lock, self._transaction().cursor() as cursor:
-            is_there = cursor.prev() if cursor.set_range(upper) else cursor.last()
-            if not is_there:
-                return rows
-            for key, value in cursor.iterprev():
-                if key < lower:
-                    break
-                rows.append((key, value))
-                size += len(value)
-                if len(rows) >= rows_max or size >= bytes_max:
-                    break
-        return rows
+    def scan_back(self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int) -> list[Row]:
+        return self._read(lambda reader: _take(reader.scan_back(lower, upper), rows_max, bytes_max))
 
     def close(self) -> None:
         with self._lock:
@@ -487,33 +472,42 @@ class LmdbSnapshot:
 
     def begin(self) -> None:
         """Opens a transaction on the last commit. The caller holds the lock."""
-        self._txn = self.env.begin(buffers=False)
+        self._reader = RowReader(self.env)
 
     def release(self) -> None:
         """Ends the transaction. The caller holds the lock."""
-        if self._txn is not None:
-            self._txn.abort()
-            self._txn = None
+        if self._reader is not None:
+            self._reader.close()
+            self._reader = None
 
-    def _transaction(self) -> "lmdb.Transaction[bytes]":
-        if self._txn is None:
-            raise PartitionUnavailable("the tables are closed because the node is stopping")
-        return self._txn
+    def _read(self, read: Callable[[RowReader], T]) -> T:
+        try:
+            with self._lock:
+                if self._reader is None:
+                    raise PartitionUnavailable("the tables are closed because the node is stopping")
+                return read(self._reader)
+        except _DAMAGE as error:
+            raise self._report_damage(error) from error
 
 
 class LmdbBackup:
     """A committed state that doesn't change until it is released."""
 
-    def __init__(
-        self, env: lmdb.Environment, end: "Callable[[lmdb.Transaction[bytes]], None]"
-    ) -> None:
+    def __init__(self, env: lmdb.Environment, end: Callable[[RowReader], None]) -> None:
         self._env = env
         self._end = end
-        self._txn: lmdb.Transaction[bytes] | None = env.begin(buffers=False)
-        stat = self._txn.stat()
-        self.row_count: int = stat["entries"]
+        self._reader: RowReader | None = RowReader(env)
+        stat = self._reader.txn.stat()
+        self.entry_count: int = stat["entries"]
         pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         self.copy_bytes: int = (pages + _META_PAGES) * stat["psize"]
+
+    @property
+    def reader(self) -> RowReader:
+        """The pinned state, until it is released."""
+        if self._reader is None:
+            raise OSError("the copy was cancelled because the tables were closed")
+        return self._reader
 
     def copy_to(self, folder: Path) -> None:
         """Writes the state into an empty folder, without free pages. Any thread may call it.
@@ -522,23 +516,22 @@ class LmdbBackup:
             OSError: the disk is full or failed.
         """
         try:
-            self._env.copy(str(folder), compact=True, txn=self._txn)
+            self._env.copy(str(folder), compact=True, txn=self.reader.txn)
         except lmdb.Error as error:
             raise OSError(str(error)) from error
 
     def copy_to_file(self, descriptor: int) -> None:
         """Like ``copy_to``, but writes into an open, empty file."""
         try:
-            self._env.copyfd(descriptor, compact=True, txn=self._txn)
+            self._env.copyfd(descriptor, compact=True, txn=self.reader.txn)
         except lmdb.Error as error:
             raise OSError(str(error)) from error
 
     def batches(self) -> Generator[list[tuple[bytes, bytes]]]:
         """Yields all rows in order, about a megabyte at a time. Any thread may call it."""
-        assert self._txn is not None
         batch, size = list[tuple[bytes, bytes]](), 0
-        with self._txn.cursor() as cursor:
-            for row in cursor:
+        with closing(self.reader.scan(b"")) as rows:
+            for row in rows:
                 batch.append(row)
                 size += len(row[0]) + len(row[1])
                 if size >= MIB:
@@ -548,9 +541,9 @@ class LmdbBackup:
 
     def release(self) -> None:
         """Releases the state. Further calls do nothing."""
-        txn, self._txn = self._txn, None
-        if txn is not None:
-            self._end(txn)
+        reader, self._reader = self._reader, None
+        if reader is not None:
+            self._end(reader)
 
 
 class LmdbCompaction:
@@ -571,6 +564,7 @@ class LmdbCompaction:
         self._replace_file = replace_file
         self._end = end
         self._copied_bytes = 0
+        self._rewritten_bytes: int | None = None  # of the old file
         self._cancel_lock = threading.Lock()  # guards the next two fields
         self._cancel_reason: str | None = None
         self._descriptor: int | None = None  # of the copy, while it is being written
@@ -579,6 +573,9 @@ class LmdbCompaction:
         with suppress(OSError):  # not created yet, or renamed already
             self._copied_bytes = (self._folder / _DATA_FILE).stat().st_size
         return self._copied_bytes
+
+    def progress_bytes(self) -> int:
+        return self.copied_bytes() if self._rewritten_bytes is None else self._rewritten_bytes
 
     def copy(self) -> None:
         self._folder.mkdir(0o700)
@@ -603,19 +600,32 @@ class LmdbCompaction:
         # LMDB's own copy keeps the branch pages, whose separators may be keys of deleted rows.
         self._folder.mkdir(0o700)
         try:
-            with (
-                _open(self._folder, self._env.info()["map_size"]) as copy,
-                closing(self._backup.batches()) as batches,
-            ):
-                for batch in batches:
-                    self._check_not_cancelled()
-                    with copy.begin(write=True) as txn, txn.cursor() as cursor:
-                        _, added = cursor.putmulti(batch, append=True)
-                    if added != len(batch):  # LMDB skips such rows without an error
-                        raise OSError("the tables are damaged: their keys are out of order")
-        except lmdb.Error as error:
+            with _open(self._folder, self._env.info()["map_size"]) as copy:
+                self._append_rows(copy)
+        except (lmdb.Error, BlockDamaged) as error:
             raise OSError(str(error)) from error
         failpoint("compaction.after_copy")  # each commit was synced
+
+    def _append_rows(self, copy: lmdb.Environment) -> None:
+        backup, last = self._backup, b""
+        is_packed = read_layout(backup.reader.txn) is not Layout.PLAIN
+        self._rewritten_bytes = 0
+        with closing(backup.batches()) as batches:
+            for batch in filter(None, batches):
+                self._check_not_cancelled()
+                keys, values = zip(*batch, strict=True)
+                if any(before >= key for before, key in pairwise((last, *keys))):
+                    raise OSError("the tables are damaged: their keys are out of order")
+                last = keys[-1]
+                entries = pack(keys, values) if is_packed else pack_singly(batch)
+                with copy.begin(write=True) as txn, txn.cursor() as cursor:
+                    cursor.putmulti(entries, append=True)
+                done = backup.reader.scanned_count / backup.entry_count
+                self._rewritten_bytes = round(backup.copy_bytes * done)
+                failpoint("compaction.during_rewrite")
+        if is_packed:
+            with copy.begin(write=True) as txn:
+                txn.put(LAYOUT_KEY, Layout.PACKED.value)
 
     def cancel(self, reason: str) -> None:
         with self._cancel_lock:
@@ -628,14 +638,15 @@ class LmdbCompaction:
 
     def switch(self) -> None:
         try:
-            with ExitStack() as on_error, self._env.begin() as current:
+            with ExitStack() as on_error, closing(RowReader(self._env)) as current:
                 copy = on_error.enter_context(_open(self._folder, self._env.info()["map_size"]))
+                may_pack = read_layout(current.txn) is not Layout.PLAIN
                 for commit in self.missed.commits(current.get):
-                    _write(copy, *commit)
+                    _write(copy, *commit, may_pack)
                 failpoint("compaction.before_rename")
                 self._replace_file(copy, self._folder / _DATA_FILE)
                 on_error.pop_all()
-        except (lmdb.Error, MapFull) as error:
+        except (lmdb.Error, BlockDamaged, MapFull) as error:
             raise OSError(f"the copy can't be completed: {error!r}") from error
         self._backup.release()  # only now, so that the map can't grow during the switch
 
@@ -651,30 +662,30 @@ class LmdbCompaction:
             raise OSError(f"the copy was cancelled because {self._cancel_reason}")
 
 
-def read_value(folder: Path, key: bytes, row_count: int | None = None) -> bytes | None:
+def read_value(folder: Path, key: bytes, entry_count: int | None = None) -> bytes | None:
     """Returns the value of a key in an LMDB file that no process writes to.
 
-    The file must have ``row_count`` rows. None means as many as the file itself says. Then all rows
-    are counted, which takes longer.
+    The file must have ``entry_count`` entries. None means as many as the file itself says. Then all
+    entries are counted, which takes longer.
 
     Raises:
         SnapshotDamaged: the file can't be read or lacks rows.
     """
     try:
-        env = lmdb.open(str(folder), readonly=True, lock=False, create=False, max_readers=1)
-        try:
-            with env.begin() as txn, txn.cursor() as cursor:
-                entry_count = txn.stat()["entries"]
-                if row_count is None:
-                    row_count = sum(1 for _ in cursor.iternext(keys=True, values=False))
-                if row_count != entry_count:
-                    raise SnapshotDamaged(
-                        f"the store at {folder} has {entry_count} rows instead of {row_count}"
-                    )
-                return txn.get(key)
-        finally:
-            env.close()
-    except lmdb.Error as error:
+        with (
+            lmdb.open(str(folder), readonly=True, lock=False, create=False, max_readers=1) as env,
+            closing(RowReader(env)) as reader,
+            reader.txn.cursor() as cursor,
+        ):
+            found = reader.txn.stat()["entries"]
+            if entry_count is None:
+                entry_count = sum(1 for _ in cursor.iternext(keys=True, values=False))
+            if entry_count != found:
+                raise SnapshotDamaged(
+                    f"the store at {folder} has {found} entries instead of {entry_count}"
+                )
+            return reader.get(key)
+    except (lmdb.Error, BlockDamaged) as error:
         raise SnapshotDamaged(f"the store at {folder} can't be read: {error}") from error
 
 
@@ -689,13 +700,22 @@ def read_rows(folder: Path, lower: bytes) -> Generator[tuple[bytes, bytes]]:
     try:
         with (
             lmdb.open(str(folder), readonly=True, lock=False, create=False, max_readers=1) as env,
-            env.begin() as txn,
-            txn.cursor() as cursor,
+            closing(RowReader(env)) as reader,
         ):
-            if cursor.set_range(lower):
-                yield from cursor
-    except lmdb.Error as error:
+            yield from reader.scan(lower)
+    except (lmdb.Error, BlockDamaged) as error:
         raise SnapshotDamaged(f"the store at {folder} can't be read: {error}") from error
+
+
+def _take(rows: Generator[Row], rows_max: int, bytes_max: int) -> list[Row]:
+    taken, size = list[Row](), 0
+    with closing(rows):
+        for row in rows:
+            taken.append(row)
+            size += len(row[1])
+            if len(taken) >= rows_max or size >= bytes_max:
+                break
+    return taken
 
 
 def _create_unbuffered(path: Path) -> int:
@@ -722,17 +742,11 @@ def _write(
     cleared: Sequence[tuple[bytes, bytes]],
     deleted: Sequence[bytes],
     written: Sequence[tuple[bytes, bytes]],
-) -> None:
+    may_pack: bool,
+) -> Layout:
     try:
-        with env.begin(write=True) as txn, txn.cursor() as cursor:
-            for lower, upper in cleared:
-                has_row = cursor.set_range(lower)
-                while has_row and cursor.key() < upper:
-                    has_row = cursor.delete()  # moves to the next entry; False at the end
-            for key in deleted:
-                txn.delete(key)
-            for start in range(0, len(written), _PUT_BATCH_COUNT):
-                cursor.putmulti(written[start : start + _PUT_BATCH_COUNT])
+        with env.begin(write=True, buffers=True) as txn:
+            return write_rows(txn, cleared, deleted, written, may_pack)
     except lmdb.MapFullError as error:
         raise MapFull from error
     except lmdb.Error as error:

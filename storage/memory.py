@@ -168,6 +168,7 @@ class MemoryStore:
         cleared: Sequence[tuple[bytes, bytes]],
         deleted: Sequence[bytes],
         written: Sequence[tuple[bytes, bytes]],
+        may_pack: bool = False,
     ) -> None:
         known, keys = self.tables.rows
         values = dict(known)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import lmdb
 
+from perdure.storage.blocks import BLOCK_MAGIC, BlockDamaged, unpack
 from perdure.storage.lmdb_lock import lock_file_in_memory
 
 _FATAL_SIGNALS = (signal.SIGABRT, signal.SIGBUS, signal.SIGSEGV)
@@ -46,9 +47,11 @@ def _visit_pages(env: lmdb.Environment) -> str | None:
         cursor = txn.cursor()
         has_row = cursor.set_range(last + b"\0") if count else cursor.first()
         for _ in range(_ROWS_PER_TRANSACTION if has_row else 0):
-            key, _ = cursor.item()
+            key, value = cursor.item()
             if key <= last:
                 return "its keys are out of order"
+            if value.startswith(BLOCK_MAGIC) and unpack(value)[0][-1] != key:
+                return "a block of rows is stored under another key"
             count, last = count + 1, key
             cursor.delete()
             if not (has_row := bool(cursor.key())):
@@ -69,7 +72,7 @@ def _check(folder: Path) -> str | None:
             size = 2 * (folder / "data.mdb").stat().st_size + 2**30
             env = lmdb.open(str(folder), map_size=size, create=False, mode=0o700)
         return _visit_pages(env)
-    except (lmdb.Error, SystemError) as error:  # the binding fails on some invalid pages
+    except (lmdb.Error, BlockDamaged, SystemError) as error:  # the binding fails on some pages
         if type(error) in _SYSTEM_ERRORS:
             raise  # the system is at fault
         return str(error)

@@ -1,19 +1,38 @@
 """Searches files for text that a test has planted."""
 
+import re
 import zlib
 from contextlib import suppress
 from pathlib import Path
 
+import zstandard
+
+from perdure.storage.blocks import BLOCK_MAGIC
+
+_BLOCK = re.compile(re.escape(BLOCK_MAGIC))
+
+
+def read_unpacked(path: Path) -> bytes:
+    """Returns a file's bytes, followed by the content of every block of rows among them.
+
+    That includes blocks in free pages, and in compressed snapshots.
+    """
+    content = path.read_bytes()
+    with suppress(zlib.error):
+        content = zlib.decompress(content)
+    parts, decompressor = [content], zstandard.ZstdDecompressor()
+    for block in _BLOCK.finditer(content):
+        with suppress(zstandard.ZstdError):  # partly overwritten
+            frame = content[block.end() : block.end() + 8192]
+            parts.append(decompressor.decompressobj().decompress(frame))
+    return b"".join(parts)
+
 
 def files_with(text: str, *folders: Path) -> list[str]:
-    """Returns the files that contain a text, also in compressed snapshots."""
+    """Returns the files that contain a text, also in compressed snapshots and tables."""
     found = []
     for path in sorted(path for folder in folders for path in folder.rglob("*")):
         with suppress(FileNotFoundError):  # the node is running
-            if path.is_file():
-                content = path.read_bytes()
-                with suppress(zlib.error):
-                    content = zlib.decompress(content)
-                if text.encode() in content:
-                    found.append(str(path))
+            if path.is_file() and text.encode() in read_unpacked(path):
+                found.append(str(path))
     return found

@@ -69,7 +69,12 @@ FORMER_NAMES = {
 
 # Third-party libraries and the only modules that may know them.
 FENCES = {
-    "lmdb": ("storage/kv_store.py", "storage/lmdb_build.py", "storage/table_check.py"),
+    "lmdb": (
+        "storage/kv_store.py",
+        "storage/lmdb_build.py",
+        "storage/lmdb_rows.py",
+        "storage/table_check.py",
+    ),
     "zttp": ("web/",),
     "h2": ("web/",),
     "h11": ("web/",),
@@ -80,7 +85,7 @@ FENCES = {
     "pysyncobj": ("cluster/metadata/raft/member.py",),
     "boto3": ("storage/s3_store.py",),
     "botocore": ("node/invoker/aws_lambda.py", "storage/s3_store.py"),
-    "zstandard": ("node/invoker/lambda_payload.py",),
+    "zstandard": ("node/invoker/lambda_payload.py", "storage/blocks.py"),
     "cryptography": (
         "sdk/serialization/aes_gcm.py",
         "cluster/transport/certificates.py",

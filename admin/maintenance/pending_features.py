@@ -32,6 +32,7 @@ FEATURES = {
         "rate-limited retries",
         "complete erasure",
         "adding partitions in place",
+        "compressed tables",
     ),
 }
 """What began with each apply version, as users know it."""

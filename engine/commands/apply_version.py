@@ -112,6 +112,8 @@ SPLITS_IN_PLACE = 7
 """All nodes take part in ``perdure cluster split``."""
 HANDLER_TIMERS = 7
 """The timers of invocations are queued by handler."""
+PACKED_ROWS = 7
+"""All nodes can read table files whose rows are packed into compressed blocks."""
 ATTEMPT_HISTORIES = 7
 """The failed and interrupted attempts of steps and handlers are stored."""
 

@@ -17,6 +17,7 @@ import msgspec
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
+from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.tables.attempt_history import AttemptHistory
 from perdure.engine.tables.calls import CallRow
 from perdure.engine.tables.coalescing import CoalescedInput, OpenGroup
@@ -102,7 +103,7 @@ class Flush:
                     elif not rows.cleared:
                         deleted.append(start + suffix)
         written.sort()
-        self._kv_store.commit(cleared, deleted, written)
+        self._kv_store.commit(cleared, deleted, written, self.meta.apply_version >= PACKED_ROWS)
 
 
 class PartitionStore(Layers):

@@ -1,18 +1,18 @@
 """Requests and responses in the JSON format of AWS Lambda's HTTP events, with bodies in base64.
 
-Bodies are compressed with Zstandard if the SDK supports it. The library is imported only then.
+Bodies are compressed with Zstandard if the SDK supports it.
 """
 
 import base64
 import binascii
 
 import msgspec
+import zstandard
 
 from perdure.core.limits import FUNCTION_BODY_BYTES_MAX
 from perdure.web.codec_interface import Headers
 
 _COMPRESSION_LEVEL = 3
-_NO_LIBRARY = "compressed bodies need the package zstandard: pip install 'perdure[lambda]'"
 
 
 class BadPayload(ValueError):
@@ -92,18 +92,10 @@ def decode_response(payload: bytes) -> FunctionResponse:
 
 
 def _compress(body: bytes) -> bytes:
-    try:
-        import zstandard
-    except ImportError as error:
-        raise BadPayload(_NO_LIBRARY) from error
     return zstandard.ZstdCompressor(level=_COMPRESSION_LEVEL).compress(body)
 
 
 def _decompress(body: bytes) -> bytes:
-    try:
-        import zstandard
-    except ImportError as error:
-        raise BadPayload(_NO_LIBRARY) from error
     try:
         with zstandard.ZstdDecompressor().stream_reader(body, read_across_frames=True) as reader:
             decompressed = reader.read(FUNCTION_BODY_BYTES_MAX + 1)

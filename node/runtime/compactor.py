@@ -2,6 +2,8 @@
 
 The copy is written on a thread of its own. Only the final switch runs on the storage thread, where
 it delays flushes for as long as it takes to add the rows that changed during the copy.
+
+Tables that an earlier release wrote are migrated the same way, by a compaction that packs them.
 """
 
 import asyncio
@@ -19,6 +21,8 @@ from perdure.node.runtime.compaction_policy import CompactionSchedule
 from perdure.storage.compaction import CompactableStore, Compaction, Usage
 
 log = logger("partition")
+
+MIGRATION_LOG_INTERVAL_MS = 10_000
 
 T = TypeVar("T")
 
@@ -58,6 +62,11 @@ class _Run(msgspec.Struct):
     is_rewrite: bool
     compaction: Compaction | None = None
     file_bytes: int = 0  # after the switch
+    logged_ms: float = -float("inf")
+
+    def progress_bytes(self) -> int:
+        copied = self.compaction.progress_bytes() if self.compaction else 0
+        return min(copied, self.before.live_bytes)
 
 
 class Compactor:
@@ -106,6 +115,7 @@ class Compactor:
         """
         due = self._find_due(is_space_short=is_space_short)
         if self._run is not None:
+            self._log_migration(self._run)
             return True
         for partition in sorted(due, key=lambda each: -due[each].reclaimable_bytes):
             self._requested.discard(partition)
@@ -124,8 +134,7 @@ class Compactor:
     def statistics(self) -> CompactorStatistics:
         run, progress = self._run, None
         if run is not None:
-            total = run.before.live_bytes
-            progress = CompactionProgress(run.partition, min(self.borrowed_bytes(), total))
+            progress = CompactionProgress(run.partition, run.progress_bytes())
         requested = tuple(sorted(self._requested))
         return CompactorStatistics(
             self._completed, self._reclaimed_bytes, progress, requested, dict(self._failing)
@@ -147,19 +156,32 @@ class Compactor:
             schedule.observe(usage, now_ms)
             is_due = schedule.is_due(now_ms, is_space_short=is_space_short)
             is_retry = partition in self._failing and schedule.can_retry(now_ms)
-            if is_due or is_retry or partition in self._requested:
+            is_migration = usage.is_migrating and partition not in self._failing
+            if is_due or is_retry or is_migration or partition in self._requested:
                 due[partition] = usage
         return due
+
+    def _log_migration(self, run: _Run) -> None:
+        is_due = self._now_ms() - run.logged_ms >= MIGRATION_LOG_INTERVAL_MS
+        if is_due and run.before.is_migrating and not run.file_bytes:
+            run.logged_ms = self._now_ms()
+            log.info(
+                "partition.migrating",
+                partition=run.partition,
+                percent=100 * run.progress_bytes() // run.before.live_bytes,
+                partitions_left=sum(store.usage.is_migrating for store in self._tables.values()),
+            )
 
     # --- Steps of one compaction ----------------------------------------------------------------
 
     def _begin(self, partition: PartitionId, usage: Usage) -> None:
         run = self._run = _Run(partition, usage, self._now_ms(), partition in self.rewrites)
+        self._log_migration(run)
         self._step(run, self._storage, self._tables[partition].begin_compaction, self._on_begun)
 
     def _on_begun(self, run: _Run, compaction: Compaction) -> None:
         run.compaction = compaction
-        copy = compaction.rewrite if run.is_rewrite else compaction.copy
+        copy = compaction.rewrite if run.is_rewrite or run.before.is_migrating else compaction.copy
         self._step(run, self._thread, copy, self._on_copied)
 
     def _on_copied(self, run: _Run, _: None) -> None:
@@ -176,6 +198,7 @@ class Compactor:
         self._failing.pop(run.partition, None)
         log.info(
             "partition.compacted",
+            is_migration=run.before.is_migrating,
             partition=run.partition,
             file_bytes=run.file_bytes,
             reclaimed_bytes=reclaimed,

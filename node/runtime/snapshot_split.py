@@ -9,6 +9,7 @@ import shutil
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -17,6 +18,7 @@ import perdure
 from perdure.core.entropy import Entropy
 from perdure.core.errors import DataDirectoryUnwritable, InvalidConfiguration
 from perdure.core.limits import MIB, PARTITIONS_MAX
+from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.split_messages import deliver_messages
 from perdure.engine.split_rows import ChildRow, Split, divide_rows
 from perdure.engine.tables.memtable import ROW_OVERHEAD_BYTES
@@ -170,6 +172,7 @@ class _Job:
         self._folder = folder
         self._progress = progress
         self._parent_count = len(document.members)
+        self._may_pack: dict[int, bool] = {}  # by parent
 
     def download(self, store: ObjectStore, manifest: Manifest) -> None:
         step = f"downloading partition {manifest.partition + 1}/{self._parent_count}"
@@ -181,7 +184,9 @@ class _Job:
                 yield part
 
         folder = self._parent(manifest.partition)
-        install_tables(parts(), folder, lambda meta: check_tables(manifest, meta))
+        check = partial(check_tables, manifest)
+        self._may_pack[manifest.partition] = may_pack = manifest.apply_version >= PACKED_ROWS
+        install_tables(parts(), folder, check, may_pack=may_pack)
 
     def deliver_messages(self) -> None:
         fingerprint = bytes.fromhex(self._document.fingerprint)
@@ -227,7 +232,7 @@ class _Job:
             while buffers:
                 child, buffered = buffers.popitem()
                 self._child(child).mkdir(exist_ok=True)
-                insert_rows(self._child(child), buffered)
+                insert_rows(self._child(child), buffered, may_pack=self._may_pack[parent])
             release_mapped_pages(self._parent(parent) / TABLES_FILE)
             self._progress(
                 f"splitting partition {parent + 1}/{self._parent_count}: {row_count:,} rows"

@@ -22,6 +22,7 @@ from perdure.core.executor import Executor, run_in_executor
 from perdure.core.ids import PartitionId
 from perdure.core.limits import TABLES_CHUNK_BYTES, TABLES_CHUNK_ROWS
 from perdure.core.structured_logging import logger
+from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION, Meta
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
@@ -268,20 +269,22 @@ async def replace_tables(
     """
     partition = store.opened_meta.partition
     meta: Row | None = None
+    may_pack = False
     async for rows in chunks:
         if meta is None:  # this row comes first
-            meta = _check_meta(store, rows.pop(0), lsn_min, check)
+            meta = rows.pop(0)
+            may_pack = _check_meta(store, meta, lsn_min, check).apply_version >= PACKED_ROWS
             store.reset()
             await _commit(store.kv_store, storage, [(_FIRST, _BEYOND)], [])
             store.reload()
-        await _commit(store.kv_store, storage, [], rows)
+        await _commit(store.kv_store, storage, [], rows, may_pack)
     if meta is None:
         raise PartitionUnavailable(f"the source has no tables of partition {partition}")
-    await _commit(store.kv_store, storage, [], [meta])
+    await _commit(store.kv_store, storage, [], [meta], may_pack)
     store.reload()
 
 
-def _check_meta(store: PartitionStore, row: Row, lsn_min: int, check: Check) -> Row:
+def _check_meta(store: PartitionStore, row: Row, lsn_min: int, check: Check) -> Meta:
     partition = store.opened_meta.partition
     if row[0] != META_KEY:
         raise PartitionUnavailable(f"the source's tables of partition {partition} are incomplete")
@@ -298,15 +301,19 @@ def _check_meta(store: PartitionStore, row: Row, lsn_min: int, check: Check) -> 
             f"begins after {lsn_min}"
         )
     check(meta)
-    return row
+    return meta
 
 
 async def _commit(
-    env: KeyValueStore, storage: Executor, cleared: list[tuple[bytes, bytes]], written: list[Row]
+    env: KeyValueStore,
+    storage: Executor,
+    cleared: list[tuple[bytes, bytes]],
+    written: list[Row],
+    may_pack: bool = False,
 ) -> None:
     while True:
         try:
-            await run_in_executor(storage, lambda: env.commit(cleared, [], written))
+            await run_in_executor(storage, lambda: env.commit(cleared, [], written, may_pack))
         except MapFull:
             if not env.grow():
                 raise PartitionUnavailable("a snapshot is being copied: try again") from None

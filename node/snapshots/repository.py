@@ -27,7 +27,7 @@ from perdure.core.executor import Executor, run_in_executor
 from perdure.core.failpoint import failpoint
 from perdure.core.limits import PUBLISH_RETRY_INITIAL_MS, SNAPSHOT_TRANSFERS_MAX
 from perdure.core.structured_logging import logger
-from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
+from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS, PACKED_ROWS
 from perdure.engine.tables.scrubs import SCRUB_KEY, Scrub
 from perdure.engine.tables.table_rows import TableId
 from perdure.node.snapshots.generation_pruning import prune_erased, prune_expired
@@ -329,7 +329,9 @@ class SnapshotRepository:
         if reusable and (erased_lsn := await self._run(partial(_read_erased_lsn, image))):
             # Older packs may hold erased rows next to those that are still in use.
             reusable = [p for p in reusable if lsn_of(pack_key(partition, p.name)) >= erased_lsn]
-        chunk_bytes = ports.sizes.chunk_bytes(image.size, base.row_chunk_bytes if base else 0)
+        # Chunks hold unpacked rows, which take about three times the space of packed ones.
+        rows_bytes = image.size * (3 if image.meta.apply_version >= PACKED_ROWS else 1)
+        chunk_bytes = ports.sizes.chunk_bytes(rows_bytes, base.row_chunk_bytes if base else 0)
         packer = Packer(reusable, chunk_bytes, ports.sizes.pack_bytes)
         written = 0
         while packer.next_key is not None:

@@ -22,6 +22,7 @@ from perdure.core.limits import (
     SNAPSHOT_CHUNKS_TARGET,
 )
 from perdure.core.structured_logging import logger
+from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.tables.meta import STORE_FORMAT_OLDEST, STORE_FORMAT_VERSION, Meta
 from perdure.node.snapshots.row_chunks import unpack_rows
 from perdure.node.snapshots.snapshot_format import (
@@ -318,7 +319,10 @@ def install_snapshot(
     """
     manifest = read_usable_manifest(store, partition, retained, fingerprint)
     return install_tables(
-        get_image(store, manifest), folder, lambda meta: check_tables(manifest, meta)
+        get_image(store, manifest),
+        folder,
+        lambda meta: check_tables(manifest, meta),
+        may_pack=manifest.apply_version >= PACKED_ROWS,
     )
 
 

@@ -103,7 +103,7 @@ class LmdbTableBackup:
             shutil.rmtree(self._scratch, ignore_errors=True)
             self._scratch.mkdir(parents=True)
             self._backup.copy_to(self._scratch)
-            return FolderImage(self._scratch, read_meta(self._scratch, self._backup.row_count))
+            return FolderImage(self._scratch, read_meta(self._scratch, self._backup.entry_count))
         except BaseException:  # bulkhead: cleans up and raises the error again
             shutil.rmtree(self._scratch, ignore_errors=True)
             raise
@@ -125,7 +125,7 @@ class UnpackedTables:
     def __init__(self, parts: Iterable[ImagePart], folder: Path) -> None:
         self._folder = folder
         try:
-            self.meta = install_tables(parts, folder)
+            self.meta = install_tables(parts, folder, may_pack=True)  # only this process reads it
             self._env = LmdbStore(folder)
         except BaseException:  # bulkhead: cleans up and raises the error again
             shutil.rmtree(folder.with_name(folder.name + ".partial"), ignore_errors=True)
@@ -142,16 +142,16 @@ class UnpackedTables:
         shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def read_meta(folder: Path, row_count: int | None = None) -> Meta:
+def read_meta(folder: Path, entry_count: int | None = None) -> Meta:
     """Returns the metadata row of the tables in a folder.
 
-    ``row_count`` is the number of rows that the tables must have. None means that all rows are
-    counted.
+    ``entry_count`` is the number of entries that the file must have. None means that all entries
+    are counted.
 
     Raises:
         SnapshotDamaged: the folder doesn't have the tables of a partition.
     """
-    raw = read_value(folder, META_KEY, row_count)
+    raw = read_value(folder, META_KEY, entry_count)
     if raw is None:
         raise SnapshotDamaged(f"the tables in {folder} have no metadata row")
     try:
@@ -166,11 +166,16 @@ def read_meta(folder: Path, row_count: int | None = None) -> Meta:
 
 
 def install_tables(
-    parts: Iterable[ImagePart], folder: Path, check: Callable[[Meta], None] = lambda _meta: None
+    parts: Iterable[ImagePart],
+    folder: Path,
+    check: Callable[[Meta], None] = lambda _meta: None,
+    *,
+    may_pack: bool = False,
 ) -> Meta:
     """Writes an image into ``folder``, durably and atomically. The folder must not exist.
 
-    ``check`` may raise an error to reject the tables. Then the folder is not created.
+    ``check`` may raise an error to reject the tables. Then the folder is not created. Without
+    ``may_pack``, rows are stored in the layout that earlier releases can read.
 
     Raises:
         SnapshotDamaged: the image doesn't have the tables of a partition.
@@ -183,7 +188,7 @@ def install_tables(
             if isinstance(part, bytes):
                 file.write(part)
             else:
-                insert_rows(partial, part)
+                insert_rows(partial, part, may_pack=may_pack)
     meta = read_meta(partial)
     check(meta)
     sync_path(partial / TABLES_FILE)
@@ -193,14 +198,14 @@ def install_tables(
     return meta
 
 
-def insert_rows(folder: Path, rows: list[Row]) -> None:
+def insert_rows(folder: Path, rows: list[Row], *, may_pack: bool) -> None:
     """Commits rows to the tables in a folder."""
     # Closing the store each time keeps the pages of large tables out of the process's memory.
     store = LmdbStore(folder)
     try:
         while True:
             try:
-                return store.commit([], [], rows)
+                return store.commit([], [], rows, may_pack)
             except MapFull:
                 store.grow()
     finally:

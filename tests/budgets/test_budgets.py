@@ -4,12 +4,13 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
-import lmdb
 import pytest
 from tests.budgets.budget_file import BudgetFile
 from tests.budgets.counted_node import Sample, counted_node
 from tests.budgets.environment import create_environment, installed_versions
 from tests.budgets.workloads import WORKLOADS
+
+from perdure.storage.kv_store import read_rows
 
 _BUDGETS = BudgetFile(Path(__file__).with_name("budgets.toml"))
 _SKIP_REASON = _BUDGETS.reason_to_skip()
@@ -107,9 +108,8 @@ def _lowest_common(values: Iterable[int]) -> int | None:
 def _storage_per_request(folder: Path, request_count: int) -> dict[str, int]:
     """Counts rows, and the bytes of their keys and values, in tables that grow with requests."""
     sizes_by_table = defaultdict[int, list[int]](list)
-    with lmdb.open(str(folder), readonly=True, lock=False) as store, store.begin() as transaction:
-        for key, value in transaction.cursor():
-            sizes_by_table[key[0]].append(len(key) + len(value))
+    for key, value in read_rows(folder, b""):
+        sizes_by_table[key[0]].append(len(key) + len(value))
     growing = [sizes for sizes in sizes_by_table.values() if len(sizes) >= request_count]
     return {
         "rows": round(sum(map(len, growing)) / request_count),

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.planted_text import files_with
 
 from perdure import (
     AesGcmCodec,
@@ -246,7 +247,7 @@ def test_codec_covers_messages_stack_traces_and_lines(tmp_path: Path) -> None:
         assert failure["step"] == "in_thread"
 
     run(check, tmp_path, codec)
-    assert not any(b"bank 0" in each.read_bytes() for each in tmp_path.rglob("*") if each.is_file())
+    assert not files_with("bank 0", tmp_path)
 
 
 @pytest.mark.parametrize("setting", ["on", "-1", "201"])

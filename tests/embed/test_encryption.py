@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.planted_text import read_unpacked
 
 from perdure import (
     AesGcmCodec,
@@ -237,7 +238,7 @@ async def wait_for(engine: Embedded, path: str, text: str) -> Any:
 
 
 def read_all(folder: Path) -> bytes:
-    return b"".join(each.read_bytes() for each in folder.rglob("*") if each.is_file())
+    return b"".join(read_unpacked(each) for each in folder.rglob("*") if each.is_file())
 
 
 PLACES = (

@@ -104,6 +104,7 @@ class WitnessStore(MemoryStore):
         cleared: Sequence[tuple[bytes, bytes]],
         deleted: Sequence[bytes],
         written: Sequence[tuple[bytes, bytes]],
+        may_pack: bool = False,
     ) -> None:
         self.written.update(written)
         super().commit(cleared, deleted, written)

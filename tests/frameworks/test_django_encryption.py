@@ -10,6 +10,7 @@ import pytest
 from django.conf import settings
 from django.test import override_settings
 from tests.frameworks import django_app as tasks
+from tests.planted_text import read_unpacked
 
 from perdure import AesGcmCodec, App, Embedded
 from perdure.django.backend import _make_entry
@@ -51,5 +52,5 @@ def test_arguments_results_and_errors_are_encrypted(
             )
     assert echoed.args == [secret] and secret in str(echoed.return_value)
     assert [secret in each.traceback for each in failed.errors] == [True, True]
-    stored = b"".join(each.read_bytes() for each in tmp_path.rglob("*") if each.is_file())
+    stored = b"".join(read_unpacked(each) for each in tmp_path.rglob("*") if each.is_file())
     assert b"django_app.echo" in stored and secret.encode() not in stored

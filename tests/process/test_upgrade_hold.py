@@ -23,6 +23,8 @@ from tests.process.processes import EXIT_START, ROOT, ServerProcess, watch
 from tests.process.programs import CELL
 from tests.process.test_restore import perdure
 
+from perdure.storage.blocks import BLOCK_MAGIC
+
 pytestmark = pytest.mark.long
 
 _PREVIOUS_COMMIT = "a4e39efb"  # release 0.6.0
@@ -51,6 +53,16 @@ def _install(node: ServerProcess, release: Sequence[str], *, holds: bool = False
     node.environment.pop(_HOLD, None)
     if holds:
         node.environment[_HOLD] = "true"
+
+
+def _has_blocks(node: ServerProcess) -> bool:
+    files = node.data.glob("partitions/*/data.mdb")
+    return any(BLOCK_MAGIC in file.read_bytes() for file in files)
+
+
+async def _is_migrated(node: ServerProcess) -> bool:
+    partitions = (await request(node.admin_port, "GET", "/perdure/disk")).json()["partitions"]
+    return _has_blocks(node) and not any(each["is_migrating"] for each in partitions)
 
 
 class Trial:
@@ -98,8 +110,10 @@ class Trial:
             notes = [each for each in status["problems"] if "is held" in each["what"]]
             assert [each["severity"] for each in notes] == ["note"], status["problems"]
             assert "reusable workflow keys" in notes[0]["what"]
+            assert not _has_blocks(node)
 
     async def _check_final(self, node: ServerProcess) -> None:
+        await watch(lambda: _is_migrated(node), bool, _DEADLINE_SECONDS, str)
         assert await asyncio.to_thread(node.terminate) == 0
         _install(node, self._old)
         node.start()

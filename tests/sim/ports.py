@@ -145,6 +145,7 @@ class SimStore(MemoryStore):
         cleared: Sequence[tuple[bytes, bytes]],
         deleted: Sequence[bytes],
         written: Sequence[tuple[bytes, bytes]],
+        may_pack: bool = False,
     ) -> None:
         tables = self.tables
         if self._life != tables.disk.life:

@@ -31,10 +31,13 @@ class _Compaction:
         self.missed = MissedChanges()
         self._store = store
         self._disk = store.tables.disk
+        self._is_rewritten = False
         self._copy = MemoryStore(MemoryTables(store.tables.committed))
 
     def copied_bytes(self) -> int:
         return 0
+
+    progress_bytes = copied_bytes
 
     def copy(self) -> None:
         self._disk.check_room(self._store.usage.live_bytes)
@@ -43,7 +46,9 @@ class _Compaction:
     def cancel(self, reason: str) -> None:
         pass  # a simulated copy is a single step
 
-    rewrite = copy
+    def rewrite(self) -> None:
+        self.copy()
+        self._is_rewritten = True
 
     def switch(self) -> None:
         tables = self._store.tables
@@ -53,6 +58,8 @@ class _Compaction:
             self._disk.step()
         tables.rows = self._copy.tables.rows
         self._store.happened["switched"] += 1
+        if self._is_rewritten:
+            self._store.usage = self._store.usage._replace(is_migrating=False)
         self._disk.step()
 
     def clean_up(self) -> bool:
@@ -65,7 +72,7 @@ class _Store(SimStore):
         super().__init__(tables)
         self.happened = happened
         self.compaction: _Compaction | None = None
-        self.usage = Usage(file_bytes=2000, live_bytes=1000)
+        self.usage = Usage(file_bytes=2000, live_bytes=1000, is_migrating=True)
 
     def begin_compaction(self) -> _Compaction:
         assert self.compaction is None
@@ -73,7 +80,11 @@ class _Store(SimStore):
         return self.compaction
 
     def commit(
-        self, cleared: Sequence[Range], deleted: Sequence[bytes], written: Sequence[Row]
+        self,
+        cleared: Sequence[Range],
+        deleted: Sequence[bytes],
+        written: Sequence[Row],
+        may_pack: bool = False,
     ) -> None:
         super().commit(cleared, deleted, written)
         if self.compaction is not None:

@@ -16,12 +16,14 @@ class PartitionDisk(msgspec.Struct, kw_only=True):
 
     `is_compacting` is true while a compaction is requested or running, and `copied_bytes` is how
     much live data it has copied. `failure` explains why the tables can't be compacted.
+    `is_migrating` is true until a compaction has converted the tables of an earlier release.
     """
 
     partition: Count
     file_bytes: Count
     live_bytes: Count
     is_compacting: bool
+    is_migrating: bool
     copied_bytes: Given[Count] = UNSET
     failure: Given[str] = UNSET
 
@@ -73,6 +75,7 @@ def _disk_json(context: Context) -> Disk:
                 file_bytes=usage.file_bytes,
                 live_bytes=usage.live_bytes,
                 is_compacting=partition in copied or partition in compactor.requested,
+                is_migrating=usage.is_migrating,
                 copied_bytes=given(copied.get(partition)),
                 failure=given(compactor.failing.get(partition)),
             )

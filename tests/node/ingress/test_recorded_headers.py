@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 from tests.node.webhooks.receiver import JSON, SAMPLE, Scene, with_node
+from tests.planted_text import read_unpacked
 from tests.web.loopback import until
 
 from perdure.node.config.model import Config
@@ -40,6 +41,6 @@ def test_excluded_headers_reach_neither_journal_nor_handler(tmp_path: Path) -> N
         assert problem["what"].endswith("credentials were recorded on node-1: authorization")
 
     with_node(tmp_path, work, _without_cookies)
-    stored = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
+    stored = b"".join(read_unpacked(path) for path in tmp_path.rglob("*") if path.is_file())
     assert b"MINE" in stored
     assert b"SECRET" not in stored

@@ -2,9 +2,12 @@
 
 import asyncio
 import random
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
 from tests.cluster.transport.fabric_harness import FabricHarness, Member, on_sim, peer
 from tests.sim.disk import SimDisk
 from tests.sim.ports import SimExecutor, SimStore, SimTables
@@ -13,8 +16,9 @@ from perdure.cluster.protocol.log_types import NodeId
 from perdure.cluster.transport.interface import StreamHandler
 from perdure.core.errors import HistoryForsaken, PartitionUnavailable
 from perdure.core.ids import PartitionId
+from perdure.engine.commands.apply_version import PACKED_ROWS
 from perdure.engine.commands.commands import RECORD_KIND_COMMAND, Announce, encode_command
-from perdure.engine.tables.meta import META_KEY, Meta, drop_partial
+from perdure.engine.tables.meta import META_KEY, Meta, drop_partial, read_meta
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.partition.processor import Processor
 from perdure.node.partition.rpc_messages import CopyTables
@@ -25,6 +29,8 @@ from perdure.node.runtime.table_transfer import (
     TableServer,
     copy_tables,
 )
+from perdure.node.snapshots.table_digest import TableDigest
+from perdure.storage.blocks import BLOCK_MAGIC
 from perdure.storage.kv_store import KeyValueStore, LmdbStore, Snapshot
 from perdure.storage.memory import MemorySnapshot
 from perdure.storage.wal_format import Record
@@ -53,6 +59,35 @@ def test_copy_replaces_tables(tmp_path: Path) -> None:
         source_tables.close()
 
     on_sim(check)
+
+
+@pytest.mark.parametrize("version", [PACKED_ROWS - 1, PACKED_ROWS])
+def test_copy_of_plain_tables_is_packed_if_their_version_allows(
+    tmp_path: Path, version: int
+) -> None:
+    def digest(tables: LmdbStore) -> int:
+        with closing(tables.snapshot()) as snapshot:
+            found = TableDigest(snapshot)
+            while found.read_chunk():
+                pass
+        return found.value()
+
+    async def check(harness: FabricHarness) -> None:
+        one, other = await harness.pair()
+        source = _processor(theirs, ROWS)
+        meta = replace(read_meta(theirs, FINGERPRINT, 0), apply_version=version)
+        theirs.commit([], [], [(META_KEY, msgpack.encode(meta))])
+        TableServer([source], other.fabric)
+        await copy_tables(_processor(ours, 3).store, _thread(), (one.fabric, _id(other)), 2)
+
+    with (
+        closing(LmdbStore(_folder(tmp_path / "theirs"))) as theirs,
+        closing(LmdbStore(_folder(tmp_path / "ours"))) as ours,
+    ):
+        on_sim(check)
+        assert digest(ours) == digest(theirs)
+        assert not ours.usage.is_migrating
+    assert (BLOCK_MAGIC in (tmp_path / "ours/data.mdb").read_bytes()) is (version == PACKED_ROWS)
 
 
 @pytest.mark.parametrize(("lsn_min", "partition"), [(3, 0), (2, 1)])

@@ -16,7 +16,7 @@ from tests.sim.table_backup import image_of, rows_of
 
 from perdure.core.errors import SnapshotDamaged, SnapshotsUnavailable
 from perdure.core.limits import MIB, SNAPSHOT_GRACE_MS
-from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS
+from perdure.engine.commands.apply_version import INCREMENTAL_SNAPSHOTS, PACKED_ROWS
 from perdure.engine.tables.meta import META_KEY, STORE_FORMAT_VERSION, Meta
 from perdure.node.snapshots import snapshot_files
 from perdure.node.snapshots.pack_pruning import find_unused_packs
@@ -34,6 +34,7 @@ from perdure.node.snapshots.snapshot_format import (
 )
 from perdure.node.snapshots.table_backup import LmdbTableBackup
 from perdure.node.snapshots.writer import SNAPSHOT_PRUNE_MS
+from perdure.storage.blocks import BLOCK_MAGIC
 from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.kv_store import LmdbStore, read_rows
 
@@ -205,13 +206,14 @@ def test_format_1_is_written_until_all_nodes_are_upgraded(destination: Destinati
     assert b'"format": 1' in destination.bucket.objects[latest_key(0)][0]
 
 
+@pytest.mark.parametrize("version", [INCREMENTAL_SNAPSHOTS, PACKED_ROWS])
 def test_tables_are_restored_from_the_packs_of_several_snapshots(
-    destination: Destination, tmp_path: Path
+    destination: Destination, tmp_path: Path, version: int
 ) -> None:
     tables, rows = LmdbStore(tmp_path / "tables"), {}
     for lsn, changes in ((1, random_rows(1_000)), (2, {b"\x01%08d" % 505: bytes(100_000)})):
-        rows |= with_meta(changes, lsn)
-        tables.commit([], [], sorted(rows.items()))
+        rows |= with_meta(changes, lsn, version)
+        tables.commit([], [], sorted(rows.items()), may_pack=version >= PACKED_ROWS)
         image = LmdbTableBackup(tables, tmp_path / "scratch").copy()
         upload = destination.call(lambda repository, image=image: repository.upload(image))
         image.discard()
@@ -222,6 +224,7 @@ def test_tables_are_restored_from_the_packs_of_several_snapshots(
     meta = snapshot_files.install_snapshot(destination.store, 0, snapshot, FINGERPRINT, folder)
     assert meta.applied_lsn == 2
     assert list(read_rows(folder, b"")) == sorted(rows.items())
+    assert (BLOCK_MAGIC in (folder / "data.mdb").read_bytes()) is (version >= PACKED_ROWS)
 
 
 # --- Encryption and damage ------------------------------------------------------------------------

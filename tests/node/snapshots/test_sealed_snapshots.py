@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 from tests.admin.api.running_node import RunningNode
+from tests.planted_text import read_unpacked
 
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import InvalidConfiguration, ObjectStoreRefused
@@ -36,7 +37,7 @@ def test_sealed_snapshots_are_taken_and_restored(tmp_path: Path) -> None:
         assert taken.status < 300, taken
     finally:
         node.stop()
-    contents = [path.read_bytes() for path in bucket.rglob("*") if path.is_file()]
+    contents = [read_unpacked(path) for path in bucket.rglob("*") if path.is_file()]
     assert len(contents) > 3
     assert not any(b"Keyed" in each or b"fingerprint" in each for each in contents)
 
@@ -46,7 +47,7 @@ def test_sealed_snapshots_are_taken_and_restored(tmp_path: Path) -> None:
     verify_set(store, document, lambda _: None)
     target = Target(folder=tmp_path / "restored" / "n1", cluster="shop", node="n1")
     restore(store, document, target, SystemEntropy(), lambda _: None)
-    assert any(SECRET.encode() in path.read_bytes() for path in target.folder.rglob("*.mdb"))
+    assert any(SECRET.encode() in read_unpacked(path) for path in target.folder.rglob("*.mdb"))
     without = open_store(replace(wanted, key_file=None))
     assert without is not None
     with pytest.raises(ObjectStoreRefused, match=r"snapshots\.key-file"):

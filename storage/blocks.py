@@ -1,0 +1,107 @@
+"""Packs sorted rows into compressed blocks, and unpacks them again.
+
+An *entry* is a key and a value in LMDB. It holds either one row unchanged, or a *block*: adjacent
+rows of one table, under the key of the last one. So the first entry at or after a key is the only
+one that can hold its row, and a file without blocks is just a special case.
+"""
+
+import threading
+from bisect import bisect_left
+from collections.abc import Sequence
+from functools import lru_cache
+
+import msgspec
+import zstandard
+
+# Rows are MessagePack, which never uses the byte C1. The last byte is the format of the block.
+BLOCK_MAGIC = b"\xc1bl\x01"
+# Size of a block's rows. Larger blocks compress better, but changing one row rewrites all of them.
+BLOCK_BYTES_MAX = 3072
+# Larger values gain little from their neighbours, and would be copied whenever those change.
+BLOCK_VALUE_BYTES_MAX = 1024
+# LMDB moves an entry of more than half a page to a page of its own, and wastes the rest of that.
+_ENTRY_BYTES_MAX = 2000
+_CACHED_BLOCKS = 64  # about 0.5 MB
+_LEVEL = -1  # rows repeat whole ids and names, so entropy coding would only double the time
+
+Row = tuple[bytes, bytes]
+Block = tuple[Sequence[bytes], Sequence[bytes]]
+"""Keys in ascending order, and their values."""
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(tuple[tuple[bytes, ...], tuple[bytes, ...]]).decode
+
+
+class BlockDamaged(Exception):
+    """Raised if a block fails its checksum or can't be decoded."""
+
+
+class _Zstandard(threading.local):
+    """Each thread needs its own contexts, and creating one takes longer than using it."""
+
+    def __init__(self) -> None:
+        self.compress = zstandard.ZstdCompressor(_LEVEL, write_checksum=True).compress
+        self.decompress = zstandard.ZstdDecompressor().decompress
+
+
+_zstandard = _Zstandard()
+
+
+@lru_cache(_CACHED_BLOCKS)  # by content, so that no commit has to invalidate anything
+def unpack(value: bytes) -> Block:
+    """Returns the rows of a value that starts with ``BLOCK_MAGIC``."""
+    try:
+        return _decode(_zstandard.decompress(value[len(BLOCK_MAGIC) :]))
+    except (zstandard.ZstdError, msgspec.MsgspecError, MemoryError) as error:
+        # MemoryError: the damage is in the size that the frame declares.
+        raise BlockDamaged(f"a block of rows can't be read: {error}") from error
+
+
+def pack(keys: Sequence[bytes], values: Sequence[bytes]) -> list[Row]:
+    """Returns the entries for rows in ascending order.
+
+    The first byte of a key identifies its table. Rows of table 0 are never packed together, so
+    that every release can read what the file is.
+    """
+    if not keys:
+        return []
+    table = keys[-1][0]
+    if keys[0][0] != table:
+        start = bisect_left(keys, bytes([table]))
+        return pack(keys[:start], values[:start]) + pack(keys[start:], values[start:])
+    size_max = BLOCK_VALUE_BYTES_MAX if table else -1
+    if max(map(len, values)) <= size_max:
+        return _pack_run(keys, values)
+    entries: list[Row] = []
+    start = 0
+    for index, value in enumerate(values):
+        if len(value) > size_max:
+            entries += _pack_run(keys[start:index], values[start:index])
+            entries += _pack_run([keys[index]], [value])
+            start = index + 1
+    return entries + _pack_run(keys[start:], values[start:])
+
+
+def pack_singly(rows: Sequence[Row]) -> list[Row]:
+    """Returns one entry for each row. It is the row itself, unless that looks like a block."""
+    return [
+        _pack_run([row[0]], [row[1]])[0] if row[1].startswith(BLOCK_MAGIC) else row for row in rows
+    ]
+
+
+def _pack_run(keys: Sequence[bytes], values: Sequence[bytes]) -> list[Row]:
+    count = len(keys)
+    if count == 0 or (count == 1 and not values[0].startswith(BLOCK_MAGIC)):
+        return list(zip(keys, values, strict=True))
+    content = _encode((keys, values))
+    if len(content) <= BLOCK_BYTES_MAX or count == 1:
+        block = BLOCK_MAGIC + _zstandard.compress(content)
+        if len(keys[-1]) + len(block) <= _ENTRY_BYTES_MAX or count == 1:
+            return [(keys[-1], block)]
+    # Equal parts: a block that was filled to the limit would be split again by the next insertion.
+    parts = min(max(len(content) // BLOCK_BYTES_MAX + 1, 2), count)
+    entries: list[Row] = []
+    for part in range(parts):
+        start, end = count * part // parts, count * (part + 1) // parts
+        entries += _pack_run(keys[start:end], values[start:end])
+    return entries

@@ -1,0 +1,255 @@
+"""Reads and writes rows in an LMDB transaction, whether or not they are packed into blocks.
+
+Transactions are opened with ``buffers=True``, so that looking at an entry doesn't copy a large row.
+No view of the file leaves this module, except through ``RowReader.peek``.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Generator, Sequence
+from enum import Enum
+from typing import TypeVar
+
+import lmdb
+
+from perdure.storage.blocks import (
+    BLOCK_MAGIC,
+    BLOCK_VALUE_BYTES_MAX,
+    Block,
+    Row,
+    pack,
+    pack_singly,
+    unpack,
+)
+
+LAYOUT_KEY = b"\0layout"
+"""Key of the entry that holds a file's ``Layout``. No row may have this key."""
+
+# Rows per native call: enough to make calls rare, and few enough to release the interpreter lock
+# often.
+_PUT_BATCH_COUNT = 256
+_MAGIC_BYTES = len(BLOCK_MAGIC)
+_NO_ROWS: Block = ((), ())
+_FIRST_PACKED_KEY = b"\1"
+
+T = TypeVar("T")
+
+
+class Layout(Enum):
+    """How a file stores its rows."""
+
+    PLAIN = b""  # one entry per row, as every release can read them
+    MIGRATING = b"migrating"  # commits write blocks, but older rows aren't packed yet
+    PACKED = b"packed"
+
+
+def read_layout(txn: "lmdb.Transaction[memoryview]") -> Layout:
+    value = bytes(txn.get(LAYOUT_KEY) or b"")
+    try:
+        return Layout(value)
+    except ValueError:
+        raise lmdb.CorruptedError(f"unknown layout {value[:20]!r}") from None
+
+
+class RowReader:
+    """The rows of the last commit, for one thread at a time.
+
+    Its methods raise ``BlockDamaged``, or LMDB's own errors, if the file is damaged.
+    """
+
+    def __init__(self, env: lmdb.Environment) -> None:
+        self.txn = env.begin(buffers=True)
+        self._cursor = self.txn.cursor()  # for lookups; each scan has its own
+        self.scanned_count = 0  # entries that ``scan`` has passed, to report progress
+
+    def get(self, key: bytes) -> bytes | None:
+        cursor = self._cursor
+        # The key of a new invocation is beyond the end of its table, so no block is read for it.
+        if not cursor.set_range(key) or (last := cursor.key())[0] != key[0]:
+            return None
+        value = cursor.value()
+        if value[:_MAGIC_BYTES] != BLOCK_MAGIC:
+            return bytes(value) if last == key != LAYOUT_KEY else None
+        keys, values = unpack(bytes(value))
+        index = bisect_left(keys, key)
+        return values[index] if keys[index : index + 1] == (key,) else None
+
+    def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
+        """Passes a row's value to ``read``, without copying a large one."""
+        value = self.txn.get(key)
+        if value is not None and value[:_MAGIC_BYTES] != BLOCK_MAGIC:
+            return read(value)
+        packed = self.get(key)
+        return None if packed is None else read(memoryview(packed))
+
+    def scan(self, lower: bytes, upper: bytes | None = None) -> Generator[Row]:
+        """Yields the rows in ``[lower, upper)``, ascending. None means to the end."""
+        with self.txn.cursor() as cursor:
+            has_entry = cursor.set_range(lower)
+            while has_entry:
+                last = bytes(cursor.key())
+                if upper is not None and last >= upper:
+                    if last[:1] < upper:  # otherwise it is of a later table
+                        yield from zip(*_within(_block(cursor), lower, upper), strict=True)
+                    return
+                value = cursor.value()
+                if value[:_MAGIC_BYTES] == BLOCK_MAGIC:
+                    keys, values = unpack(bytes(value))
+                    start = bisect_left(keys, lower)
+                    yield from zip(keys[start:], values[start:], strict=True)
+                elif last != LAYOUT_KEY:
+                    yield last, bytes(value)
+                self.scanned_count += 1
+                has_entry = cursor.next()
+
+    def scan_back(self, lower: bytes, upper: bytes, *, has_values: bool = True) -> Generator[Row]:
+        """Yields the rows in ``[lower, upper)``, descending.
+
+        Without ``has_values``, rows outside of blocks are yielded with an empty value.
+        """
+        with self.txn.cursor() as cursor:
+            has_entry = cursor.set_range(upper) or cursor.last()
+            while has_entry and (last := bytes(cursor.key())) >= lower:
+                if last[:1] < upper and last != LAYOUT_KEY:
+                    value = cursor.value()
+                    if value[:_MAGIC_BYTES] == BLOCK_MAGIC:
+                        keys, values = _within(unpack(bytes(value)), lower, upper)
+                        yield from zip(keys[::-1], values[::-1], strict=True)
+                    elif last < upper:
+                        yield last, bytes(value) if has_values else b""
+                has_entry = cursor.prev()
+
+    def close(self) -> None:
+        self.txn.abort()
+
+
+def write_rows(
+    txn: "lmdb.Transaction[memoryview]",
+    cleared: Sequence[tuple[bytes, bytes]],
+    deleted: Sequence[bytes],
+    written: Sequence[Row],
+    may_pack: bool,
+) -> Layout:
+    """Deletes the ranges and the keys, then writes rows. Returns the file's new layout.
+
+    ``may_pack`` ends the plain layout. A file returns to it only if all of its rows are cleared.
+    """
+    layout = stored_layout = read_layout(txn)
+    with txn.cursor() as cursor:
+        changes: dict[bytes, bytes | None] = dict.fromkeys(deleted)
+        for lower, upper in cleared:
+            changes.update(dict.fromkeys(_clear(cursor, lower, upper)))
+        if cleared and not _has_rows(cursor):
+            layout = Layout.PLAIN
+        if layout is Layout.PLAIN:
+            for key in changes:
+                txn.delete(key)
+            changes.clear()
+            if may_pack:
+                layout = Layout.MIGRATING if cursor.set_range(_FIRST_PACKED_KEY) else Layout.PACKED
+        if layout is Layout.PLAIN:
+            for start in range(0, len(written), _PUT_BATCH_COUNT):
+                cursor.putmulti(pack_singly(written[start : start + _PUT_BATCH_COUNT]))
+        else:
+            changes.update(written)
+            _merge(txn, cursor, changes)
+    if layout is not stored_layout:
+        txn.delete(LAYOUT_KEY)
+        if layout is not Layout.PLAIN:
+            txn.put(LAYOUT_KEY, layout.value)
+    return layout
+
+
+def _clear(cursor: "lmdb.Cursor[memoryview]", lower: bytes, upper: bytes) -> list[bytes]:
+    """Deletes the entries inside a range, and returns its keys in the blocks at its two ends."""
+    keys: list[bytes] = []
+    has_entry = cursor.set_range(lower)
+    if has_entry and bytes(cursor.key()) < upper:
+        block = _block(cursor)
+        if block[0] and block[0][0] < lower:
+            keys += _within(block, lower, upper)[0]
+            has_entry = cursor.next()
+    while has_entry and (last := bytes(cursor.key())):  # empty after the last entry was deleted
+        if last >= upper:
+            if last[:1] < upper:
+                keys += _within(_block(cursor), lower, upper)[0]
+            break
+        has_entry = cursor.next() if last == LAYOUT_KEY else cursor.delete()
+    return keys
+
+
+def _has_rows(cursor: "lmdb.Cursor[memoryview]") -> bool:
+    return cursor.first() and (cursor.key() != LAYOUT_KEY or cursor.next())
+
+
+def _merge(
+    txn: "lmdb.Transaction[memoryview]",
+    cursor: "lmdb.Cursor[memoryview]",
+    changes: dict[bytes, bytes | None],
+) -> None:
+    """Rewrites each entry that the changes affect, once. A value of None deletes a row."""
+    changed, start = sorted(changes), 0
+    while start < len(changed):
+        last, block, upper = _find_entry(cursor, changed[start])
+        end = len(changed) if upper is None else bisect_left(changed, upper, start)
+        keys, values = list(block[0]), list(block[1])
+        is_changed = not keys
+        for key in changed[start:end]:
+            index, value = bisect_left(keys, key), changes[key]
+            if index < len(keys) and keys[index] == key:
+                del keys[index], values[index]
+                is_changed = True
+            if value is not None:
+                keys.insert(index, key)
+                values.insert(index, value)
+                is_changed = True
+        start = end
+        if is_changed:  # most deletions are of rows that were never flushed
+            if last is not None and keys[-1:] != [last]:  # otherwise it is overwritten in place
+                txn.delete(last)
+            cursor.putmulti(pack(keys, values))
+
+
+def _find_entry(
+    cursor: "lmdb.Cursor[memoryview]", key: bytes
+) -> tuple[bytes | None, Block, bytes | None]:
+    """Finds the entry that has or should get the row of a key.
+
+    Returns its key (None for a new entry), the rows to keep, and the first key that doesn't belong
+    to it.
+    """
+    if not key[0]:
+        return key, _NO_ROWS, key + b"\0"
+    upper = bytes([key[0] + 1]) if key[0] < 255 else None
+    has_next = cursor.set_range(key)
+    if has_next and (last := bytes(cursor.key()))[0] == key[0]:
+        block = _small_rows(cursor)
+        if block[0] or last == key:
+            return last, block, last + b"\0"
+        upper = last
+    # The row is at the end of its table or just before a large one, so it joins the entry before.
+    has_previous = cursor.prev() if has_next else cursor.last()
+    if has_previous and cursor.key()[0] == key[0] and (block := _small_rows(cursor))[0]:
+        return bytes(cursor.key()), block, upper
+    return None, _NO_ROWS, upper
+
+
+def _small_rows(cursor: "lmdb.Cursor[memoryview]") -> Block:
+    """Returns the rows of the current entry, unless it is a row that is too large for a block."""
+    value = cursor.value()
+    if value[:_MAGIC_BYTES] == BLOCK_MAGIC:
+        return unpack(bytes(value))
+    if len(value) > BLOCK_VALUE_BYTES_MAX:
+        return _NO_ROWS
+    return (bytes(cursor.key()),), (bytes(value),)
+
+
+def _block(cursor: "lmdb.Cursor[memoryview]") -> Block:
+    """Returns the rows of the current entry if it is a block."""
+    value = cursor.value()
+    return unpack(bytes(value)) if value[:_MAGIC_BYTES] == BLOCK_MAGIC else _NO_ROWS
+
+
+def _within(block: Block, lower: bytes, upper: bytes) -> Block:
+    keys, values = block
+    start, end = bisect_left(keys, lower), bisect_left(keys, upper)
+    return keys[start:end], values[start:end]
