@@ -195,7 +195,7 @@ def run_queue(session: Session) -> None:
     """Enqueues tasks while no worker runs, one by one and in bulk, and then drains the queue."""
     system, sizes = session.system, session.sizes
     assert isinstance(system, TaskQueue)
-    warm_up = [system.enqueue(mode, 10) for mode in ("single", "bulk")]
+    warm_up = [system.enqueue(mode, 10, settle_s=0) for mode in ("single", "bulk")]
     single, bulk = system.enqueue("single", sizes.tasks), system.enqueue("bulk", sizes.bulk_tasks)
     drain = system.drain(sum(each.tasks for each in (*warm_up, single, bulk)), sizes.drain_seconds)
     for name, cost in (("enqueue one by one", single), ("enqueue in bulk", bulk), ("drain", drain)):

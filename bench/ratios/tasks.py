@@ -57,7 +57,7 @@ def _enqueue_cpu_ms(run: Run, kind: type[TaskQueue], count: int) -> float:
         try:
             system.launch()
             system.prepare()
-            system.enqueue("bulk", 10)
+            system.enqueue("bulk", 10, settle_s=0)
             return system.enqueue("bulk", count).cpu_s / count * 1e3
         finally:
             system.stop()

@@ -55,14 +55,18 @@ class TaskQueue(System):
                 text=True,
             )
 
-    def enqueue(self, mode: str, count: int) -> Cost:
-        """Enqueues tasks from one thread. ``mode`` is ``single`` or ``bulk``."""
+    def enqueue(self, mode: str, count: int, settle_s: float = 1.1) -> Cost:
+        """Enqueues tasks from one thread. ``mode`` is ``single`` or ``bulk``.
+
+        The CPU time includes what the broker does in the next ``settle_s``, such as a flush.
+        """
         assert self._producer and self._producer.stdin and self._producer.stdout
         before = self.cpu_seconds()
         print(mode, count, file=self._producer.stdin, flush=True)
         if not (reply := self._producer.stdout.readline()):
             tail = (self.folder / "producer.log").read_text(errors="replace")[-2000:]
             raise BenchFailed(f"the producer of {self.name} has exited:\n{tail}")
+        time.sleep(settle_s)
         seconds, cpu_s = map(float, reply.split())
         return Cost(count, seconds, cpu_s + self.cpu_seconds() - before)
 
