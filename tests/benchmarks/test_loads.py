@@ -48,7 +48,7 @@ def test_refused_calls_count_as_failures(server: PerdureUp) -> None:
 
 
 def test_calls_past_the_deadline_count_as_failures(server: PerdureUp) -> None:
-    outcome = drive(Calls(server.port, "/Bench/steps", 10**6, 5, concurrency=1, deadline_s=0.05))
+    outcome = drive(Calls(server.port, "/Bench/steps", 2_000, 5, concurrency=1, deadline_s=0.05))
     assert (outcome.failures, outcome.statuses) == (1, {0: 1})
 
 
