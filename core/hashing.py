@@ -20,7 +20,7 @@ import xxhash
 from perdure.core.ids import InvocationId, make_invocation_id
 
 _U64 = 0xFFFF_FFFF_FFFF_FFFF
-_SEPARATOR = b","
+_SEPARATOR = ","
 _TIMED_KEY = re.compile("perdure-auto-t([0-9a-f]{11})[0-9a-f]{20}")  # proto/automatic_keys.py
 SERVICE_BUCKETS = 512
 _SERVICE_DOMAIN = "unscoped/service"
@@ -47,7 +47,7 @@ def key_partition_key(key: str) -> int:
 
 def idempotent_service_partition_key(service: str, idempotency_key: str) -> int:
     """Returns the partition key of a plain service's call with an idempotency key."""
-    bucket = hash_parts(idempotency_key) % SERVICE_BUCKETS  # so that calls share cached results
+    bucket = key_partition_key(idempotency_key) % SERVICE_BUCKETS  # so calls share cached results
     return service_bucket_partition_key(service, bucket)
 
 
@@ -187,7 +187,7 @@ def _parts(part: str | None) -> tuple[str, ...]:
 
 
 def _sha_uuid(*parts: str) -> int:
-    digest = hashlib.sha256(_SEPARATOR.join(part.encode() for part in parts)).digest()
+    digest = hashlib.sha256(_SEPARATOR.join(parts).encode()).digest()
     return int.from_bytes(digest[:16])
 
 

@@ -487,6 +487,12 @@ CONNECTION_WINDOW_BYTES = 5 * MIB
 # Pause before a stream is asked again whether it may send what flow control held back.
 RESUME_RETRY_MS = 10
 
+# --- Bulk sends ---------------------------------------------------------------------------------
+# Inputs in one request. The event loop handles them without a break, in about 20 ms.
+BULK_SEND_INPUTS_MAX = 500
+# The body of one request. Large inputs gain nothing from sharing one, and base64 inflates them.
+BULK_SEND_BYTES_MAX = 2 * MIB
+
 # --- Python SDK ---------------------------------------------------------------------------------
 # Default timeout of client requests that don't wait for a result. It outlasts a failover.
 CLIENT_TIMEOUT_MS = ROUTE_TIMEOUT_MS + 5_000

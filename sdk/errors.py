@@ -288,6 +288,24 @@ class AccessRefused(TerminalError):
     """
 
 
+class SendsRefused(TerminalError):
+    """Raised by ``send_many`` if the server refused some inputs. It has accepted all the others.
+
+    Args:
+        message: A summary of the refusals.
+        code: The status code of the first refusal, such as 429 if a queue was full.
+
+    Attributes:
+        errors: The ``TerminalError`` for each refused input, by its index.
+        ids: The invocation ID for each input, or None if it was refused.
+    """
+
+    def __init__(self, message: str = "", *, code: int | None = None) -> None:
+        super().__init__(message, code=code)
+        self.errors: dict[int, TerminalError] = {}
+        self.ids: list[str | None] = []
+
+
 class Unreachable(ConnectionError):
     """Raised in a client when the server can't be reached or doesn't respond in time.
 

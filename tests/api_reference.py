@@ -59,8 +59,8 @@ _SECTIONS = {
     "Exceptions": (
         "",
         "TerminalError StepFailed AlreadyRunning Cancelled DeadlineExceeded RetryLater "
-        "PauseForPeople InvocationPaused AccessRefused Unreachable UndecodablePayload OutsideStep "
-        "OutsideHandler",
+        "PauseForPeople InvocationPaused AccessRefused SendsRefused Unreachable "
+        "UndecodablePayload OutsideStep OutsideHandler",
     ),
     "Testing": (
         "pytest provides the fixtures automatically. Import these types from `perdure.testing`.",

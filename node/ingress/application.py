@@ -63,6 +63,7 @@ from perdure.node.ingress.request_stats import IngressStatistics, RequestStats, 
 from perdure.node.ingress.responses import Response
 from perdure.node.ingress.routes import (
     INVOCATIONS,
+    BulkSend,
     Call,
     CompleteAwakeable,
     Fetch,
@@ -81,7 +82,7 @@ from perdure.node.ingress.streams import StreamEndpoint, StreamOptions
 from perdure.node.partition.gateway import FoundInvocation, Gateway
 from perdure.node.registry import reusable
 from perdure.node.registry.calls import enter_pools
-from perdure.node.registry.catalogue import Catalogue
+from perdure.node.registry.catalogue import Catalogue, Route
 from perdure.node.registry.model import OutputRules, ServiceType
 from perdure.node.streams.stream_access import StreamAccess
 from perdure.node.tracing.tracer_type import Tracer
@@ -92,6 +93,7 @@ from perdure.web.header_fields import combine
 
 if TYPE_CHECKING:  # loaded with the first request that needs them
     from perdure.node.access.audit_log import AuditLog
+    from perdure.node.ingress.bulk_sends import PendingBulkSend
     from perdure.node.ingress.connect import ConnectEndpoint
 
 log = logger("ingress")
@@ -280,14 +282,7 @@ class IngressApplication:
         seconds = self._clock.monotonic() - pending.started
         self._stats.answered(status, pending.service, pending.kind, seconds)
         if self._tracer is not None:
-            exchange = pending.exchange
-            self._tracer.request_completed(
-                (pending.kind, exchange.method, exchange.target),
-                exchange.headers,
-                pending.started,
-                (pending.id, pending.is_new),
-                response.status,
-            )
+            self._trace(pending, response.status)
         if pending.has_automatic_key:
             headers = [*response.headers]
             if pending.advice:
@@ -299,6 +294,17 @@ class IngressApplication:
             headers = [*response.headers, (APPLIED_HEADER, b"labels, deadline, unique")]
             response = Response(response.status, headers, response.body)
         self._respond(pending.exchange, response)
+
+    def _trace(self, pending: Pending, status: int) -> None:
+        assert self._tracer is not None
+        exchange = pending.exchange
+        self._tracer.request_completed(
+            (pending.kind, exchange.method, exchange.target),
+            exchange.headers,
+            pending.started,
+            (pending.id, pending.is_new),
+            status,
+        )
 
     def _check_timed_keys(self) -> bool:
         """Returns whether clients may use timed keys. An apply version never goes back."""
@@ -353,6 +359,9 @@ class IngressApplication:
                 )
                 self._known_calls.add(exchange.target, request)
                 self._call(exchange, request, catalogue)
+            case BulkSend(send):
+                check_permission(caller, Permission.CALL, send.service, send.handler, send.key)
+                self._send_many(exchange, send, catalogue)
             case Fetch():
                 check_method(exchange.method, *READ)
                 require_any_target(caller, Permission.CALL)
@@ -402,13 +411,29 @@ class IngressApplication:
             raise PartitionUnavailable("every partition is halted: see the node's log")
         return responses.health(catalogue.registry.latest, caller, halted)
 
-    def _call(self, exchange: Exchange, call: Call, catalogue: Catalogue) -> None:
+    def _send_many(self, exchange: Exchange, call: Call, catalogue: Catalogue) -> None:
+        from perdure.node.ingress.bulk_sends import PendingBulkSend, parse_inputs  # rare
+
+        inputs = parse_inputs(exchange)
+        bulk = self._track(PendingBulkSend, exchange, call.service, "send")
+        send = partial(self._call, call=call, catalogue=catalogue, bulk=bulk)
+        trace = None if self._tracer is None else self._trace
+        bulk.submit(inputs, send, self._gate.throttle, trace)
+
+    def _call(
+        self,
+        exchange: Exchange,
+        call: Call,
+        catalogue: Catalogue,
+        bulk: "PendingBulkSend | None" = None,
+    ) -> None:
         if not (self._accepts_calls or call.is_send):
             raise Draining(_STOPPING)
         route = catalogue.latest(call.service, call.handler)
         rule = catalogue.coalescing_rule(call.service, call.handler)
         choose_partition_key = self._gateway.choose_partition_key
-        command = make_invoke(
+        make_command = make_invoke if bulk is None else bulk.make_invoke
+        command = make_command(
             call,
             route,
             exchange,
@@ -421,21 +446,15 @@ class IngressApplication:
         pools = catalogue.pools_of(call.service, call.handler)
         if pools is not None:
             command = enter_pools(command, pools, combine(exchange.headers), exchange.body)
-        if command.host:
-            self._gateway.check_version(HOST_QUEUES, "calls to a named host")
-        if has_options := bool(command.labels or command.deadline_ms):
-            self._gateway.check_version(LABELS, "labels and deadlines")
-        if command.coalescing is not None or command.flow is not None:
-            has_options |= command.coalescing is not None and command.coalescing.on_conflict > 0
-            self._gateway.check_version(
-                needed_version(command), "limits, debouncing, batching and unique keys"
-            )
         assert route is not None  # ``make_invoke`` has rejected unknown handlers
-        if route.reusable_kind:
-            self._gateway.check_version(REUSABLE_WORKFLOWS, reusable.FEATURE)
+        has_options = bool(command.labels or command.deadline_ms)
+        if has_options or command.host or command.coalescing or command.flow or route.reusable_kind:
+            has_options |= command.coalescing is not None and command.coalescing.on_conflict > 0
+            self._check_versions(command, route)
         pending: PendingCall | PendingSend
         if call.is_send:
-            pending = self._track(PendingSend, exchange, call.service, "send")
+            track = self._track if bulk is None else bulk.track
+            pending = track(PendingSend, exchange, call.service, "send")
             pending.id = command.id
         else:
             pending = self._track(PendingCall, exchange, call.service, "call")
@@ -458,6 +477,19 @@ class IngressApplication:
             claim_and_invoke(command, pending, self._propose)
         else:
             self._propose(command, command.id, pending, pending.on_applied)
+
+    def _check_versions(self, command: Invoke, route: Route) -> None:
+        """Checks that all nodes support the features that a call uses."""
+        if command.host:
+            self._gateway.check_version(HOST_QUEUES, "calls to a named host")
+        if command.labels or command.deadline_ms:
+            self._gateway.check_version(LABELS, "labels and deadlines")
+        if command.coalescing is not None or command.flow is not None:
+            self._gateway.check_version(
+                needed_version(command), "limits, debouncing, batching and unique keys"
+            )
+        if route.reusable_kind:
+            self._gateway.check_version(REUSABLE_WORKFLOWS, reusable.FEATURE)
 
     def _needs_claim(self, call: Call, command: Invoke) -> bool:
         """Returns whether the call's idempotency key might also arrive in another partition."""

@@ -18,6 +18,7 @@ from perdure.core.hashing import idempotent_invocation_id, workflow_invocation_i
 from perdure.core.host_names import HOST_PATH_PREFIX
 from perdure.core.ids import IdError, InvocationId, parse_awakeable_id, parse_invocation_id
 from perdure.node.registry.model import ServiceType
+from perdure.proto.bulk_sends import VERB as SEND_MANY
 
 # Slashes in the path of a call, from the shortest route to the longest one.
 INGRESS_PATH_SLASHES_MIN = 2
@@ -61,6 +62,12 @@ class Call(msgspec.Struct, frozen=True):
     scope: str | None = None
 
 
+class BulkSend(msgspec.Struct, frozen=True):
+    """A send for each of the inputs in the body."""
+
+    send: Call
+
+
 class Fetch(msgspec.Struct, frozen=True):
     """A request for an invocation's result, now (OUTPUT) or at its end (ATTACH), or its status.
 
@@ -96,7 +103,7 @@ class Readiness(msgspec.Struct, frozen=True):
     """A readiness check, for platforms that can reach no other port."""
 
 
-Request = Call | Fetch | FetchByBody | CompleteAwakeable | Health | Readiness
+Request = Call | BulkSend | Fetch | FetchByBody | CompleteAwakeable | Health | Readiness
 
 
 class KnownCalls:
@@ -214,17 +221,18 @@ def _require_type(service: str, type_of: TypeOf) -> ServiceType:
 # --- Calls --------------------------------------------------------------------------------------
 
 
-def _short_call(segments: list[str], type_of: TypeOf) -> Call:
-    """Parses the short form of a call: ``/{service}[/{key}]/{handler}[/send]``."""
+def _short_call(segments: list[str], type_of: TypeOf) -> Call | BulkSend:
+    """Parses the short form of a call: ``/{service}[/{key}]/{handler}[/send|/send-many]``."""
     service = segments[0]
     is_keyed = _require_type(service, type_of).is_keyed
     size = 3 if is_keyed else 2
-    is_send = len(segments) == size + 1 and segments[-1] == "send"
+    is_send = len(segments) == size + 1 and segments[-1] in ("send", SEND_MANY)
     if len(segments) != size and not is_send:
         form = f"/{service}/{{key}}/{{handler}}" if is_keyed else f"/{service}/{{handler}}"
         raise BadRequest(f"bad path: expected {form}, or the same followed by /send")
     key = decode_segment(segments[1]) if is_keyed else None
-    return Call(service, segments[size - 1], key, is_send)
+    call = Call(service, segments[size - 1], key, is_send)
+    return BulkSend(call) if is_send and segments[-1] == SEND_MANY else call
 
 
 def _call(rest: list[str], type_of: TypeOf) -> Call:
@@ -235,9 +243,15 @@ def _send(rest: list[str], type_of: TypeOf) -> Call:
     return _long_call(rest, type_of, True, None)
 
 
-def _scoped(rest: list[str], type_of: TypeOf) -> Call:
+def _send_many(rest: list[str], type_of: TypeOf) -> BulkSend:
+    return BulkSend(_send(rest, type_of))
+
+
+def _scoped(rest: list[str], type_of: TypeOf) -> Call | BulkSend:
     if len(rest) < 2:
         raise BadRequest(f"bad path: expected /{RESERVED}/scope/{{scope}}/call|send/…")
+    if rest[1] == SEND_MANY:
+        return BulkSend(_long_call(rest[2:], type_of, True, rest[0]))
     if rest[1] not in ("call", "send"):
         raise BadRequest(f"bad path: {rest[1]!r} is not supported in a scope; use call or send")
     return _long_call(rest[2:], type_of, rest[1] == "send", rest[0])
@@ -346,6 +360,7 @@ def _health(rest: list[str], type_of: TypeOf) -> Health:
 _RESERVED_ROUTES: dict[str, Callable[[list[str], TypeOf], Request]] = {
     "call": _call,
     "send": _send,
+    SEND_MANY: _send_many,
     "scope": _scoped,
     "invocation": _invocation,
     "workflow": _workflow,

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from functools import partial
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeAlias, TypeVar, Unpack
 from urllib.parse import quote, urlsplit
 
 import msgspec
@@ -59,6 +59,9 @@ CLIENT_UPLOAD_BYTES_PER_SECOND_MIN = 128 * KIB
 
 P = ParamSpec("P")
 R = TypeVar("R")
+A = TypeVar("A")
+if TYPE_CHECKING:
+    BulkHandler: TypeAlias = Handler[Concatenate[A, ...], R] | BoundHandler[Concatenate[A, ...], R]
 TIMEOUT_S = CLIENT_TIMEOUT_MS / 1000
 _DEFAULT_URL, _DEFAULT_ADMIN_URL = "http://localhost:8080", "http://localhost:9070"
 _TRIES = 3
@@ -179,7 +182,7 @@ class Client:
         unique: Unique | str | None = None,
         host: str | None = None,
     ) -> "ClientCall":
-        """Applies options to a call. Follow it with ``call`` or ``send``.
+        """Applies options to a call. Follow it with ``call``, ``send`` or ``send_many``.
 
             await client.using(idempotency_key="order-17", delay=60).send(buy, "tea", "4242")
 
@@ -251,6 +254,34 @@ class Client:
             A ``Started``, which you can use to await, signal or cancel the invocation.
         """
         return await self.using().send(handler, *args, **kwargs)
+
+    async def send_many(
+        self,
+        handler: "BulkHandler[A, R]",
+        inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
+    ) -> "list[Started[R]]":
+        """Starts a handler once for each input, with one request for up to 500 of them.
+
+            emails = await client.send_many(welcome, addresses)
+
+        This isn't atomic: after an error, some inputs may have been accepted. To make it safe to
+        repeat, set an idempotency key with ``using``. Input ``n`` then has the key ``KEY/n``.
+
+        Args:
+            handler: The handler, such as ``welcome`` or ``Stock("tea").reserve``.
+            inputs: The handler's argument for each invocation. If it has several required
+                parameters, each input is a tuple of arguments.
+
+        Returns:
+            A ``Started`` for each input, in the same order.
+
+        Raises:
+            SendsRefused: The server refused some inputs, and accepted the others.
+            TerminalError: The handler doesn't exist (``code`` 404).
+            AccessRefused: The token is missing or invalid, or lacks the required permission.
+            Unreachable: The server can't be reached.
+        """
+        return await self.using().send_many(handler, inputs)
 
     def invocation(
         self, handler: Handler[P, R] | BoundHandler[P, R] | Method[Any, P, R], invocation_id: str
@@ -623,33 +654,73 @@ class ClientCall:
         started.__dict__["origin"] = self._client, codec
         return started
 
+    async def send_many(
+        self,
+        handler: "BulkHandler[A, R]",
+        inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
+    ) -> "list[Started[R]]":
+        """Starts a handler once for each input. See ``Client.send_many``."""
+        from perdure.sdk.client.bulk_sends import BulkSend, list_sends  # rarely needed
+
+        bulk = BulkSend(self, handler)
+        await bulk.run(list_sends(handler, inputs, self._idempotency_key))
+        origin = self._client, handler_of(handler).signature.result
+        handles: list[Started[R]] = [Started(id) for id in bulk.check()]
+        for started in handles:
+            started.__dict__["origin"] = origin
+        return handles
+
     async def _request(
         self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_send: bool
     ) -> tuple[Codec, bytes]:
         handler, key = target_of(target)
-        signature = handler.signature
+        body, headers = self._encode(handler, args, kwargs)
+        idempotency_key = None  # the key of a workflow that runs once already deduplicates
+        if handler.kind != "WORKFLOW" or handler.service.service_options.reusable:
+            # An automatic key belongs to one call, and this object may be used for many.
+            idempotency_key = self._idempotency_key or self._client._make_key(handler.service_name)
+            headers["idempotency-key"] = idempotency_key
+        verb = "send" if is_send else "call"
+        content = await self._post(handler, key, verb, body, headers, idempotency_key)
+        return handler.signature.result, content
+
+    def _encode(
+        self, handler: Handler[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> tuple[bytes, dict[str, str]]:
+        """Returns the body of a call, and the headers that describe it."""
+        body = handler.signature.encode(args, kwargs)
+        if not body:
+            return body, {}
+        headers = {"content-type": handler.signature.content_type or BINARY}
+        if self._client.payloads.codec is None:
+            return body, headers
+        body, extended = encode_input(handler, self._client.payloads, body, headers)
+        return body, dict(extended)
+
+    async def _post(
+        self,
+        handler: Handler[..., Any],
+        key: str | None,
+        verb: str,
+        body: bytes,
+        own_headers: Mapping[str, str],
+        idempotency_key: str | None,
+    ) -> bytes:
+        """Makes a request with this object's options, and returns the body of the response."""
+        headers, is_send = {**self._headers, **own_headers}, verb != "call"
+        if "idempotency-key" in self._headers and "idempotency-key" not in own_headers:
+            del headers["idempotency-key"]
         parts = [handler.service_name, *([key] if key is not None else ()), handler.name]
-        # An automatic key belongs to one call, and this object may be used for many.
-        idempotency_key = self._idempotency_key or self._client._make_key(handler.service_name)
-        headers = {**self._headers, "idempotency-key": idempotency_key}
-        if handler.kind == "WORKFLOW" and not handler.service.service_options.reusable:
-            del headers["idempotency-key"]  # the workflow key already deduplicates
         if self._scope is not None:
-            parts = ["restate", "scope", self._scope, "send" if is_send else "call", *parts]
+            parts = ["restate", "scope", self._scope, verb, *parts]
         elif is_send:
-            parts.append("send")
+            parts.append(verb)
         path = "/" + "/".join(quote(part, safe="") for part in parts)
         if is_send and self._delay:
             delay = check_delay(self._delay)
             if isinstance(delay, datetime):
                 delay = max(0, (delay - self._client._now()).total_seconds())
             path += f"?delay={round(delay * 1000)}ms"
-        body = signature.encode(args, kwargs)
-        if body:
-            headers["content-type"] = signature.content_type or BINARY
-            if self._client.payloads.codec is not None:
-                body, extended = encode_input(handler, self._client.payloads, body, headers)
-                headers = dict(extended)
         wait_s = 0 if is_send else None
         if HOST_HEADER in headers:
             path = HOST_PATH_PREFIX + path
@@ -659,10 +730,10 @@ class ClientCall:
             if error.code == 404 and HOST_PATH_PREFIX in error.message:
                 raise TerminalError(HOSTS_NEED_UPGRADE, code=501) from error
             raise
-        self._client._observe(handler.service_name, headers.get("idempotency-key"), response)
+        self._client._observe(handler.service_name, idempotency_key, response)
         if OPTION_HEADERS.keys() & headers and APPLIED_HEADER not in dict(response.headers):
             warn_of_call_options(handler, headers)
-        return signature.result, response.body
+        return response.body
 
 
 def _is_unused(response: WholeResponse | StreamFailure) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mappin
 from datetime import datetime
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack, cast
 
 import msgspec
 
@@ -29,6 +29,7 @@ from perdure.web.request_stream import StreamFailure
 
 if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Object
+    from perdure.sdk.client.async_client import BulkHandler
     from perdure.sdk.client.erasure import Erasure
     from perdure.sdk.client.inspection import Inspection
     from perdure.sdk.client.selection import Filters
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")
+A = TypeVar("A")
 
 
 class Runner(Protocol):
@@ -268,6 +270,14 @@ class SyncClient:
         """Starts a handler without waiting for its result. See ``Client.send``."""
         return self.using().send(handler, *args, **kwargs)
 
+    def send_many(
+        self,
+        handler: "BulkHandler[A, R]",
+        inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
+    ) -> "list[SyncStarted[R]]":
+        """Starts a handler once for each input. See ``Client.send_many``."""
+        return self.using().send_many(handler, inputs)
+
     def lookup(
         self,
         handler: Handler[P, R] | BoundHandler[P, R],
@@ -342,6 +352,18 @@ class SyncCall:
         """Starts a handler without waiting for its result. See ``Client.send``."""
         started = self._runner.run(self._options.send(handler, *args, **kwargs))
         return _bind(started, self._runner)
+
+    def send_many(
+        self,
+        handler: "BulkHandler[A, R]",
+        inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
+    ) -> "list[SyncStarted[R]]":
+        """Starts a handler once for each input. See ``Client.send_many``."""
+        has_loop = not isinstance(self._runner, InlineRunner)
+        if has_loop and not isinstance(inputs, str | bytes | Mapping):
+            inputs = [*cast("Iterable[A]", inputs)]  # a lazy query mustn't run on the event loop
+        handles = self._runner.run(self._options.send_many(handler, inputs))
+        return [_bind(started, self._runner) for started in handles]
 
 
 class _BlockingClient(Client):

@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from perdure.sdk.errors import OutsideStep as OutsideStep
     from perdure.sdk.errors import PauseForPeople as PauseForPeople
     from perdure.sdk.errors import RetryLater as RetryLater
+    from perdure.sdk.errors import SendsRefused as SendsRefused
     from perdure.sdk.errors import StepFailed as StepFailed
     from perdure.sdk.errors import TerminalError as TerminalError
     from perdure.sdk.errors import UndecodablePayload as UndecodablePayload
@@ -129,8 +130,8 @@ _MODULES = {
     "sdk.client.step_pruning": "prune_step_table",
     "sdk.client.sync_client": "SyncClient",
     "sdk.errors": "AccessRefused InvocationPaused OutsideHandler OutsideStep PauseForPeople "
-    "AlreadyRunning Cancelled "
-    "DeadlineExceeded RetryLater StepFailed TerminalError UndecodablePayload Unreachable",
+    "AlreadyRunning Cancelled DeadlineExceeded "
+    "RetryLater SendsRefused StepFailed TerminalError UndecodablePayload Unreachable",
     "sdk.retries": "Retry",
     "sdk.runtime.logs": "logger",
     "sdk.serialization.aes_gcm": "AesGcmCodec",

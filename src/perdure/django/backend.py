@@ -23,6 +23,7 @@ from perdure.core.ids import format_invocation_id
 from perdure.core.limits import DELAY_MS_MAX, ROUTE_TIMEOUT_MS
 from perdure.django import delivery, message_outbox, outbox, results
 from perdure.django.commits import (
+    Batched,
     after_commit,
     call_outside_loop,
     find_transactions,
@@ -41,6 +42,7 @@ from perdure.django.execution import (
 from perdure.django.json_values import check_size, to_json_value
 from perdure.django.lookup import find_task
 from perdure.django.payloads import find_payloads
+from perdure.django.task_batches import send_tasks
 from perdure.django.tasks_api import (
     BaseTaskBackend,
     InvalidTask,
@@ -58,7 +60,7 @@ from perdure.sdk.api.once.django import (
 )
 from perdure.sdk.api.propagation import add_context, make_context, propagated
 from perdure.sdk.client.async_client import TIMEOUT_S
-from perdure.sdk.client.sync_client import SyncClient
+from perdure.sdk.client.sync_client import SyncCall, SyncClient
 from perdure.sdk.errors import OutsideStep
 from perdure.sdk.runtime.invocation import is_in_handler
 from perdure.sdk.runtime.payloads import Payloads
@@ -258,7 +260,21 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             deliver = partial(self._deliver, entry, result, is_robust=True)
             after_commit([step], PendingTask(result.id, stored, deliver))
         else:
-            after_commit(transactions, partial(self._deliver, entry, result))
+            after_commit(transactions, Batched(self._deliver_all, (entry, result)))
+
+    def _deliver_all(self, tasks: list[tuple[outbox.Entry, Any]]) -> None:
+        """Delivers a transaction's tasks, with one request for those that have the same options."""
+        if len(tasks) == 1 or self.has_outbox or self._holds_tasks():
+            for entry, result in tasks:
+                self._deliver(entry, result)
+            return
+        accepted = set[str]()
+        try:
+            send_tasks((entry for entry, _ in tasks), self._prepare, accepted)
+        finally:
+            for entry, result in tasks:
+                if entry.number in accepted:
+                    task_enqueued.send(type(self), task_result=result)
 
     def _deliver(self, entry: outbox.Entry, result: Any, *, is_robust: bool = False) -> None:
         if self._holds_tasks():
@@ -266,18 +282,19 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         elif self.has_outbox:
             outbox.write(self.database, result.id, entry)
         else:
-            self._send(entry)
+            call, handler = self._prepare(entry)
+            call.send(handler, entry.call)
         notify = task_enqueued.send_robust if is_robust else task_enqueued.send
         notify(type(self), task_result=result)
 
-    def _send(self, entry: outbox.Entry) -> None:
+    def _prepare(self, entry: outbox.Entry) -> tuple[SyncCall, Any]:
+        """Returns a client with a task's options, and the handler that runs the task."""
         options = call_options(entry.number, entry.call, timezone.now())
         handler = service_of(entry.separate_queue)(entry.path).run
         options["headers"] |= entry.context
         using = partial(self._connect(self._url).using, **options)
         # The variables may have changed between `enqueue` and the commit.
-        call = make_context({}).run(using) if propagated else using()
-        call.send(handler, entry.call)
+        return make_context({}).run(using) if propagated else using(), handler
 
     def _holds_tasks(self) -> bool:
         """Returns whether tests are running that haven't asked for a server."""

@@ -18,7 +18,7 @@ from perdure.core.clock import sleep
 from perdure.core.labels import APPLIED_HEADER
 from perdure.django import round_trips
 from perdure.django.commits import call_outside_loop
-from perdure.django.delivery import Delivery, SentMessage, sent
+from perdure.django.delivery import Delivery, SentMessage, is_in_transaction, sent
 from perdure.django.messages import Message, find_due_time, make_send, parse_change
 from perdure.django.payloads import find_payloads
 from perdure.django.servers import connect_async, find_backend, is_remote
@@ -26,6 +26,7 @@ from perdure.sdk.api.calls import target_of
 from perdure.sdk.api.once.django import check_message
 from perdure.sdk.client import redirection
 from perdure.sdk.client.async_client import Client, ClientCall
+from perdure.sdk.client.bulk_sends import list_sends
 from perdure.sdk.client.started import Handle, Started, Status
 from perdure.sdk.client.sync_client import (
     InlineRunner,
@@ -279,10 +280,27 @@ class _Call(ClientCall):
         started.__dict__["origin"] = client, codec
         return cast("Started[Any]", started)
 
+    async def send_many(self, handler: Any, inputs: Any) -> list[Started[Any]]:
+        client = self._client
+        backend = client._find_backend()
+        check_message(f"the sends to {target_of(handler)[0]!r}")
+        is_immediate = is_remote(backend) and not backend.has_outbox
+        if is_immediate and not await client._run(partial(is_in_transaction, backend)):
+            return await super().send_many(handler, inputs)
+        return [
+            await _Call(client, key, self._headers, self._delay, self._scope).send(handler, *args)
+            for key, args in list_sends(handler, inputs, self._idempotency_key)
+        ]
+
 
 class _SyncCall(SyncCall):
     def send(self, handler: Any, *args: Any, **kwargs: Any) -> Any:
-        started: Any = self._runner.run(self._options.send(handler, *args, **kwargs))
+        return self._bind(self._runner.run(self._options.send(handler, *args, **kwargs)))
+
+    def send_many(self, handler: Any, inputs: Any) -> list[Any]:
+        return [*map(self._bind, self._runner.run(self._options.send_many(handler, inputs)))]
+
+    def _bind(self, started: Any) -> Any:
         is_identified = isinstance(started, Started)
         handle: Any = SyncStarted(started.id) if is_identified else _SyncUnidentified()
         handle.__dict__.update(started=started, runner=self._runner)

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
+from itertools import groupby
 from typing import Any, TypeVar
 
 from asgiref.sync import AsyncToSync
@@ -19,6 +20,19 @@ from django.db import connections
 T = TypeVar("T")
 _IN_TRANSACTION, _FAILED = 2, 3  # libpq's transaction statuses
 _log = logging.getLogger("perdure.django")
+
+
+class Batched:
+    """A callback that passes a list of items to a function.
+
+    Consecutive callbacks with the same function are merged, so that it is called only once.
+    """
+
+    def __init__(self, function: Callable[[list[Any]], object], *items: Any) -> None:
+        self.function, self.items = function, items
+
+    def __call__(self) -> None:
+        self.function([*self.items])
 
 
 def find_transactions(database: str, *, includes_others: bool) -> list[Any]:
@@ -129,8 +143,24 @@ def _collecting_errors(connection: Any) -> Iterator[None]:
 
 
 def _run_hooks(connection: Any, run_hooks: Callable[[], None]) -> None:
+    connection.run_on_commit = _merge(connection.run_on_commit)
     with _collecting_errors(connection):
         run_hooks()
+
+
+def _merge(entries: list[Any]) -> list[Any]:
+    """Merges the batched callbacks among the entries of Django's list."""
+    merged: list[Any] = []
+    for function, run in groupby(
+        entries, lambda entry: entry[1].function if isinstance(entry[1], Batched) else None
+    ):
+        if function is None:
+            merged += run
+        else:
+            savepoints, callbacks, _ = zip(*run, strict=True)
+            items = (item for callback in callbacks for item in callback.items)
+            merged.append((savepoints[0], Batched(function, *items), False))
+    return merged
 
 
 def _on_commit(connection: Any, callback: Callable[[], object]) -> None:
@@ -158,7 +188,7 @@ def _commit(connection: Any, commit: Callable[[], None]) -> None:
             _take_callbacks(connection)
         raise
     with _collecting_errors(connection):
-        for callback in _take_callbacks(connection, only_manual=True):
+        for _, callback, _ in _merge(_take_callbacks(connection, only_manual=True)):
             callback()
 
 
@@ -173,12 +203,12 @@ def _close(connection: Any, close: Callable[[], None]) -> None:
     close()
 
 
-def _take_callbacks(connection: Any, *, only_manual: bool = False) -> list[Callable[[], object]]:
+def _take_callbacks(connection: Any, *, only_manual: bool = False) -> list[Any]:
     taken, kept = [], []
     for entry in connection.run_on_commit:
-        savepoints, callback, _ = entry
+        savepoints = entry[0]
         if isinstance(savepoints, _EarlierSavepoints) and (savepoints.is_manual or not only_manual):
-            taken.append(callback)
+            taken.append(entry)
         else:
             kept.append(entry)
     connection.run_on_commit = kept

@@ -38,6 +38,8 @@ INGRESS = (
     "POST /Unknown/handler",
     "POST /Keyed/us-1/put",
     "POST /Keyed/eu-1/unknown",
+    "POST /Keyed/us-1/put/send-many",
+    "POST /Keyed/eu-1/put/send-many",
     "POST /restate/call/Probe/unknown",
     "POST /restate/send/Probe/unknown",
     "POST /restate/scope/a/call/Probe/unknown",

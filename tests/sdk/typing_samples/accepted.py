@@ -126,6 +126,11 @@ def plain(item: str) -> int:
     return len(item)
 
 
+@shop.handler
+async def ship(item: str, amount: int) -> bool:
+    return True
+
+
 async def call_from_elsewhere(client: Client, blocking: SyncClient) -> None:
     assert_type(await client.call(buy, "tea"), str)
     assert_type(await client.call(Stock("tea").reserve, 1), int)
@@ -134,6 +139,10 @@ async def call_from_elsewhere(client: Client, blocking: SyncClient) -> None:
     assert_type(await (await client.send(buy, "tea")).result(), str)
     assert_type(await client.invocation(Stock("tea").reserve, "inv_1").result(), int)
     assert_type(await client.invocation(Stock.reserve, "inv_1").result(), int)
+    assert_type(await (await client.send_many(buy, ["tea", "pot"]))[0].result(), str)
+    assert_type(await (await client.send_many(ship, [("tea", 2)]))[0].result(), bool)
+    assert_type(blocking.using(delay=60).send_many(Stock("tea").reserve, range(3))[0].result(), int)
+    assert_type(blocking.send_many(plain, (item for item in "ab"))[0].result(), int)
     assert_type(blocking.invocation(buy, "inv_1").result(), str)
     assert_type(blocking.invocation(Stock.reserve, "inv_1").result(), int)
 

@@ -50,6 +50,7 @@ def add() -> str:
 
 async def call_from_elsewhere(client: Client) -> str:
     await client.call(buy, 1)  # wrong
+    await client.send_many(buy, [1, 2])  # wrong
     return await client.call(Stock("tea").reserve, 1)  # wrong
 
 

@@ -248,7 +248,9 @@ class _Generator:
         return round(self._dice.uniform(0, self._dice.choice((0.3, 3, 8))), 2)
 
     def _start(self, after: float) -> s.Action:
-        return s.Start(2 if self._maybe("burst", 0.7) else 1, after=after)
+        copies = 2 if self._maybe("burst", 0.7) else 1
+        in_bulk = copies > 1 and round(after * 100) % 2 == 0  # a draw would change all seeds
+        return s.Start(copies, in_bulk, after=after)
 
     def _episode(self, root: s.Call) -> list[s.Action]:
         """Returns an action, or a few that an operator would perform one after the other."""

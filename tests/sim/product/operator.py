@@ -1,7 +1,7 @@
 """The operator, who also acts as every client: performs actions, and records the responses."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 from math import inf
@@ -23,7 +23,7 @@ from tests.sim.product.program import (
 )
 from tests.sim.product.stored_rows import tables_containing
 
-from perdure import Started, TerminalError, Unreachable
+from perdure import SendsRefused, Started, TerminalError, Unreachable
 
 QUESTIONS = (Kind.ASKED, Kind.AWAITS_SIGNAL, Kind.AWAITS_PROMISE)
 _ADMIN_PATHS = {  # of the verbs for which the client has no method
@@ -142,6 +142,11 @@ class Operator:
         """Performs an action of a story."""
         with self.request(story.call.token):
             match action:
+                # In bulk, each input would get its own idempotency key.
+                case s.Start(copies, True) if not (
+                    story.call.is_idempotent or story.call.target == "workflow"
+                ):
+                    await self._send_many(story, copies)
                 case s.Start(copies):
                     await asyncio.gather(*(self._send(story) for _ in range(copies)))
                 case s.Manage(verb, call):
@@ -175,13 +180,30 @@ class Operator:
         with self.request(token):
             self.ledger.record(Kind.SENDING, token)
             started = await self.client.using(**options).send(target, argument)
-            self.ledger.record(Kind.ACCEPTED, token, started.id)
-            try:
-                await started.status()
-            except TerminalError as error:
-                self.ledger.record(Kind.LOOKED_UP, token, started.id, error.code != 404)
-            else:
-                self.ledger.record(Kind.LOOKED_UP, token, started.id, True)
+            await self._confirm(token, started.id)
+
+    async def _send_many(self, story: s.Story, copies: int) -> None:
+        token = story.call.token
+        target, options, argument = self._program.prepare(story.call, story.tenant)
+        for _ in range(copies):
+            self.ledger.record(Kind.SENDING, token)
+        try:
+            handles = await self.client.using(**options).send_many(target, [argument] * copies)
+            ids: Sequence[str | None] = [started.id for started in handles]
+        except SendsRefused as refusal:
+            ids = refusal.ids
+            for error in refusal.errors.values():
+                self.ledger.record(Kind.REJECTED, token, detail=(error.code, str(error)))
+        await asyncio.gather(*(self._confirm(token, id) for id in ids if id is not None))
+
+    async def _confirm(self, token: int, invocation_id: str) -> None:
+        self.ledger.record(Kind.ACCEPTED, token, invocation_id)
+        try:
+            await self.handle(invocation_id).status()
+        except TerminalError as error:
+            self.ledger.record(Kind.LOOKED_UP, token, invocation_id, error.code != 404)
+        else:
+            self.ledger.record(Kind.LOOKED_UP, token, invocation_id, True)
 
     async def _manage(self, verb: str, token: int) -> None:
         if invocation_id := self._latest_invocation(token):

@@ -166,6 +166,7 @@ class Start(Action):
     """Sends the story's call, several times at once if there are ``copies``."""
 
     copies: int = 1
+    in_bulk: bool = False  # the copies are the inputs of one `send_many`
 
 
 class Manage(Action):

@@ -1,0 +1,182 @@
+"""Splits a bulk send into ordinary sends, and collects their responses.
+
+Each input takes the path of a single send, so it gets the same checks and the same ID.
+"""
+
+from collections.abc import Callable
+from typing import Annotated, TypeVar
+
+import msgspec
+from msgspec.structs import replace
+
+from perdure.core.clock import Clock
+from perdure.core.entropy import Entropy
+from perdure.core.errors import BadRequest, BodyTooLarge, PerdureError
+from perdure.core.ids import InvocationId
+from perdure.core.limits import BULK_SEND_BYTES_MAX, BULK_SEND_INPUTS_MAX
+from perdure.engine.commands.commands import Invoke
+from perdure.engine.tables.invocations import HandlerKind, Result
+from perdure.node.access.caller import NO_LIMITS
+from perdure.node.access.recorded_headers import RecordedHeaders
+from perdure.node.access.throttle import Throttle
+from perdure.node.ingress import responses
+from perdure.node.ingress.invoke_request import make_invoke
+from perdure.node.ingress.pending_requests import Pending
+from perdure.node.ingress.responses import Response
+from perdure.node.ingress.routes import Call, check_method
+from perdure.node.partition.gateway import ChoosePartitionKey
+from perdure.node.registry.callee import find_long_key, new_invocation_id
+from perdure.node.registry.catalogue import Route
+from perdure.node.registry.coalescing import CoalescingRule
+from perdure.proto import input_values
+from perdure.proto import service_pb2 as pb
+from perdure.proto.bulk_sends import JSON, Input
+from perdure.web.codec_interface import Headers
+from perdure.web.exchange import Exchange
+
+P = TypeVar("P", bound=Pending)
+
+_DECODER = msgspec.json.Decoder(
+    Annotated[list[Input], msgspec.Meta(max_length=BULK_SEND_INPUTS_MAX)]
+)
+_KEY, _TYPE, _VALUES = b"idempotency-key", b"content-type", input_values.HEADER.encode()
+_BODY_HEADERS = frozenset({_TYPE, _VALUES, b"content-length", b"transfer-encoding"})
+_UNAVAILABLE = 503
+
+
+def parse_inputs(exchange: Exchange) -> list[Input]:
+    """Returns the inputs of a bulk send.
+
+    Raises:
+        MethodNotAllowed, BodyTooLarge, BadRequest: The request is invalid.
+    """
+    check_method(exchange.method, "POST")
+    if len(exchange.body) > BULK_SEND_BYTES_MAX:
+        raise BodyTooLarge(
+            f"a bulk send is limited to {BULK_SEND_BYTES_MAX} bytes: split it, and use /send for "
+            "large inputs"
+        )
+    if exchange.header(_KEY) is not None:
+        raise BadRequest("a bulk send has no idempotency-key: give each input an idempotencyKey")
+    try:
+        inputs: list[Input] = _DECODER.decode(exchange.body)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BadRequest(
+            f"the body must be a JSON array of up to {BULK_SEND_INPUTS_MAX} inputs: {error}"
+        ) from error
+    return inputs
+
+
+class _SingleSend(Exchange):
+    """The request that would send one input. It has no connection to respond on.
+
+    Requests with the same ``shape`` differ only in their bodies and idempotency keys.
+    """
+
+    __slots__ = ("index", "key", "shape")
+
+    def __init__(self, request: Exchange, headers: Headers, index: int, input: Input) -> None:
+        self.method, self.target, self.caller = request.method, request.target, request.caller
+        self.index, self.body = index, input.body
+        # HTTP would strip the key, too.
+        self.key = key = input.idempotency_key and input.idempotency_key.strip(" \t")
+        self.shape = not input.body, key is None, input.content_type, input.input_values
+        self.headers = [*headers]
+        if input.body:
+            self.headers.append((_TYPE, input.content_type.encode()))
+        if key is not None:
+            self.headers.append((_KEY, key.encode()))
+        if input.input_values is not None:
+            self.headers.append((_VALUES, input.input_values.encode()))
+
+
+class PendingBulkSend(Pending):
+    """A bulk send: it waits until each of its inputs has a response."""
+
+    __slots__ = ("_bodies", "_remaining", "_template", "_trace", "_unavailable")
+
+    def submit(
+        self,
+        inputs: list[Input],
+        send: Callable[[Exchange], None],
+        throttle: Throttle,
+        trace: Callable[[Pending, int], None] | None,
+    ) -> None:
+        """Passes each input to ``send``, which must ``track`` it or raise an error."""
+        self._bodies, self._remaining = [b""] * len(inputs), len(inputs) + 1
+        self._trace, self._unavailable = trace, b""
+        self._template: tuple[object, Invoke, pb.InputCommandMessage] | None = None
+        request = self.exchange
+        headers = [each for each in request.headers if each[0] not in _BODY_HEADERS]
+        for index, input in enumerate(inputs):
+            if self._unavailable:  # don't add to an overload, or overtake the input that failed
+                self._record(index, self._unavailable)
+                continue
+            try:
+                if index and request.caller.limits is not NO_LIMITS:  # the request was the first
+                    throttle.count(request.caller)
+                send(_SingleSend(request, headers, index, input))
+            except PerdureError as error:
+                self._record(index, responses.rejection(error).body)
+        self._count_down()
+
+    def make_invoke(
+        self,
+        call: Call,
+        route: Route | None,
+        request: Exchange,
+        recorded: RecordedHeaders,
+        clock: Clock,
+        entropy: Entropy,
+        rule: CoalescingRule | None,
+        choose: ChoosePartitionKey,
+    ) -> Invoke:
+        """Like ``invoke_request.make_invoke``, but copies the previous command if it can.
+
+        That is possible unless the handler's labels, unique key or group depend on the input.
+        """
+        assert isinstance(request, _SingleSend)
+        key = request.key
+        if self._template and self._template[0] == request.shape and not find_long_key(None, key):
+            _, command, message = self._template
+            message.value.content = request.body
+            id = new_invocation_id(command.target, key, clock, entropy, command.flow, choose)
+            return replace(command, id=id, idempotency_key=key, input=message.SerializeToString())
+        command = make_invoke(call, route, request, recorded, clock, entropy, rule, choose)
+        assert route is not None
+        reads_input = rule is not None or command.coalescing or route.call_options is not None
+        if not reads_input and command.target.kind < HandlerKind.WORKFLOW_RUN:
+            message = pb.InputCommandMessage.FromString(command.input)
+            self._template = request.shape, command, message
+        return command
+
+    def track(self, kind: type[P], exchange: Exchange, service: str, kind_name: str) -> P:
+        """Returns the pending request for one input."""
+        return kind(self, exchange, self.started, service, kind_name)
+
+    def wait(
+        self, invocation: InvocationId, callback: Callable[[Result | PerdureError], None]
+    ) -> Callable[[], None]:
+        raise AssertionError("a send doesn't wait for a result")
+
+    def on_closed(self, pending: Pending, response: Response | None, is_invocation: bool) -> None:
+        """Receives the response to one input."""
+        assert response is not None and isinstance(pending.exchange, _SingleSend)
+        self.has_options |= pending.has_options
+        self.has_automatic_key |= pending.has_automatic_key
+        self.advice = pending.advice or self.advice
+        if response.status == _UNAVAILABLE:
+            self._unavailable = response.body
+        if self._trace is not None:
+            self._trace(pending, response.status)
+        self._record(pending.exchange.index, response.body)
+
+    def _record(self, index: int, body: bytes) -> None:
+        self._bodies[index] = body
+        self._count_down()
+
+    def _count_down(self) -> None:
+        self._remaining -= 1
+        if not self._remaining:
+            body = b"[" + b",".join(self._bodies) + b"]"
+            self.respond(Response(200, [(_TYPE, JSON.encode())], body))

@@ -1,0 +1,184 @@
+"""``send_many``: splits inputs into requests, and keeps track of what the server has accepted."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import count, repeat
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from perdure.core.limits import BULK_SEND_BYTES_MAX, BULK_SEND_INPUTS_MAX
+from perdure.proto import input_values
+from perdure.proto.bulk_sends import JSON, VERB, Input
+from perdure.sdk.api.calls import target_of
+from perdure.sdk.errors import SendsRefused, TerminalError, Unreachable
+from perdure.sdk.own_log import log as _log
+
+if TYPE_CHECKING:
+    from perdure.sdk.client.async_client import ClientCall
+
+KeyedArguments = tuple[str | None, tuple[Any, ...]]
+"""The idempotency key of a send, or None for an automatic one, and its positional arguments."""
+
+_PAUSES_S = (0.2, 0.4)  # as for a single send
+_BYTES_MAX = BULK_SEND_BYTES_MAX // 2  # leaves room for base64 and JSON
+_NEEDS_SINGLE_SENDS = (400, 413)  # an older server, or one with a low limit for requests
+_FATAL = (401, 403, 404)  # the other inputs would fail in the same way
+_UNAVAILABLE = 503
+
+
+class _Reply(msgspec.Struct, rename="camel"):
+    """The body of the response to a send."""
+
+    invocation_id: str | None = None
+    code: int = 0
+    message: str = ""
+
+
+_DECODER = msgspec.json.Decoder(list[_Reply])
+
+
+def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[KeyedArguments]:
+    """Yields the sends for the arguments of ``send_many``.
+
+    Raises:
+        TypeError: The handler or the inputs aren't suitable.
+    """
+    handler = target_of(target)[0]
+    if handler.kind == "WORKFLOW":
+        raise TypeError(f"{handler!r} starts one workflow, so use send() for each key")
+    if isinstance(inputs, str | bytes | Mapping):
+        raise TypeError(f"inputs must be a list or another iterable, not a {type(inputs).__name__}")
+    signature = handler.signature
+    parameters = [signature.parameters[name] for name in signature.arguments]
+    required = sum(each.default is each.empty for each in parameters)
+    keys = (f"{key}/{index}" for index in count()) if key else repeat(None)
+    for input, own_key in zip(inputs, keys, strict=False):
+        if required > 1 and not isinstance(input, tuple):
+            raise TypeError(
+                f"{handler!r} needs {required} arguments, so each input must be a tuple of them, "
+                f"not a {type(input).__name__}"
+            )
+        yield own_key, input if required > 1 else (input,)
+
+
+class BulkSend:
+    """Sends many inputs to one handler, with the same options.
+
+    Attributes:
+        ids: The invocation of each input so far, or None if it isn't known to be accepted.
+        errors: Why inputs were refused, by index.
+    """
+
+    def __init__(self, call: "ClientCall", target: Any) -> None:
+        self._call, self._client = call, call._client
+        self._handler, self._key = target_of(target)
+        self._has_warned = False
+        self.ids: list[str | None] = []
+        self.errors: dict[int, TerminalError] = {}
+
+    async def run(self, sends: Iterable[KeyedArguments]) -> None:
+        """Sends the inputs. Those that the server refuses are listed in ``errors``."""
+        batch, size = dict[int, Input](), 0
+        try:
+            for index, (key, args) in enumerate(sends):
+                input = self._encode(key, args)
+                own_size = len(input.body) + len(key or "") + len(input.input_values or "")
+                if len(batch) == BULK_SEND_INPUTS_MAX or (batch and size + own_size > _BYTES_MAX):
+                    await self._send_batch(batch)
+                    batch, size = {}, 0
+                batch[index], size = input, size + own_size
+            if batch:
+                await self._send_batch(batch)
+        except Exception as error:
+            if accepted := len(self.ids) - self.ids.count(None):
+                error.add_note(f"The server had accepted at least {accepted:,} of the inputs.")
+            raise
+
+    def check(self) -> list[str]:
+        """Returns the IDs of the invocations.
+
+        Raises:
+            SendsRefused: The server has refused some inputs.
+        """
+        if self.errors:
+            index = min(self.errors)
+            refusal = SendsRefused(
+                f"the server refused {len(self.errors):,} of {len(self.ids):,} inputs. The first "
+                f"is at index {index}: {self.errors[index]}",
+                code=self.errors[index].code,
+            )
+            refusal.ids, refusal.errors = self.ids, self.errors
+            raise refusal
+        return [id for id in self.ids if id is not None]
+
+    def _encode(self, key: str | None, args: tuple[Any, ...]) -> Input:
+        body, headers = self._call._encode(self._handler, args, {})
+        return Input(body, key, headers.get("content-type", JSON), headers.get(input_values.HEADER))
+
+    async def _send_batch(self, batch: dict[int, Input]) -> None:
+        self.ids += [None] * len(batch)
+        for input in batch.values():  # now, so that the previous response has had its effect
+            if input.idempotency_key is None:
+                input.idempotency_key = self._client._make_key(self._handler.service_name)
+        remaining, pauses_s = batch, iter(_PAUSES_S)
+        while unavailable := await self._send_together(remaining):
+            if len(unavailable) < len(remaining):
+                pauses_s = iter(_PAUSES_S)
+            if (pause_s := next(pauses_s, None)) is None:
+                raise Unreachable(unavailable[min(unavailable)])
+            await self._client._pause(pause_s)
+            remaining = {index: batch[index] for index in unavailable}
+        for index in batch:
+            if index in self.errors and self.errors[index].code in _FATAL:
+                raise self.errors[index]
+
+    async def _send_together(self, batch: dict[int, Input]) -> dict[int, str]:
+        """Makes one request. Returns the inputs that are worth retrying, with the reasons."""
+        if len(batch) == 1:  # it may be too large for a bulk send
+            await self._send_singly(batch)
+            return {}
+        inputs, unavailable = [*batch.values()], {}
+        body, key = msgspec.json.encode(inputs), inputs[0].idempotency_key
+        try:
+            content = await self._call._post(
+                self._handler, self._key, VERB, body, {"content-type": JSON}, key
+            )
+        except TerminalError as error:
+            if error.code in _NEEDS_SINGLE_SENDS:
+                await self._send_singly(batch, error)
+            else:
+                self.errors |= dict.fromkeys(batch, error)
+            return {}
+        for index, reply in zip(batch, _DECODER.decode(content), strict=True):
+            if reply.invocation_id is not None:
+                self.ids[index] = reply.invocation_id
+            elif reply.code == _UNAVAILABLE:
+                unavailable[index] = reply.message
+            else:
+                self.errors[index] = TerminalError(reply.message, code=reply.code)
+        return unavailable
+
+    async def _send_singly(self, batch: dict[int, Input], cause: Exception | None = None) -> None:
+        """Uses the same idempotency keys as a bulk send would, so the IDs are the same."""
+        for index, input in batch.items():
+            key = input.idempotency_key or ""
+            headers = {"idempotency-key": key}
+            if input.body:
+                headers["content-type"] = input.content_type
+            if input.input_values is not None:
+                headers[input_values.HEADER] = input.input_values
+            try:
+                content = await self._call._post(
+                    self._handler, self._key, "send", input.body, headers, key
+                )
+            except TerminalError as error:
+                self.errors[index] = error
+                continue
+            self.ids[index] = msgspec.json.decode(content, type=_Reply).invocation_id
+            if cause is not None and not self._has_warned:
+                self._has_warned = True
+                _log.warning(
+                    "sending inputs to %s one by one, which is slower. A bulk send needs perdure "
+                    "0.7.0 or later, and the server rejected it: %s",
+                    *(repr(self._handler), cause),
+                )

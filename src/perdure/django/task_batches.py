@@ -1,0 +1,41 @@
+"""Sends the tasks of one transaction in as few requests as possible."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from perdure.django.outbox import Entry
+from perdure.sdk.client.bulk_sends import BulkSend
+from perdure.sdk.client.sync_client import InlineRunner, SyncCall
+from perdure.sdk.errors import TerminalError
+
+
+def send_tasks(
+    entries: Iterable[Entry], prepare: Callable[[Entry], tuple[SyncCall, Any]], accepted: set[str]
+) -> None:
+    """Sends tasks, and adds the ``number`` of each one that the server accepts to ``accepted``.
+
+    ``prepare`` returns a client with a task's options, and the handler that runs the task.
+
+    Raises:
+        TerminalError: The server has refused a task. The others have been sent.
+        Unreachable: The server can't be reached.
+    """
+    groups, errors = defaultdict[object, list[Entry]](list), list[TerminalError]()
+    for entry in entries:
+        options = entry.separate_queue, entry.call.priority, entry.call.run_after
+        groups[entry.path, options, *entry.context.items()].append(entry)
+    for group in groups.values():
+        call, handler = prepare(group[0])
+        bulk = BulkSend(call._options, handler)
+        try:
+            InlineRunner().run(bulk.run((each.number, (each.call,)) for each in group))
+        except TerminalError as error:
+            errors.append(error)
+        finally:
+            accepted.update(each.number for each, id in zip(group, bulk.ids, strict=False) if id)
+        errors += bulk.errors.values()
+    if errors:
+        total = sum(map(len, groups.values()))
+        errors[0].add_note(f"The server accepted {len(accepted):,} of {total:,} tasks.")
+        raise errors[0]
