@@ -9,6 +9,7 @@ from bench import loadgen
 from bench.apps.plain_service import Counter
 from bench.client_load import Calls, drive
 from bench.processes import Process, free_port
+from bench.systems.queues import PerdureQueue
 from bench.systems.restate_sdk import PerdureUp
 
 from perdure import SyncClient
@@ -50,6 +51,20 @@ def test_refused_calls_count_as_failures(server: PerdureUp) -> None:
 def test_calls_past_the_deadline_count_as_failures(server: PerdureUp) -> None:
     outcome = drive(Calls(server.port, "/Bench/steps", 2_000, 5, concurrency=1, deadline_s=0.05))
     assert (outcome.failures, outcome.statuses) == (1, {0: 1})
+
+
+def test_queued_tasks_wait_for_the_drain(tmp_path: Path) -> None:
+    system = PerdureQueue(tmp_path)
+    try:
+        system.launch()
+        system.prepare()
+        system.enqueue("single", 3, settle_s=0)
+        system.enqueue("bulk", 1_001, settle_s=0)
+        assert (tmp_path / "marks").stat().st_size == 0
+        system.drain(1_004, seconds_max=60)
+        assert (tmp_path / "marks").stat().st_size == 1_004
+    finally:
+        system.stop()
 
 
 def test_bare_engine_completes_concurrent_calls(tmp_path: Path) -> None:
