@@ -54,24 +54,25 @@ def enqueued() -> Iterator[list[str]]:
 
 
 @pytest.mark.parametrize("is_manual", [False, True])
-def test_tasks_with_the_same_options_share_a_request(verbs, enqueued, tenant, is_manual) -> None:
+def test_consecutive_like_tasks_share_a_request(verbs, enqueued, tenant, is_manual) -> None:
     results = []
     transaction.set_autocommit(not is_manual)
     with transaction.atomic():
         for number in range(4):
-            tenant.set("ab"[number % 2])
+            tenant.set("ab"[number // 2])
             results.append(tasks.read_tenant.enqueue())
-            tenant.set("c")
+        for number in range(4):
             results.append(tasks.add.using(priority=number // 3).enqueue(number))
             with suppress(ValueError), transaction.atomic():
                 tasks.add.enqueue(-1)
                 raise ValueError
+        results.append(tasks.read_tenant.enqueue())  # it must not overtake the sums
     if is_manual:
         transaction.commit()
         transaction.set_autocommit(True)
-    assert sorted(verbs) == ["send", "send-many", "send-many", "send-many"]
+    assert verbs == ["send-many", "send-many", "send-many", "send", "send"]
     assert enqueued == [each.id for each in results]
-    assert [finish(each).return_value for each in results] == ["a", 1, "b", 2, "a", 3, "b", 4]
+    assert [finish(each).return_value for each in results] == [*"aabb", 1, 2, 3, 4, "b"]
 
 
 def test_tasks_dont_overtake_other_callbacks(verbs) -> None:

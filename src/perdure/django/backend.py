@@ -263,7 +263,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             after_commit(transactions, Batched(self._deliver_all, (entry, result)))
 
     def _deliver_all(self, tasks: list[tuple[outbox.Entry, Any]]) -> None:
-        """Delivers a transaction's tasks, with one request for those that have the same options."""
+        """Delivers a transaction's tasks, in bulk where consecutive ones have the same options."""
         if len(tasks) == 1 or self.has_outbox or self._holds_tasks():
             for entry, result in tasks:
                 self._deliver(entry, result)

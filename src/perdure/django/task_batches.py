@@ -1,7 +1,10 @@
-"""Sends the tasks of one transaction in as few requests as possible."""
+"""Sends the tasks of one transaction in bulk.
 
-from collections import defaultdict
+Only consecutive tasks share a request, because a queue starts its tasks in the order of arrival.
+"""
+
 from collections.abc import Callable, Iterable
+from itertools import groupby
 from typing import Any
 
 from perdure.django.outbox import Entry
@@ -21,11 +24,8 @@ def send_tasks(
         TerminalError: The server has refused a task. The others have been sent.
         Unreachable: The server can't be reached.
     """
-    groups, errors = defaultdict[object, list[Entry]](list), list[TerminalError]()
-    for entry in entries:
-        options = entry.separate_queue, entry.call.priority, entry.call.run_after
-        groups[entry.path, options, *entry.context.items()].append(entry)
-    for group in groups.values():
+    groups, errors = [[*group] for _, group in groupby(entries, _options_of)], list[TerminalError]()
+    for group in groups:
         call, handler = prepare(group[0])
         bulk = BulkSend(call._options, handler)
         try:
@@ -36,6 +36,12 @@ def send_tasks(
             accepted.update(each.number for each, id in zip(group, bulk.ids, strict=False) if id)
         errors += bulk.errors.values()
     if errors:
-        total = sum(map(len, groups.values()))
+        total = sum(map(len, groups))
         errors[0].add_note(f"The server accepted {len(accepted):,} of {total:,} tasks.")
         raise errors[0]
+
+
+def _options_of(entry: Entry) -> object:
+    """Returns everything that applies to a whole request."""
+    call = entry.call
+    return entry.path, entry.separate_queue, call.priority, call.run_after, entry.context
