@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 from bench import loadgen
-from bench.apps.plain_service import Counter
 from bench.client_load import Calls, drive
 from bench.processes import Process, free_port
 from bench.systems.queues import PerdureQueue
@@ -14,6 +13,7 @@ from bench.systems.restate_sdk import PerdureUp
 
 from perdure import SyncClient
 
+JSON = {"content-type": "application/json"}
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks read /proc"),
@@ -35,7 +35,8 @@ def test_calls_are_spread_over_the_keys(server: PerdureUp) -> None:
     outcome = drive(Calls(server.port, "/Counter/k{n}/add", 1, 12, concurrency=5, keys=3))
     assert (outcome.answered, outcome.failures) == (12, 0)
     with SyncClient(f"http://127.0.0.1:{server.port}") as client:
-        assert [client.call(Counter(f"k{number}").add, 0) for number in range(4)] == [4, 4, 4, 0]
+        totals = [client.request("POST", f"/Counter/k{n}/add", b"0", JSON) for n in range(4)]
+    assert totals == [b"4", b"4", b"4", b"0"]
 
 
 def test_each_client_makes_a_call_even_if_time_is_up(server: PerdureUp) -> None:

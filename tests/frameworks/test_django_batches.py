@@ -12,7 +12,7 @@ from django.db import transaction
 from django.test import override_settings
 from tests.frameworks import django_app as tasks
 from tests.frameworks.django_handlers import echo, shop
-from tests.frameworks.test_django_tasks import finish
+from tests.frameworks.task_results import finish
 
 from perdure import App, Client, Embedded, TerminalError
 from perdure.core.errors import BadRequest

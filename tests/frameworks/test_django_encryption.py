@@ -1,15 +1,14 @@
 """Django's tasks with the ``codec`` option."""
 
 import os
-import time
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
 from django.conf import settings
 from django.test import override_settings
 from tests.frameworks import django_app as tasks
+from tests.frameworks.task_results import finish
 from tests.planted_text import read_unpacked
 
 from perdure import AesGcmCodec, App, Embedded
@@ -19,15 +18,6 @@ from perdure.django.outbox import DjangoOutbox
 from perdure.django.payloads import find_payloads
 
 CODEC = AesGcmCodec({"key": os.urandom(32)})
-
-
-def finish(result: Any) -> Any:
-    deadline = time.monotonic() + 60
-    while not result.is_finished:
-        assert time.monotonic() < deadline, result
-        time.sleep(0.02)
-        result.refresh()
-    return result
 
 
 @pytest.mark.slow

@@ -19,6 +19,7 @@ from django.test import override_settings
 from django.utils.safestring import mark_safe
 from tests.admin.api.running_node import wait_for
 from tests.frameworks import django_app as tasks
+from tests.frameworks.task_results import finish
 
 from perdure import Client, SyncClient, TerminalError
 from perdure.core.ids import parse_invocation_id
@@ -50,16 +51,6 @@ def server() -> Iterator[None]:
         urls = {"url": engine.ingress_url, "admin_url": engine.admin_url, "tries": 2}
         with override_settings(TASKS={"default": {**settings.TASKS["default"], "OPTIONS": urls}}):
             yield
-
-
-def finish(result: Any) -> Any:
-    """Waits for the end of a task."""
-    deadline = time.monotonic() + 60
-    while not result.is_finished:
-        assert time.monotonic() < deadline, result
-        time.sleep(0.02)
-        result.refresh()
-    return result
 
 
 def test_ids_are_ordered_by_time_once_the_server_has_responded() -> None:
