@@ -364,7 +364,7 @@ async def test_clients_call_and_deduplicate(open_guide: Open) -> None:
         await asyncio.to_thread(guide.run, "with SyncClient", engine.ingress_url)
         assert guide.receipt == "8 left"
         for _ in range(2):
-            await guide.run("idempotency_key=", client=engine)
+            await guide.run('idempotency_key="order-1"', client=engine)
             await guide.run("client.invocation(", order_id=guide.order.id)
             assert guide.receipt == "7 left"
         assert (await guide.order.status()).stage == "completed"
