@@ -5,9 +5,9 @@
 | ``handler_timers`` | queue, time, kind, id, number | ``accepted_lsn`` of the invocation |
 | ``timers`` | time, kind, id, number | the same |
 
-From apply version ``HANDLER_TIMERS`` on, each handler has a queue for its deadlines and another for
-its remaining timers. ``timers`` is the shared queue. It has the timers of pools, and those of the
-runs that began before that version, so that an upgrade neither moves nor reorders any.
+Since apply version ``HANDLER_TIMERS``, each handler has two queues: one for deadlines and one for
+all other timers. Pool timers use the shared queue, ``timers``. So do runs that started before the
+upgrade, which means that no stored timer needs to be moved or reordered.
 
 Commands and actions identify a timer by its ``timer_key``, followed by its queue if it has one.
 """
