@@ -50,9 +50,9 @@ async def remind(job: dict[str, str]) -> str:
     return job["user"]
 
 
-@mail.handler(pools=Pool("bulk-mail", concurrency=1, queue=1))
-async def occupy(number: int) -> None:
-    await asyncio.sleep(3600)
+# Nothing may start: a handler that suspends releases its slot, which makes room in the queue.
+@mail.handler(pools=Pool("bulk-mail", concurrency=0, queue=2))
+async def occupy(number: int) -> None: ...
 
 
 @mail.handler(gather=Gather(count=3, within="1h"))
