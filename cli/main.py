@@ -122,10 +122,10 @@ class _Verbs(click.Group):
 )
 @click.version_option(perdure.__version__, "-V", "--version", message="perdure %(version)s")
 def cli() -> None:
-    """A durable execution server, compatible with Restate's SDKs.
+    """A durable execution server: your functions resume where they left off after any crash.
 
     To get started, run `perdure init` to create a project and `perdure dev FILE` to run it. For
-    services that use Restate's SDKs, run `perdure up` and then `perdure deployments register URL`.
+    services in other languages, run `perdure up` and then `perdure deployments register URL`.
     """
 
 

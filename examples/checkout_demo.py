@@ -162,10 +162,10 @@ def play(timeline: Timeline, server: Server, service: str, steps: Steps) -> None
         lambda: post(f"{flow}/confirmation", None), "the checkout waits for the confirmation"
     )
     timeline.show("payment cleared; waiting for the customer to confirm", CYAN)
-    request(f"{server.ingress}/restate/awakeables/{name}/resolve", b'"yes, please"')
+    request(f"{server.ingress}/perdure/awakeables/{name}/resolve", b'"yes, please"')
     confirmed = time.monotonic()
     timeline.show("confirmed over HTTP", CYAN)
-    receipt = get(f"{server.ingress}/restate/workflow/Checkout/{order}/attach")
+    receipt = get(f"{server.ingress}/perdure/workflow/Checkout/{order}/attach")
     took = time.monotonic() - confirmed
     timeline.show("shipped", GREEN, f"{took * 1000:.0f} ms after the confirmation")
     check(timeline, steps, receipt, order, server)

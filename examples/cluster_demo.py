@@ -76,7 +76,7 @@ class Node:
 
     def is_serving(self) -> bool:
         try:
-            urls = (f"http://{self.ingress}/restate/health", f"http://{self.admin}/health")
+            urls = (f"http://{self.ingress}/perdure/health", f"http://{self.admin}/health")
             return all(request(url)[0] == 200 for url in urls)
         except OSError:
             return False

@@ -21,6 +21,7 @@ from perdure.node.access.authenticator import Authenticator, OnHead
 from perdure.node.config.model import Config, advertised
 from perdure.node.config.tls_settings import TlsConfig
 from perdure.node.config.values import Address
+from perdure.node.ingress.routes import HEALTH_PATHS
 from perdure.web.codec_selection import make_server_codec
 from perdure.web.exchange import Application, Exchange
 
@@ -39,7 +40,7 @@ SOCKET_CHECK_MS = 1_000
 
 _CLOSE_TIMEOUT_S = 1.0
 # Probes of containers and load balancers may go on without TLS.
-_HEALTH_PATHS = ("/health", "/ready", "/restate/health")
+_HEALTH_PATHS = ("/health", *HEALTH_PATHS)
 
 
 class Guarded(Application, Protocol):

@@ -6,7 +6,7 @@
 
 Approve the refund with the id that it prints. This works even if you restart everything first:
 
-    curl localhost:8080/restate/awakeables/sign_1.../resolve --json true
+    curl localhost:8080/perdure/awakeables/sign_1.../resolve --json true
 
 By default, ``rehearse`` simulates the model, so you don't need an API key. To use a real model,
 install ``pydantic-ai-slim[openai]`` and set ``MODEL=openai:gpt-6.1-sol`` and ``OPENAI_API_KEY``.

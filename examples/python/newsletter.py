@@ -1,7 +1,7 @@
 """Debouncing and batching: ``perdure dev examples/python/newsletter.py``.
 
-curl localhost:8080/restate/send/Search/reindex --json '{"doc": "a", "text": "first"}'
-curl localhost:8080/restate/send/Search/reindex --json '{"doc": "a", "text": "second"}'
+curl localhost:8080/perdure/send/Search/reindex --json '{"doc": "a", "text": "first"}'
+curl localhost:8080/perdure/send/Search/reindex --json '{"doc": "a", "text": "second"}'
 curl localhost:8080/Newsletter/subscribe --json '"ada@example.org"'
 """
 

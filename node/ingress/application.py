@@ -62,7 +62,6 @@ from perdure.node.ingress.public_routes import CONNECT, READ, WEBHOOKS, is_free
 from perdure.node.ingress.request_stats import IngressStatistics, RequestStats, Status, status_of
 from perdure.node.ingress.responses import Response
 from perdure.node.ingress.routes import (
-    INVOCATIONS,
     BulkSend,
     Call,
     CompleteAwakeable,
@@ -74,6 +73,7 @@ from perdure.node.ingress.routes import (
     Request,
     Verb,
     check_method,
+    is_change,
     parse_path,
 )
 from perdure.node.ingress.stream_requests import PREFIX
@@ -323,7 +323,7 @@ class IngressApplication:
             self._receive_webhook(exchange, self._webhooks)
         elif self._connect is not None and exchange.target.startswith(CONNECT):
             self._connect().on_exchange(exchange, self._gate)
-        elif exchange.target.startswith(INVOCATIONS):
+        elif is_change(exchange.target):
             self._change(exchange)
         else:
             return False

@@ -23,7 +23,7 @@ from perdure.node.ingress.routes import INVOCATIONS, check_method, decode_segmen
 from perdure.node.partition.gateway import FoundInvocation, Gateway
 from perdure.web.exchange import Exchange
 
-_FORMS = f"{INVOCATIONS}{{id}}/cancel, or {INVOCATIONS}{{id}}/signals/{{name}}/resolve or reject"
+_FORMS = f"{INVOCATIONS}{{id}}/attach|output|status|cancel, or …/signals/{{name}}/resolve|reject"
 Propose = Callable[[Command, InvocationId, Pending, Callable[[Outcome], None]], None]
 
 

@@ -1,13 +1,12 @@
 """Requests that need no API key at a closed port: something else decides about them. Pure."""
 
-from perdure.node.ingress.routes import READY, normalize
+from perdure.node.ingress.routes import HEALTH_PATHS, normalize
 from perdure.node.ingress.stream_requests import has_token, is_for_worker
 from perdure.web.exchange import Exchange
 
 WEBHOOKS = "/perdure/webhooks/"
 CONNECT = "/perdure/connect"
 READ = ("GET", "HEAD")
-_HEALTH = "/restate/health"
 
 
 def is_free(exchange: Exchange) -> bool:
@@ -16,5 +15,5 @@ def is_free(exchange: Exchange) -> bool:
         return True  # an invocation or a subscription checks the token
     if exchange.target.startswith((WEBHOOKS, CONNECT)):
         return True  # the signature is checked instead; the endpoint refuses strangers itself
-    is_health = normalize(exchange.target).partition("?")[0] in (_HEALTH, READY)
+    is_health = normalize(exchange.target).partition("?")[0] in HEALTH_PATHS
     return exchange.method == "OPTIONS" or (is_health and exchange.method in READ)

@@ -25,10 +25,14 @@ INGRESS_PATH_SLASHES_MIN = 2
 INGRESS_PATH_SLASHES_MAX = 7
 
 
-RESERVED = "restate"
+RESERVED = "perdure"
+_RESTATE = "restate"
+"""The same routes are available under this prefix, which Restate's clients use."""
 READY = "/ready"
 """Can't be mistaken for a call, whose path has at least two segments."""
-INVOCATIONS = "/perdure/invocations/"
+HEALTH_PATHS = (READY, f"/{RESERVED}/health", f"/{_RESTATE}/health")
+INVOCATIONS = f"/{RESERVED}/invocations/"
+_FETCH_VERBS = ("attach", "output", "status")
 _ON_HOST = f"{HOST_PATH_PREFIX}/"
 _SIGNAL_INDEX_MIN = 16
 """The lowest signal number of an awakeable; the protocol itself uses those below (1 cancels)."""
@@ -154,14 +158,20 @@ def parse_path(target: str, type_of: TypeOf) -> Request:
         path = path.removeprefix(HOST_PATH_PREFIX)
     segments = _segments(path)
     first = segments[0]
-    if first == RESERVED:
-        route = _RESERVED_ROUTES.get(segments[1])
+    if first in _PREFIXES:
+        route = _PREFIXES[first].get(segments[1])
         if route is None:
-            raise NotFound(f"there is no route /{RESERVED}/{segments[1]}")
+            raise NotFound(f"there is no route /{first}/{segments[1]}")
         return route(segments[2:], type_of)
     if first == "openapi":
         raise NotFound("OpenAPI documents are served on the admin port: /services/{name}/openapi")
     return _short_call(segments, type_of)
+
+
+def is_change(target: str) -> bool:
+    """Returns whether a request cancels or signals an invocation, rather than reading it."""
+    verb = normalize(target).partition("?")[0].rpartition("/")[2]
+    return target.startswith(INVOCATIONS) and verb not in _FETCH_VERBS
 
 
 @lru_cache(maxsize=128)  # each request needs it twice, and many have the same target
@@ -280,7 +290,7 @@ def _invocation(rest: list[str], type_of: TypeOf) -> Fetch:
         verb = _parse_verb(rest[1])
         return Fetch(parse_id(rest[0]), verb)
     if len(rest) < 2:
-        raise BadRequest(f"bad path: expected /{RESERVED}/invocation/{{id}}/attach|output|status")
+        raise BadRequest(f"bad path: expected /{RESERVED}/invocations/{{id}}/attach|output|status")
     is_keyed = _require_type(rest[0], type_of).is_keyed
     if len(rest) != (5 if is_keyed else 4):
         form = "{service}/{key}/{handler}" if is_keyed else "{service}/{handler}"
@@ -327,7 +337,7 @@ def _by_id_or_body(rest: list[str], verb: Verb) -> Fetch | FetchByBody:
 
 
 def _parse_verb(text: str) -> Verb:
-    if text in ("attach", "output", "status"):
+    if text in _FETCH_VERBS:
         return Verb(text)
     raise NotFound(
         f"{text!r} is not a valid operation for an invocation: use attach, output or status"
@@ -372,3 +382,4 @@ _RESERVED_ROUTES: dict[str, Callable[[list[str], TypeOf], Request]] = {
     "a": _awakeable,
     "health": _health,
 }
+_PREFIXES = {RESERVED: {**_RESERVED_ROUTES, "invocations": _invocation}, _RESTATE: _RESERVED_ROUTES}

@@ -112,6 +112,12 @@ def test_reserved_routes(target: str, expected: Request) -> None:
     assert parse(target) == expected
 
 
+def test_routes_are_the_same_under_both_prefixes() -> None:
+    for target, expected in (*CALLS, *OTHERS):
+        own = target.replace("/restate/", "/perdure/")
+        assert parse(own) == parse(own.replace("/invocation/", "/invocations/")) == expected
+
+
 REFUSED: list[tuple[str, type[PerdureError]]] = [
     ("/", BadRequest),
     ("", BadRequest),
