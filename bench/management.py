@@ -189,7 +189,7 @@ class Trial:
 
         async def restart(number: int) -> None:
             run = self.servers.client.invocation(publish, self.ids[number])
-            reruns[number] = (await run.restart(from_step="release")).id
+            reruns[number] = (await run.rerun(from_step="release")).id
 
         async def check(number: int) -> None:
             result = await _retry(

@@ -66,7 +66,7 @@ _OBVIOUS = ("working", "succeeded")
 _ENTRY_COLUMNS = ("index", "type", "name", "size", "appended_at")
 
 
-@click.group(cls=CommandGroup)
+@click.group(cls=CommandGroup, aliases={"restart-as-new": "rerun"})
 def invocations() -> None:
     """Inspect and manage invocations.
 
@@ -493,7 +493,7 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
         query["cursor"] = str(page["cursor"])
 
 
-@invocations.command("restart-as-new")
+@invocations.command()
 @click.argument("invocation_id", metavar="ID", type=identifier)
 @click.option(
     "--from-step",
@@ -525,7 +525,7 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
     help="Deployment to run on.  [default: latest, or keep with --from]",
 )
 @admin_options
-def restart_as_new(
+def rerun(
     context: CliContext,
     invocation_id: str,
     from_step: str | None,

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 import click
 import msgspec
@@ -39,7 +39,17 @@ _TOKEN_FILE_VARIABLE = "PERDURE_AUTH_TOKEN_FILE"
 
 
 class CommandGroup(click.Group):
-    """A group whose help lists the commands in the order of the source, with full summaries."""
+    """A group whose help lists the commands in the order of the source, with full summaries.
+
+    ``aliases`` maps the former names of commands to their current ones. The help omits them.
+    """
+
+    def __init__(self, *args: Any, aliases: dict[str, str] | None = None, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._aliases = aliases or {}
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        return super().get_command(ctx, self._aliases.get(cmd_name, cmd_name))
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.commands)

@@ -59,7 +59,7 @@ PERMISSIONS = {
     "invocations pause": "`act`",
     "invocations purge": "`act`",
     "invocations purge-journal": "`act`",
-    "invocations restart-as-new": "`act`",
+    "invocations rerun": "`act`",
     "invocations resume": "`act`",
     "invocations retry": "`act`",
     "invocations stream": "`read`",

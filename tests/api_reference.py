@@ -141,7 +141,7 @@ _INTERNAL = {
     "Embedded": "fetch wait_failed",
     "AesGcmCodec": "full_coverage",
     "Durable": "loop send_value send_signal send_cancel settle read_journal read_stream "
-    "find_reasons signal cancel restart close patch tries",
+    "find_reasons signal cancel rerun close patch tries",
     "AsyncDurable": "close",
     "Run": "end decode outcome",
     "Stub": "answer give repeat replace reset",

@@ -150,15 +150,17 @@ class AsyncDurable:
         """Enables the handlers' schedules. See ``Durable.run_schedules``."""
         self._durable.run_schedules()
 
-    async def restart(
+    async def rerun(
         self, run: Run[R], *, from_step: str | None = None, interrupt: bool = False
     ) -> Run[R]:
-        """Reruns an invocation and returns the new run. See ``Run.restart``.
+        """Reruns an invocation and returns the new run. See ``Run.rerun``.
 
         Args:
             run: The run to repeat.
         """
-        return await self._do(lambda: run.restart(from_step=from_step, interrupt=interrupt))
+        return await self._do(lambda: run.rerun(from_step=from_step, interrupt=interrupt))
+
+    restart = rerun  # its name before 0.7.0
 
     async def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
         """Sets a concurrency or rate limit. See ``Durable.set_limit``."""

@@ -451,7 +451,7 @@ class Durable:
     def cancel(self, invocation_id: str) -> None:
         self._act(self.send_cancel(invocation_id))
 
-    def restart(self, run: Run[R], from_step: str | None, interrupt: bool) -> Run[R]:
+    def rerun(self, run: Run[R], from_step: str | None, interrupt: bool) -> Run[R]:
         query = urlencode({"from_entry": 0} if from_step is None else {"from_step": from_step})
         path = f"/invocations/{run.id}/restart-as-new?{query}"
         if interrupt:

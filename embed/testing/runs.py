@@ -123,7 +123,7 @@ class Run(Generic[R]):
         self._check_thread("this cancels an invocation", "cancel(run)")
         self._durable.cancel(self.id)
 
-    def restart(self, *, from_step: str | None = None, interrupt: bool = False) -> "Run[R]":
+    def rerun(self, *, from_step: str | None = None, interrupt: bool = False) -> "Run[R]":
         """Reruns the invocation and returns the new run.
 
         Args:
@@ -132,8 +132,10 @@ class Run(Generic[R]):
             interrupt: If True, an unfinished invocation is stopped and rerun under its own ID, and
                 both runs get the new result. By default, the invocation must have completed.
         """
-        self._check_thread("this reruns an invocation", "restart(run)")
-        return self._durable.restart(self, from_step, interrupt)
+        self._check_thread("this reruns an invocation", "rerun(run)")
+        return self._durable.rerun(self, from_step, interrupt)
+
+    restart = rerun  # its name before 0.7.0
 
     def _check_thread(self, what: str, call: str) -> None:
         if asyncio._get_running_loop() not in (None, self._durable.loop):

@@ -77,7 +77,7 @@ def rerun(client: SyncClient, episode: str, step: str) -> None:
     run = client.lookup(Episode(episode).run)
     # Only a completed run can be rerun, so end one that is waiting for approval.
     client.list(service=Episode, key=episode, labels={"stage": "approval"}).kill()
-    run.restart(from_step=step)
+    run.rerun(from_step=step)
 
 
 @office.command()

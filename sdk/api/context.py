@@ -79,7 +79,7 @@ class Awakeable(DurableFuture[T], Generic[T]):
     """A future that is completed from outside the invocation, as returned by ``awakeable``.
 
     Clients complete it with ``Client.resolve``, other handlers with ``resolve``, and any other
-    system with ``POST /restate/awakeables/{id}/resolve`` on the ingress.
+    system with ``POST /perdure/awakeables/{id}/resolve`` on the ingress.
 
     Attributes:
         id: The ID to pass to whoever will complete the awakeable.
@@ -169,7 +169,7 @@ def signal(name: str, kind: "TypeForm[T]") -> "DurableFuture[T]":
 
         address = await signal("address", str)
 
-    Clients send signals with ``Started.resolve``, and other handlers with ``Sent.signal``. A signal
+    Clients send signals with ``Started.signal``, and other handlers with ``Sent.signal``. A signal
     that arrives early is buffered, and each call receives the next one in order.
 
     Args:

@@ -153,9 +153,7 @@ class Handle(Generic[R]):
         """Deletes a completed invocation, with its result and journal."""
         await self._change("purge")
 
-    async def restart(
-        self, *, from_step: str | None = None, interrupt: bool = False
-    ) -> "Started[R]":
+    async def rerun(self, *, from_step: str | None = None, interrupt: bool = False) -> "Started[R]":
         """Reruns the invocation with the latest code, and returns the new run.
 
         Args:
@@ -169,7 +167,7 @@ class Handle(Generic[R]):
             TerminalError: The invocation is unfinished and ``interrupt`` is False (``code`` 409),
                 or it hasn't started yet (``code`` 425).
         """
-        await self._origin[0]._check_release("restart()")  # or every step might be repeated
+        await self._origin[0]._check_release("rerun()")  # or every step might be repeated
         query = "from_entry=0" if from_step is None else f"from_step={quote(from_step, safe='')}"
         if interrupt:
             query += "&interrupt=true"
@@ -178,7 +176,7 @@ class Handle(Generic[R]):
         run.__dict__["origin"] = self._origin
         return run
 
-    async def resolve(self, name: str, value: Any = None) -> None:
+    async def signal(self, name: str, value: Any = None) -> None:
         """Sends a signal, which the handler receives with ``signal(name, kind)``.
 
         Args:
@@ -189,7 +187,7 @@ class Handle(Generic[R]):
         content = client.payloads.encode(encode_untyped(value))
         await self._post(f"signals/{quote(name, safe='')}/resolve", content, ENCODED)
 
-    async def reject(self, name: str, message: str) -> None:
+    async def reject_signal(self, name: str, message: str) -> None:
         """Sends an error in place of a signal, so that awaiting it raises ``TerminalError``.
 
         Args:
@@ -199,6 +197,11 @@ class Handle(Generic[R]):
         client, _ = self._origin
         message = client.payloads.encode_error(TerminalError(message)).message
         await self._post(f"signals/{quote(name, safe='')}/reject", message.encode(), _TEXT)
+
+    # The names of these methods before 0.7.0.
+    restart = rerun
+    resolve = signal
+    reject = reject_signal
 
     async def stream(self, name: str = "") -> AsyncIterator[Any]:
         """Yields the messages that the invocation publishes, from the first until it completes.

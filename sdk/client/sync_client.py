@@ -87,18 +87,23 @@ class SyncHandle(Generic[R]):
         """Deletes a completed invocation, with its result and journal."""
         self._do(self._started.purge())
 
-    def restart(self, *, from_step: str | None = None, interrupt: bool = False) -> "SyncStarted[R]":
-        """Reruns the invocation and returns the new run. See ``Started.restart``."""
-        run = self._do(self._started.restart(from_step=from_step, interrupt=interrupt))
+    def rerun(self, *, from_step: str | None = None, interrupt: bool = False) -> "SyncStarted[R]":
+        """Reruns the invocation and returns the new run. See ``Started.rerun``."""
+        run = self._do(self._started.rerun(from_step=from_step, interrupt=interrupt))
         return _bind(run, self.__dict__["runner"])
 
-    def resolve(self, name: str, value: Any = None) -> None:
-        """Sends a signal to the handler. See ``Started.resolve``."""
-        self._do(self._started.resolve(name, value))
+    def signal(self, name: str, value: Any = None) -> None:
+        """Sends a signal to the handler. See ``Started.signal``."""
+        self._do(self._started.signal(name, value))
 
-    def reject(self, name: str, message: str) -> None:
-        """Sends an error in place of a signal. See ``Started.reject``."""
-        self._do(self._started.reject(name, message))
+    def reject_signal(self, name: str, message: str) -> None:
+        """Sends an error in place of a signal. See ``Started.reject_signal``."""
+        self._do(self._started.reject_signal(name, message))
+
+    # The names of these methods before 0.7.0.
+    restart = rerun
+    resolve = signal
+    reject = reject_signal
 
     def stream(self, name: str = "") -> Iterator[Any]:
         """Yields the messages that the invocation publishes. See ``Started.stream``."""

@@ -45,7 +45,7 @@ USES = {
     "invocations pause": (ID,),
     "invocations resume": (ID,),
     "invocations move": (ID,),
-    "invocations restart-as-new": (ID,),
+    "invocations rerun": (ID,),
     "invocations retry": (ID,),
     "limits set": ("a --concurrency 1",),
     "limits list": ("",),

@@ -322,15 +322,15 @@ def test_restart_as_new(shop: Shop) -> None:
     assert fresh != old
     shop.wait_status(fresh, "completed")
     assert [entry["type"] for entry in shop.describe(fresh)["journal"]][:2] == ["Input", "Run"]
-    refused = shop.type("invocations", "restart-as-new", old, "--from", "99")
+    refused = shop.type("invocations", "rerun", old, "--from", "99")
     assert refused.code == exit_codes.FAILED
     assert "from=99" in refused.err
-    refused = shop.type("invocations", "restart-as-new", old, "--from-step", "missing")
+    refused = shop.type("invocations", "rerun", old, "--from-step", "missing")
     assert "no step or call named 'missing'" in refused.err
 
 
 def test_interrupt_needs_a_step_rather_than_an_index(shop: Shop) -> None:
-    refused = shop.type("invocations", "restart-as-new", "inv_1", "--interrupt", "--from", "1")
+    refused = shop.type("invocations", "rerun", "inv_1", "--interrupt", "--from", "1")
     assert (refused.code, "--from-step" in refused.err) == (exit_codes.USAGE, True)
 
 

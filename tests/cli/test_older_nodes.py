@@ -10,7 +10,7 @@ from perdure.cli import exit_codes
 @pytest.mark.parametrize(
     "command",
     [
-        "invocations restart-as-new inv_1 --from-step charge",
+        "invocations rerun inv_1 --from-step charge",
         "invocations retry --since 1d --yes",
         "erase --label a=b --yes",
     ],

@@ -140,7 +140,7 @@ def test_send_is_repeated_once_whatever_became_of_its_sender(durable, ending):
         admin(durable, "POST", "/perdure/jobs", {"verb": ending, "ids": [run.id]})
     if ending == "rerun":
         broken.discard("check")
-        run.restart(from_step="check")
+        run.rerun(from_step="check")
     retry(durable)
     retry(durable)
     assert sorted(delivered) == ["a", "batched a"]

@@ -187,7 +187,7 @@ def test_rerun_receives_the_awakeable_that_a_kept_step_gave_out(durable) -> None
     broken.add("ship")
     first = durable.run(sell)
     broken.clear()
-    again = first.restart(from_step="note#2")
+    again = first.rerun(from_step="note#2")
     durable.resolve(done[0], "yes")
     assert again.result == f"yes {done[0]}"
 
@@ -208,5 +208,5 @@ def test_rerun_from_a_later_cleanup_step_finishes_the_cleanup(durable) -> None:
     first.cancel()
     broken.clear()
     with pytest.raises(TerminalError, match="cancelled"):
-        _ = first.restart(from_step="note#2").result
+        _ = first.rerun(from_step="note#2").result
     assert done == ["release", "notify"]

@@ -142,11 +142,11 @@ def test_rerun_of_a_saga_keeps_labels_and_context(client) -> None:
         run.result()
     assert (raised.value.card, done) == ("4242", ["before", "reserve", "undo"])
     with pytest.raises(TerminalError, match="note#2"):
-        run.restart(from_step="charge")
+        run.rerun(from_step="charge")
     broken.clear()
     done.clear()
     tenant.set("an operator")
-    assert run.restart(from_step="note#2").result() == "acme"
+    assert run.rerun(from_step="note#2").result() == "acme"
     assert done == ["reserve", "charge"]
     found = [(each.labels["stage"], each.error) for each in client.list(labels={"customer": 7})]
     assert sorted(found) == [("done", None), ("payment", "declined")]
@@ -159,7 +159,7 @@ def test_retained_step_gets_a_new_total_time_in_a_rerun(durable: Durable, client
         run.result()
     durable.advance(hours=1)
     broken.clear()
-    assert run.restart(from_step="charge").result() == "fetched"
+    assert run.rerun(from_step="charge").result() == "fetched"
 
 
 def test_labels_streams_and_context_continue_as_new(client) -> None:
@@ -175,7 +175,7 @@ def test_unique_keys_with_idempotency_keys(client) -> None:
     other = client.send(refresh, "b", 3)
     assert (first.result(), joined.result(), other.result()) == (1, 1, 3)
     assert client.using(idempotency_key="joined").call(refresh, "a", 2) == 1
-    assert first.restart().result() == 1
+    assert first.rerun().result() == 1
     with pytest.raises(TypeError, match="unique"):
         client.lookup(refresh, idempotency_key="joined")
 

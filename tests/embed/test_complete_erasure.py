@@ -221,7 +221,7 @@ def test_pending_send_of_an_object_is_erased(durable: Durable, sender: str, kind
 
 def test_child_workflow_is_erased_after_its_rerun(durable: Durable) -> None:
     start(durable, Customer(MARKER).start_workflow)
-    durable.client.lookup(Welcome("w").run).restart()
+    durable.client.lookup(Welcome("w").run).rerun()
     durable.advance(seconds=1)
     durable.client.erase(objects=[Customer(MARKER)])
     assert not tables_with_marker(durable)
@@ -248,7 +248,7 @@ def test_search_is_repeated_if_links_were_dropped(
 @pytest.mark.parametrize("is_purged", [False, True])
 def test_send_of_the_original_of_a_rerun_is_erased(durable: Durable, is_purged: bool) -> None:
     original = start(durable, label_on_rerun, MARKER)
-    original.restart()
+    original.rerun()
     durable.advance(seconds=1)
     if is_purged:
         original.purge()

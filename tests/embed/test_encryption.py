@@ -255,7 +255,7 @@ async def plant_secrets(engine: Embedded) -> None:
         published.append(message)
         if len(published) == 3:
             await engine.reject(message, secret("awakeable-by-client"))
-            await talk.reject("approval", secret("signal-by-client"))
+            await talk.reject_signal("approval", secret("signal-by-client"))
     with pytest.raises(Refused, match=secret("message")) as refused:
         await talk.result()
     assert (refused.value.code, refused.value.excerpt) == (422, secret("input"))
@@ -321,7 +321,7 @@ def test_templates_and_built_in_services_work(codec: Any) -> None:
         found = await wait_for(engine, "/perdure/invocations?limit=100", "@tenants/globex")
         assert "@tenants/acme" in json.dumps(found)
         await ask(engine, "PUT", "/perdure/limits", encode_rule("@tenants/*", {"concurrency": 1}))
-        await direct.resolve("go", "done")
+        await direct.signal("go", "done")
         assert await direct.result() == "done"
 
     run(None, codec, work)

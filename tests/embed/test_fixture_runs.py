@@ -75,30 +75,30 @@ def test_meanwhile_is_called_in_reruns(durable: Durable, is_workflow: bool) -> N
     call = (FixtureReport("a").run, True) if is_workflow else (approve,)
     tries = set()
     for run in durable.crashes(*call, meanwhile=pay):
-        again = run.restart(from_step="upload")
+        again = run.rerun(from_step="upload")
         assert (run.result, again.result) == (2, 2)
         tries.add((run.tries("upload"), again.tries("upload")))
     assert tries == {(1, 1), (2, 1), (1, 2)}
 
 
 def test_cancels_reaches_reruns(durable: Durable) -> None:
-    outcomes = [run.restart().outcome for run in durable.cancels(approve, meanwhile=pay)]
+    outcomes = [run.rerun().outcome for run in durable.cancels(approve, meanwhile=pay)]
     assert any(isinstance(outcome, TerminalError) for outcome in outcomes)
     assert outcomes[-1] == 2
 
 
 def test_only_kept_commands_of_a_rerun_may_have_other_values(durable: Durable) -> None:
-    assert durable.run(export, True).restart(from_step="upload").result is None
+    assert durable.run(export, True).rerun(from_step="upload").result is None
     durable.stub(upload, fails=[TerminalError("down")])
     failed = durable.run(export, False)
     with pytest.raises(ReplayDiffers):
-        failed.restart(from_step="upload")
+        failed.rerun(from_step="upload")
 
 
 def test_workflow_that_a_client_reruns_is_replayed(durable: Durable) -> None:
     durable.stub(upload, fails=[TerminalError("down")])
     started = durable.client.send(FixtureReport("a").run, False)
-    started.restart(from_step="upload")
+    started.rerun(from_step="upload")
     with pytest.raises(ReplayDiffers):
         durable.signal(started.id, "paid", 2)
 
@@ -106,9 +106,9 @@ def test_workflow_that_a_client_reruns_is_replayed(durable: Durable) -> None:
 def test_unfinished_invocation_is_rerun_only_with_interrupt(durable: Durable) -> None:
     run = durable.run(approve)
     with pytest.raises(TerminalError, match="interrupt") as refused:
-        run.restart()
+        run.rerun()
     assert refused.value.code == 409
-    rerun = run.restart(interrupt=True)
+    rerun = run.rerun(interrupt=True)
     assert (rerun.id, run.tries("upload"), rerun.tries("upload")) == (run.id, 1, 1)
     rerun.signal("paid", 5)
     assert run.result == rerun.result == 5
@@ -118,12 +118,12 @@ def test_client_interrupts_an_invocation_from_a_step(durable: Durable) -> None:
     uploads = durable.stub(upload)
     report = durable.client.send(FixtureReport("a").run, True)
     with pytest.raises(TerminalError, match="interrupt"):
-        report.restart(from_step="record")
-    assert report.restart(from_step="record", interrupt=True) == report
+        report.rerun(from_step="record")
+    assert report.rerun(from_step="record", interrupt=True) == report
     assert len(uploads.calls) == 1
-    assert report.restart(interrupt=True) == report
+    assert report.rerun(interrupt=True) == report
     assert len(uploads.calls) == 2
-    report.resolve("paid", 5)
+    report.signal("paid", 5)
     assert report.result() == 5
 
 

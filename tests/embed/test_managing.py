@@ -161,9 +161,9 @@ def test_restart_from_a_step_keeps_earlier_results(durable: Durable) -> None:
     durable.stub(transcribe, lambda _: next(texts))
     assert durable.client.call(Transcript("t").run) == "first"
     (run,) = durable.client.list(key="t")
-    assert run.restart(from_step="transcribe").result() == "second"
+    assert run.rerun(from_step="transcribe").result() == "second"
     assert len(downloads.calls) == 1
-    assert run.restart().result() == "third"
+    assert run.rerun().result() == "third"
     assert len(downloads.calls) == 2
 
 
@@ -210,10 +210,10 @@ def test_rerun_has_the_old_labels_until_it_sets_them(durable: Durable) -> None:
 
     durable.serve(Review)
     run = durable.client.send(Review("r").run)
-    run.resolve("go", True)
+    run.signal("go", True)
     run.result()
     durable.set_limit("@review", concurrency=0)
-    run.restart(from_step="download")
+    run.rerun(from_step="download")
     assert run.describe().labels == {"stage": "approval"}
     durable.set_limit("@review")
     durable.advance(seconds=1)
@@ -291,7 +291,7 @@ def test_older_server_is_not_trusted_with_new_parameters() -> None:
         with pytest.raises(TerminalError, match=r"0\.6"):
             client.list(status="failed", since=datetime(2026, 2, 1, tzinfo=UTC)).page()
         with pytest.raises(TerminalError, match=r"0\.6"):
-            client.invocation(cut, "inv_1").restart(from_step="transcribe")
+            client.invocation(cut, "inv_1").rerun(from_step="transcribe")
         for request in (
             lambda: client.erase(labels={"a": "b"}),
             client.list(labels={"a": "b"}).kill,

@@ -87,7 +87,7 @@ def test_result_of_an_interrupted_step_never_reaches_another_item(
     resume(durable, run)
     with pytest.raises(Stuck, match="Rerun the invocation"):
         _ = run.result
-    rerun = run.restart(interrupt=True)
+    rerun = run.rerun(interrupt=True)
     rerun.signal("go", True)
     assert rerun.result == {"a": "a", "b": "b"}
 
@@ -99,4 +99,4 @@ def test_rerun_compares_the_steps_that_it_keeps(durable: Durable, app: App) -> N
     run.signal("go", True)
     regions[:] = "bac"
     with pytest.raises(Stuck, match="have moved"):
-        _ = run.restart(from_step="deploy#3").result
+        _ = run.rerun(from_step="deploy#3").result

@@ -133,7 +133,7 @@ def test_replaced_invocation_waits_for_cleanup_after_its_output(
         "'cleaned', which has not been sent"
     )
     if ending == "cleanup":
-        child.resolve("cleaned", True)
+        child.signal("cleaned", True)
     else:
         old.cancel()
     durable.advance(seconds=1)
@@ -143,7 +143,7 @@ def test_replaced_invocation_waits_for_cleanup_after_its_output(
     assert not shown["journal"][-1]["is_command"]
     assert admin(durable, "GET", f"/perdure/invocations/{old.id}/times")["phases"]
     assert new.describe().status == "succeeded"
-    rerun = old.restart(from_step="prepare").describe()
+    rerun = old.rerun(from_step="prepare").describe()
     assert (rerun.completed_at, rerun.cancel_reason) == (None, None)
 
 
@@ -152,7 +152,7 @@ def test_wait_for_cleanup_is_reported_after_many_results(durable: Durable) -> No
     children = list(durable.client.list(handler="linger"))
     durable.client.using(unique=REPLACE).send(call_linger, 0)
     for child in children[1:]:
-        child.resolve("cleaned", True)
+        child.signal("cleaned", True)
     (listed,) = (each for each in durable.client.list(status="suspended") if each.id == old.id)
     assert listed.reason == "cancelling (replaced): waiting for its calls to clean up"
     assert is_compatible(durable, old.id)

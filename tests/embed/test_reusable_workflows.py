@@ -81,7 +81,7 @@ def test_key_is_used_again(durable: Durable) -> None:
     client.send(web.approve)
     assert (second.result, client.invocation(web.run, first.id).result()) == ("2", "1")
     with pytest.raises(TerminalError, match="used again"):
-        first.restart()
+        first.rerun()
 
 
 def test_unique_key_is_looked_up_in_the_latest_use(durable: Durable) -> None:
@@ -110,7 +110,7 @@ def test_rerun_of_a_parent_starts_nothing_again(durable: Durable) -> None:
     durable.serve(Rollout, fleet)
     run = durable.run(roll_out_twice)
     assert run.result == ["1", "2", "2"]
-    rerun = run.restart(from_step="Rollout/run#last")
+    rerun = run.rerun(from_step="Rollout/run#last")
     assert rerun.result == ["1", "2", "2"]
     assert len([*durable.client.list(service="Rollout", handler="run")]) == 2
 

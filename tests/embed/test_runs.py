@@ -255,17 +255,17 @@ def test_workflow_is_rerun_with_rolled_back_state_and_promises(durable):
     durable.run(Episode("e").approve)
     first = run.result
     broken.add("transcribe")
-    assert isinstance(run.restart(from_step="transcribe").outcome, TerminalError)
+    assert isinstance(run.rerun(from_step="transcribe").outcome, TerminalError)
     assert durable.run(Episode("e").look).result == "fetching"
     broken.clear()
-    again = run.restart(from_step="transcribe")
+    again = run.rerun(from_step="transcribe")
     assert (again.id, again.has_ended) == (run.id, False)
     durable.run(Episode("e").approve)
     second = again.result
     assert (second[0], second[3]) == (first[0], 1)
     assert not {*second[1].split(), second[2]} & {*first[1].split(), first[2]}
 
-    third = again.restart(from_step="publish").result  # a rerun of a rerun, already approved
+    third = again.rerun(from_step="publish").result  # a rerun of a rerun, already approved
     assert (third[:2], third[3]) == (second[:2], 1)
     assert third[2] not in (first[2], second[2])
     assert names().count("fetch") == 1
@@ -278,7 +278,7 @@ def test_failed_siblings_run_again_and_timeouts_start_again(durable):
     durable.advance(hours=1)
     broken.clear()
     seen.clear()
-    again = run.restart(from_step="publish")
+    again = run.rerun(from_step="publish")
     assert (again.result, sorted(names())) == (None, ["fetch", "publish"])
     assert again.id != run.id
 
@@ -291,10 +291,10 @@ def test_repeated_name_needs_an_occurrence(durable):
         ("x", "fetch, Loops/count"),
     ]:
         with pytest.raises(TerminalError, match=message):
-            run.restart(from_step=name)
+            run.rerun(from_step=name)
     for name, values in [("fetch#2", ["1", "2"]), ("fetch#last", ["2"]), ("count", [])]:
         seen.clear()
-        run.restart(from_step=name)
+        run.rerun(from_step=name)
         assert [value for _, value, _ in seen][:-1] == values
 
 
@@ -304,8 +304,8 @@ def test_undone_steps_are_not_retained(durable):
     broken.clear()
     seen.clear()
     with pytest.raises(TerminalError, match="rerun from 'transcribe'"):
-        run.restart(from_step="publish")
-    assert run.restart(from_step="transcribe").result is None
+        run.rerun(from_step="publish")
+    assert run.rerun(from_step="transcribe").result is None
     assert names() == ["transcribe", "publish"]
 
 
@@ -345,7 +345,7 @@ def test_once_step_commits_again_in_each_run(durable, tmp_path):
     durable.serve(Orders)
     run = durable.run(Orders("a").run, 1)
     assert run.result == [3, 4]
-    assert run.restart(from_step="insert#2").result == [3, 5]
+    assert run.rerun(from_step="insert#2").result == [3, 5]
 
 
 def test_rerun_does_not_adopt_a_step_of_the_killed_run(durable):
@@ -386,7 +386,7 @@ def test_reruns_and_retries_wait_for_the_last_upgrade(durable, monkeypatch):
     run = durable.run(book)
     monkeypatch.setattr(LocalGateway, "check_version", refuse)
     with pytest.raises(TerminalError, match="need an upgrade"):
-        run.restart(from_step="publish")
+        run.rerun(from_step="publish")
     with pytest.raises(TerminalError, match="need an upgrade"):
         admin(durable, "POST", "/perdure/jobs", {"verb": "retry", "ids": [run.id]})
 
@@ -397,8 +397,8 @@ def test_sdk_before_0_6_only_reruns_from_the_start(durable, monkeypatch):
     durable.run(Episode("e").approve)
     assert run.result
     with pytest.raises(TerminalError, match="has an SDK older than"):
-        run.restart(from_step="publish")
-    assert not run.restart().has_ended
+        run.rerun(from_step="publish")
+    assert not run.rerun().has_ended
 
 
 def test_example_in_the_manual(durable, monkeypatch):
@@ -423,7 +423,7 @@ def test_labels_and_deadline_carry_over_but_a_rerun_has_no_deadline(durable):
     durable.serve(timed)
     run = durable.run(tick, 4)
     assert ("deadline" in str(run.outcome), len(seen)) == (True, 3)
-    again = run.restart()
+    again = run.rerun()
     assert (again.result, len(seen)) == (None, 6)
     listed = admin(durable, "GET", "/perdure/invocations?label=customer%3Dacme")["invocations"]
     assert {each["id"] for each in listed} == {run.id, again.id}

@@ -100,7 +100,7 @@ def test_handle_knows_status_signals_result_and_stream() -> None:
             order = await engine.send(buy, "tea")
             reading = asyncio.create_task(_collect(order.stream()))
             assert (await order.status()).stage in ("created", "started")
-            await engine.invocation(buy, order.id).resolve("paid", 990)
+            await engine.invocation(buy, order.id).signal("paid", 990)
             assert await order.result() == "tea for 990"
             assert (await order.status()).stage == "completed"
             found = await reading
@@ -128,7 +128,7 @@ def test_values_pass_the_codec_of_the_application() -> None:
             async for awakeable_id in signed.stream():
                 await engine.resolve(awakeable_id, "yes")
                 break
-            await order.resolve("paid", 990)
+            await order.signal("paid", 990)
             assert await signed.result() == "yes"
             assert await order.result() == "tea for 990"
 
@@ -139,7 +139,7 @@ def test_failures_are_the_errors_of_the_handler() -> None:
     async def use() -> None:
         async with Embedded(None, orders) as engine:
             refused, cancelled = await engine.send(buy, "tea"), await engine.send(wait_long)
-            await refused.reject("paid", "the card was refused")
+            await refused.reject_signal("paid", "the card was refused")
             with pytest.raises(TerminalError, match="the card was refused"):
                 await refused.result()
             error = (await refused.status()).error
@@ -148,7 +148,7 @@ def test_failures_are_the_errors_of_the_handler() -> None:
             with pytest.raises(TerminalError, match="cancelled") as raised:
                 await cancelled.result()
             assert raised.value.code == 409
-            for late in (cancelled.cancel(), cancelled.resolve("paid", 1)):
+            for late in (cancelled.cancel(), cancelled.signal("paid", 1)):
                 with pytest.raises(TerminalError, match="has completed") as raised:
                     await late
             for wrong in ("cancel", "result", "status", "events"):
@@ -182,7 +182,7 @@ def test_sync_client_has_the_same_methods() -> None:
             engine.invocation(post, UNKNOWN).events()
         assert raised.value.code == 404
         order = engine.invocation(buy, engine.send(buy, "tea").id)
-        order.resolve("paid", 1)
+        order.signal("paid", 1)
         assert order.result() == "tea for 1"
         other = engine.send(wait_long)
         other.cancel()
@@ -195,7 +195,7 @@ def test_web_page_reads_the_stream_through_the_application(tmp_path: Path) -> No
     async def follow(request: Request) -> StreamingResponse:
         async with Embedded(None, orders) as engine:
             order = await engine.send(buy, "tea\nmilk")
-            await order.resolve("paid", 1)
+            await order.signal("paid", 1)
             await order.result()
             events = b"".join([each async for each in await order.events()])
             first = events.partition(b"\n")[0].removeprefix(b"id:").decode()

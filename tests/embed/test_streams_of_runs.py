@@ -73,7 +73,7 @@ def test_rerun_publishes_each_message_once(durable: Durable, target, piece: str)
     durable.serve(stories, RunStory)
     run = durable.run(target, piece)
     for from_step in ("finish", "begin", None):
-        run = run.restart(from_step=from_step)
+        run = run.rerun(from_step=from_step)
         assert run.published == ["title", "begin", "finish", "end"]
 
 
@@ -81,7 +81,7 @@ def test_reopened_stream_outlives_its_old_expiry(durable: Durable) -> None:
     durable.serve(stories, RunStory)
     run = durable.run(RunStory("a").run, "", True)
     run.signal("done", 1)
-    run = run.restart(from_step="finish")
+    run = run.rerun(from_step="finish")
     durable.advance(days=2)
     assert run.published == ["title", "begin", "finish", "end"]
 
@@ -90,14 +90,14 @@ def test_rerun_has_the_additional_streams(durable: Durable) -> None:
     durable.serve(stories)
     started = durable.client.send(tell, "", "notes/a")
     started.result()
-    rerun = started.restart(from_step="finish")
+    rerun = started.rerun(from_step="finish")
     assert list(rerun.stream("notes/a")) == ["title", "begin", "finish", "end"]
 
 
 def test_step_of_the_next_run_is_not_a_retry(durable: Durable) -> None:
     durable.serve(stories)
     run = durable.run(repeat, 2)
-    assert run.published == run.restart().published == ["begin"] * 3
+    assert run.published == run.rerun().published == ["begin"] * 3
 
 
 def test_message_in_flight_precedes_the_next_run(durable: Durable) -> None:

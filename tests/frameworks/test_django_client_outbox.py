@@ -99,8 +99,8 @@ def test_outbox_delivers_messages_in_order():
             raise ValueError
         added = [client.send(Log("outbox").add, number) for number in range(5)]
         collected, cancelled = client.send(collect, 3), client.send(collect, 1)
-        collected.resolve("item", 1)
-        collected.reject("item", "secret")
+        collected.signal("item", 1)
+        collected.reject_signal("item", "secret")
         cancelled.cancel()
         client.send(review.run)
         asked = client.send(review.ask)
@@ -109,7 +109,7 @@ def test_outbox_delivers_messages_in_order():
         with connections["orders"].cursor() as cursor:
             rows = cursor.execute(f"select input::text from {TABLE}").fetchall()
         assert {row[0][:9] for row in rows} == {'"[encoded'}
-    collected.resolve("item", 3)
+    collected.signal("item", 3)
     assert client.lookup(review.run).status().stage != "completed"
     client.resolve(client.call(review.find_callback), 7)
     assert (collected.result(), added[-1].result()) == ([1, "secret", 3], [0, 1, 2, 3, 4])
@@ -122,7 +122,7 @@ def test_outbox_delivers_messages_in_order():
 @pytest.mark.usefixtures("outbox")
 def test_rejected_message_is_a_failed_invocation():
     started = client.send(missing)
-    started.resolve("item")
+    started.signal("item")
     with pytest.raises(TerminalError):
         started.result()
     failed = client.list(service=DjangoMessage, key=lane_of(started.id), status="failed")

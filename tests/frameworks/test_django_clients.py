@@ -25,8 +25,8 @@ steps = Service("ClientSteps", elsewhere=True)
 @step(once=transaction.atomic)
 def book() -> str:
     started = client.send(collect, 2)
-    started.resolve("item", 1)
-    started.resolve("item", 2)
+    started.signal("item", 1)
+    started.signal("item", 2)
     return started.id
 
 
@@ -72,8 +72,8 @@ def test_messages_are_collected_in_order_on_commit():
             client.send(echo, "rolled back")
             raise ValueError
         started = client.send(collect, count=1)
-        started.resolve("item", {"a": 1})
-        client.invocation(collect, started.id).reject("item", "no")
+        started.signal("item", {"a": 1})
+        client.invocation(collect, started.id).reject_signal("item", "no")
         started.cancel()
         assert client.sent == []
     assert [(each.kind, each.name, each.args, each.kwargs) for each in client.sent] == [
@@ -196,7 +196,7 @@ def test_transaction_of_a_test_case_allows_calls(engine):
 def test_rejected_message_is_raised_after_the_others_are_sent(engine):
     completed, callbacks = client.send(echo, "a"), []
     with pytest.raises(TerminalError, match="has completed"), transaction.atomic():
-        completed.resolve("late")
+        completed.signal("late")
         started = client.send(echo, "b")
         transaction.on_commit(lambda: callbacks.append(1))
     assert (started.result(), callbacks) == ("b", [1])

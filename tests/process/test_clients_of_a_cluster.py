@@ -49,7 +49,7 @@ async def _use(client: Client) -> None:
         with pytest.raises(InvocationPaused):
             await client.invocation(pay, paused.value.id).result()
         paid, cancelled = await client.send(wait), await client.send(wait)
-        await paid.resolve("paid", 990)
+        await paid.signal("paid", 990)
         await cancelled.cancel()
         assert await paid.result() == 990
         with pytest.raises(TerminalError, match="cancelled"):

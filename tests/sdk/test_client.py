@@ -113,7 +113,7 @@ def test_change_is_repeated_only_if_it_was_not_accepted(
     with SyncClient(f"http://127.0.0.1:{proxy.server_port}") as client:
         order = client.invocation(count, "inv_1")
         with nullcontext() if tries > 1 else pytest.raises(Unreachable):
-            order.resolve("paid", 990) if is_signal else order.cancel()
+            order.signal("paid", 990) if is_signal else order.cancel()
         assert len(proxy.keys) == tries
 
 

@@ -118,7 +118,7 @@ def test_timed_out_send_is_retried_on_a_new_connection(server, connect):
 def test_timed_out_signal_is_not_repeated(server, connect):
     server.delays = [60]
     with connect(1) as client, pytest.raises(Unreachable, match="timeout of 1 s"):
-        client.invocation(count, "inv_1").resolve("paid")
+        client.invocation(count, "inv_1").signal("paid")
     assert len(server.ports) == 1
 
 

@@ -81,7 +81,7 @@ def test_report_has_arguments_and_stack_and_runs_no_step():
         assert values_of(page) == ["'4242-1'"]
         assert values_of(started.inspect(first=page.next_from)) == ["'4242-2'"]
         assert 'return await signal("go", str)' in str(page)
-        started.resolve("go", "done")
+        started.signal("go", "done")
         assert started.result() == "done"
         assert charged == ["4242-1", "4242-2"]
 
@@ -107,7 +107,7 @@ def test_endless_replay_is_stopped_and_concurrent_ones_are_limited(monkeypatch):
         errors = list(threads.map(refusal_of, [started] * 3))
         reasons = sorted(error.metadata["reason"] for error in errors)
         assert reasons == ["busy", "timed-out", "timed-out"]
-        started.resolve("go", "done")
+        started.signal("go", "done")
         assert started.result() == "done"
 
 

@@ -186,7 +186,7 @@ def test_inbox(durable):
     durable.serve(Inbox)
     with durable.client as client:
         started = client.send(Inbox("a").add, Path("a.pdf"))
-        started.resolve("next", Note("done"))
+        started.signal("next", Note("done"))
         assert started.result() == [Scan(Path("a.pdf")), Note("done")]
 """
 

@@ -76,7 +76,7 @@ def test_operations_reach_all_partitions() -> None:
         assert all(store.invocations.scan(b"", 1) for store in backend.stores())
         assert len(await client.list(status="failed", labels={"shop": "tea"})) == 12
         shop.is_broken = False
-        rerun = await orders[0].restart(from_step="pack")
+        rerun = await orders[0].rerun(from_step="pack")
         assert await rerun.result() == "first"
         assert (await client.list(status="failed").retry()).done == 11
         slow = [await client.send(shop.buy, order, 100) for order in range(12, 18)]

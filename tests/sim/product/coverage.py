@@ -71,7 +71,7 @@ def offered() -> set[str]:
         app=_keywords(App),
         client=_keywords(Client),
         erase=_keywords(Client.erase),
-        rerun=_keywords(Handle.restart),
+        rerun=_keywords(Handle.rerun),
         single=[route.pattern.rpartition("/")[2] for route in routes],
         bulk=get_args(Verb),
     )

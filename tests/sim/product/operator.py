@@ -217,7 +217,7 @@ class Operator:
         requested = self.ledger.now()
         for verb in ("rerun", "interrupt") if interrupt else ("rerun",):
             self.ledger.record(Kind.MANAGING, token, id, verb)
-        started = await self.handle(id).restart(from_step=from_step, interrupt=interrupt)
+        started = await self.handle(id).rerun(from_step=from_step, interrupt=interrupt)
         self.ledger.record(Kind.RERUN, token, started.id, requested)
         if from_step is not None:
             self.ledger.record(Kind.RERUN_FROM, token, started.id, from_step)
@@ -233,7 +233,7 @@ class Operator:
         elif in_bulk:
             await self.client.list(labels={"tenant": story.tenant}).signal(name, secret)
         else:
-            await self.handle(question.invocation).resolve(name, secret)
+            await self.handle(question.invocation).signal(name, secret)
 
     async def _approve(self, key: str, story: s.Story) -> None:
         approve = self._program.classes["workflow"](key).approve
