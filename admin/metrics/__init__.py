@@ -1,1 +1,1 @@
-"""The node's own port: health and Prometheus metrics."""
+"""Health checks and Prometheus metrics, served on the node port."""

@@ -1,6 +1,6 @@
-"""Metrics of a node in a cluster: the cluster's status, and the transport between nodes. Pure.
+"""Metrics for the cluster's status and for the transport between nodes.
 
-A single node has only the number of its problems.
+Of these, a single node reports only ``perdure_cluster_problems``.
 """
 
 from collections.abc import Iterator, Sequence

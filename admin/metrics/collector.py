@@ -1,4 +1,4 @@
-"""Collects the samples of all metrics from a snapshot of a node's statistics. Pure.
+"""The metrics collector, which samples every metric from a snapshot of a node's statistics.
 
 Metrics with one value per node, partition or listener are declared in node_metrics. Clusters,
 maintenance, sources and streams have their own modules. All other metrics are declared here.
@@ -263,7 +263,7 @@ HANDLERS: tuple[Row[NodeStatistics], ...] = (
     ),
 )
 
-_HOSTS_MAX = 100  # callers choose the names, so they could create any number of series
+_HOSTS_MAX = 100  # Bounds the cardinality, since callers choose the host names.
 _WORKERS: tuple[Row[NodeStatistics], ...] = (
     gauge(
         "perdure_worker_problems",
@@ -352,7 +352,7 @@ METRICS: tuple[Metric, ...] = (
     *metrics_of(_SCHEDULES),
     *source_metrics.METRICS,
 )
-"""All metrics of a node, in the order of the reference page."""
+"""Every metric that a node exposes, in the order used on the reference page."""
 
 
 def collect(node: NodeStatistics) -> Iterator[Sample]:

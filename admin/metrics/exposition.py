@@ -1,6 +1,7 @@
-"""Renders metrics as Prometheus text. No other module uses the Prometheus library.
+"""Renders metrics in the Prometheus text exposition format.
 
-The first scrape imports it on a thread, so a node without scrapes never loads the library.
+This is the only module that uses ``prometheus_client``. The first scrape imports it in a thread, so
+a node that is never scraped doesn't load the library.
 """
 
 from collections.abc import Iterable, Iterator

@@ -1,4 +1,4 @@
-"""The JSON document of ``GET /health`` at the node's own port. Pure."""
+"""The JSON response to ``GET /health`` on the node port."""
 
 from perdure.admin.maintenance.cluster_status import ClusterStatus
 from perdure.admin.metrics.listener_statistics import Listener
@@ -16,11 +16,11 @@ _NAMES = {
 
 
 def health_document(node: NodeStatistics) -> dict[str, object]:
-    """Returns the status of a node that has started.
+    """Returns the health report of a running node.
 
-    ``worker_status`` is Degraded while a partition is halted, while a single node doesn't lead all
-    its partitions, or while the node is cut off from its cluster. ``log_server_status`` is ReadOnly
-    while the disk is full, and otherwise the storage state in the cluster's registers.
+    ``worker_status`` is Degraded while a partition is halted, a single node doesn't lead all of its
+    partitions, or the node is isolated from its cluster. ``log_server_status`` is ReadOnly while
+    the disk is full, and otherwise reflects the node's storage state in the cluster metadata.
     """
     partitions = node.runtime.partitions
     halted: list[int] = [part.partition for part in partitions if part.processor.is_halted]

@@ -1,8 +1,8 @@
-"""The HTTP application on the node's own port: ``/health``, ``/ready`` and ``/metrics``.
+"""The HTTP application on the node port: ``/health``, ``/ready`` and ``/metrics``.
 
-It is open as soon as the process has locked its data directory. A node may wait for its cluster for
-hours, and a process supervisor must not restart it meanwhile. Statistics are read in one turn of
-the event loop. A thread renders the text, so a scrape doesn't delay requests.
+The port opens at the very start, because a node may wait hours for its cluster and a process
+supervisor must not restart it during that time. A scrape reads all statistics in one event loop
+iteration and renders them in a thread, so that it doesn't delay requests.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from perdure.node.access.permissions import Permission
 from perdure.node.ingress.node_health import NodeHealth
 from perdure.web.server import Exchange
 
-if TYPE_CHECKING:  # it loads half of the node, which the first part of a start doesn't need
+if TYPE_CHECKING:  # This pulls in half of the node's modules, which early startup doesn't need.
     from perdure.admin.metrics.node_statistics import NodeStatistics
 
 log = logger("metrics")
@@ -66,7 +66,7 @@ class MetricsEndpoint:
     def serve_metrics(
         self, statistics: "Callable[[], NodeStatistics]", gate: Authenticator | None
     ) -> None:
-        """Starts to serve the statistics of a started node. Without a gate, they are public."""
+        """Enables ``/metrics``. If ``gate`` is None, scrapes don't require authentication."""
         self._statistics, self._gate = statistics, gate
 
     def on_exchange(self, exchange: Exchange) -> None:
@@ -104,17 +104,17 @@ class MetricsEndpoint:
             self._scrape(exchange, self._statistics())
 
     def cancel_scrapes(self) -> None:
-        """Abandons the scrapes that wait for other processes, because this one is stopping."""
+        """Cancels scrapes that are waiting for other engine processes, during shutdown."""
         self._scraped_sockets = ()
         for task in self._scrapes:
             task.cancel()
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
-        """Rejects a request with a body above the limit."""
+        """Rejects a request whose body exceeds the size limit."""
         self._reject(exchange, BodyTooLarge("requests to this port must not have a body"))
 
     def _may_scrape(self, exchange: Exchange) -> bool:
-        """Returns whether the caller may read metrics. Otherwise it has got its response."""
+        """Returns whether the caller may read metrics, and sends an error response if not."""
         try:
             if self._gate is not None:
                 check_permission(self._gate.admit(exchange), Permission.LOOK)

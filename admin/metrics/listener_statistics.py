@@ -1,4 +1,4 @@
-"""The HTTP listeners of a node by name, and their statistics."""
+"""Names and statistics of a node's HTTP listeners."""
 
 from enum import Enum
 from typing import TYPE_CHECKING
@@ -10,7 +10,7 @@ if TYPE_CHECKING:  # an embedded node has no ports
 
 
 class Listener(Enum):
-    """Names of the HTTP listeners of a node."""
+    """Identifies one of a node's HTTP listeners."""
 
     INGRESS = "ingress"
     ADMIN = "admin"
@@ -18,7 +18,7 @@ class Listener(Enum):
 
 
 class ListenerStatistics(msgspec.Struct, frozen=True):
-    """A listener with its bound address, and the URL at which clients reach it."""
+    """A listener's bound address, advertised URL and server statistics."""
 
     name: Listener
     address: str

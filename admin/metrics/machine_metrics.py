@@ -14,9 +14,9 @@ _HELP = b"# HELP "
 
 
 async def scrape_processes(sockets: Sequence[Path]) -> list[bytes]:
-    """Returns the metrics of the processes that respond on their admin sockets.
+    """Scrapes the other engine processes through their admin sockets.
 
-    The others are left out. The cluster's metrics report them as dead.
+    Processes that don't respond are skipped, since the cluster metrics already report them as dead.
     """
     return [text for text in await asyncio.gather(*map(_scrape, sockets)) if text]
 

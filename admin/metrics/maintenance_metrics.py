@@ -1,4 +1,4 @@
-"""Metrics of background checks: metadata members, blocked takeovers, logs, certificates. Pure."""
+"""Metrics from background checks of metadata members, takeovers, logs and certificates."""
 
 from collections.abc import Iterator
 
@@ -103,7 +103,7 @@ METRICS = (*metrics_of(STATUS), *metrics_of(METADATA), *metrics_of(LOGS))
 
 
 def collect_findings(status: ClusterStatus) -> Iterator[Sample]:
-    """Yields the values of these metrics, grouped by metric."""
+    """Yields the samples of all maintenance metrics, grouped by metric."""
     yield from sample_rows(STATUS, status)
     yield from sample_rows(METADATA, status.findings.metadata)
     yield from sample_each(LOGS, status.findings.verified, lambda v: str(v.partition))

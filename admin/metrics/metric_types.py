@@ -1,4 +1,4 @@
-"""Declarative metric definitions. Pure.
+"""Declarative metric definitions.
 
 A metric is declared once, as a row that holds both its description and the function that reads its
 value. Scrapes and the reference page are built from the same rows, so they can't disagree.
@@ -16,23 +16,23 @@ S = TypeVar("S")
 
 Value = float | SummaryStatistics
 Series = Iterable[tuple[str | tuple[str, ...], Value]]
-"""Pairs of label values and a value. A single label value needs no tuple."""
+"""An iterable of ``(labels, value)`` pairs. A single label value may be a plain string."""
 
 
 class Kind(Enum):
-    """Types of metrics. A counter starts at 0 with the process and only grows.
+    """A Prometheus metric type."""
 
-    SUMMARY has ``_count``, ``_sum`` and quantiles. COUNT is a summary that only has ``_count``.
-    """
-
+    # Starts at 0 when the process starts, and only increases.
     COUNTER = "counter"
     GAUGE = "gauge"
+    # Reports ``_count``, ``_sum`` and quantiles.
     SUMMARY = "summary"
+    # A summary that reports only ``_count``.
     COUNT = "count"
 
 
 class Metric(msgspec.Struct, frozen=True):
-    """A metric. All metrics also have the labels ``cluster_name`` and ``node_name``."""
+    """A metric's definition. The ``cluster_name`` and ``node_name`` labels are implicit."""
 
     name: str
     kind: Kind

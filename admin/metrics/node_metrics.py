@@ -1,7 +1,7 @@
-"""Metrics with one value for the node, or one for each partition or listener. Pure.
+"""Metrics with one value per node, partition or listener.
 
-Names that begin with ``restate_`` are those that existing dashboards for this protocol use. Their
-descriptions say what they mean here. perdure's own names begin with ``perdure_``.
+Names that start with ``restate_`` are provided for existing Restate dashboards, and their
+descriptions explain what they mean in perdure. Native metrics start with ``perdure_``.
 """
 
 from perdure.admin.metrics.listener_statistics import Listener, ListenerStatistics
@@ -11,7 +11,7 @@ from perdure.node.runtime.base import PartitionStatistics
 from perdure.node.snapshots.scheduler import SnapshotStatistics
 
 NODE: tuple[Row[NodeStatistics], ...] = (
-    # --- Names of existing dashboards -----------------------------------------------------------
+    # --- Restate-compatible metrics -------------------------------------------------------------
     gauge(
         "restate_num_partitions",
         "Number of partitions in the cluster.",
@@ -257,7 +257,7 @@ NODE: tuple[Row[NodeStatistics], ...] = (
         "perdure_node_generation", "Number of times this node has started.", lambda n: n.generation
     ),
     gauge("perdure_uptime_seconds", "Time since the process started.", lambda n: n.age_ms / 1000),
-    # --- The process, with the usual names of Prometheus clients --------------------------------
+    # --- Standard Prometheus process metrics ----------------------------------------------------
     counter(
         "process_cpu_seconds_total",
         "CPU time used, in user and system mode.",
@@ -278,8 +278,8 @@ NODE: tuple[Row[NodeStatistics], ...] = (
 )
 
 PARTITION: tuple[Row[PartitionStatistics], ...] = (
-    # These counters restart at 0 when the node becomes leader of the partition. They are not summed
-    # over partitions, because Prometheus would take a smaller sum for a restart of the counter.
+    # These counters reset when the node becomes the partition's leader. They aren't summed over
+    # partitions, because Prometheus would mistake a drop in the sum for a reset of the whole sum.
     counter(
         "restate_bifrost_replicatedloglet_enqueued_records_total",
         "Records appended to the partition's log since this node became its leader.",
@@ -559,5 +559,5 @@ SNAPSHOTS: tuple[Row[SnapshotStatistics], ...] = (
 
 
 def _lag(p: PartitionStatistics) -> int:
-    """Returns 0 for a follower: its view of the log's tail is outdated."""
+    """Returns the number of unapplied records, or 0 on a follower, whose log tail is stale."""
     return p.leader.log.tail_lsn - 1 - p.processor.applied_lsn if p.leader.is_leading else 0

@@ -1,4 +1,4 @@
-"""Statistics of all parts of a node, read at one moment. Pure."""
+"""A consistent snapshot of the statistics of all of a node's components."""
 
 from collections.abc import Mapping
 
@@ -20,18 +20,13 @@ from perdure.web.connection_pool import ClientStatistics
 
 
 class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """The data that health and metrics are computed from. ``age_ms`` is the age of the process.
-
-    ``rejected_calls``: calls that found a full queue, by the pattern of its rule.
-    ``coalesced_calls`` and ``coalesced_runs``: by ``Service/handler``. ``service_processes`` and
-    ``service_waiting``: by service. ``worker_problems``: the number of workers with each kind of
-    problem.
-    """
+    """The input from which health reports and metrics are computed."""
 
     cluster_name: str
     node_name: str
     node_id: int
     generation: int
+    # The process's uptime.
     age_ms: int
     runtime: RuntimeStatistics
     ingress: IngressStatistics
@@ -48,10 +43,15 @@ class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
     cluster: ClusterStatistics | None = None
     problems: tuple[Problem, ...] = ()
     pools: tuple[PoolStatistics, ...] = ()
+    # Calls rejected because a queue was full, keyed by the rule's pattern.
     rejected_calls: Mapping[str, int] = {}
+    # Debounced or batched calls and the resulting runs, keyed by ``Service/handler``.
     coalesced_calls: Mapping[str, int] = {}
     coalesced_runs: Mapping[str, int] = {}
+    # Connected workers and the invocations waiting for them, keyed by service.
     service_processes: Mapping[str, int] = {}
     service_waiting: Mapping[str, int] = {}
+    # The number of workers with each kind of problem.
     worker_problems: Mapping[str, int] = {}
-    host_waiting: Mapping[str, int] = {}  # by missing host, longest queue first
+    # Invocations waiting for a missing host, keyed by host, with the longest queue first.
+    host_waiting: Mapping[str, int] = {}

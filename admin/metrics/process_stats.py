@@ -11,16 +11,17 @@ _PROC = "/proc/self"
 
 
 class ProcessStatistics(msgspec.Struct, frozen=True):
-    """``open_files`` is -1 if the operating system doesn't report it."""
+    """The resource usage of this process."""
 
     cpu_seconds: float
     resident_bytes: int
+    # This is -1 if the operating system doesn't report it.
     open_files: int
     dropped_lines: int = 0
 
 
 def read_process() -> ProcessStatistics:
-    """Reads the current values of this process."""
+    """Returns this process's current resource usage."""
     times = os.times()
     return ProcessStatistics(
         times.user + times.system, resident_bytes(), _open_files(), count_dropped_lines()
@@ -29,6 +30,6 @@ def read_process() -> ProcessStatistics:
 
 def _open_files() -> int:
     try:
-        return len(os.listdir(f"{_PROC}/fd")) - 1  # minus the directory that is being read
+        return len(os.listdir(f"{_PROC}/fd")) - 1  # Exclude the descriptor that listdir opens.
     except OSError:
         return -1

@@ -1,7 +1,7 @@
-"""Decides whether a started node has caught up with its cluster. Pure.
+"""The readiness check, which decides whether a node has caught up with its cluster.
 
-Rolling updates stop the next node as soon as this one is ready. So its metadata member, its log and
-its tables must be able to replace those of the next node.
+A rolling update stops the next node as soon as this one is ready. By then, this node's metadata
+member, log and tables must be able to take over from that node.
 """
 
 from collections.abc import Iterator
@@ -15,10 +15,11 @@ _HAS_TABLES = ("leader", "candidate", "follower")
 
 
 def readiness_blockers(status: ClusterStatus, targets: dict[int, int]) -> Iterator[str]:
-    """Yields what the node that made this status still waits for.
+    """Yields the reasons why the node that produced ``status`` isn't ready.
 
-    ``targets`` is updated, and must be passed again. It has each leader's position when this node
-    first saw it. The tables have to reach that, because a few missed records may be large.
+    ``targets`` is updated in place, so pass the same dictionary on every call. It records each
+    leader's applied LSN when it was first observed. The local tables must reach that LSN: a small
+    lag isn't enough, because even a few missing records may be large.
     """
     own = status.own
     if own is None:
@@ -44,7 +45,7 @@ def _is_behind(status: ClusterStatus, part: PartitionStatus, targets: dict[int, 
     if own.role not in _HAS_TABLES:
         return True
     if part.leader is None or part.leader not in replicas:
-        # A replica that is neither dead nor has reported yet may be the leader.
+        # A live replica that hasn't reported yet may turn out to be the leader.
         return any(replica.role == "unknown" and not replica.is_coming for replica in part.replicas)
     newest = replicas[part.leader].applied_lsn
     target = targets[part.partition] = min(targets.get(part.partition, newest), newest)

@@ -1,6 +1,7 @@
-"""Generates docs/metrics.md from the definitions of the metrics.
+"""Generates docs/metrics.md from the metric definitions.
 
-``python -m perdure.admin.metrics.reference_page > docs/metrics.md``. A test compares both.
+Run ``python -m perdure.admin.metrics.reference_page > docs/metrics.md`` after changing a metric. A
+test checks that the page is up to date.
 """
 
 from perdure.admin.metrics.collector import METRICS
@@ -66,7 +67,7 @@ _SECTIONS = (
 
 
 def text() -> str:
-    """Returns the text of the page."""
+    """Returns the page as Markdown."""
     parts = [_HEAD]
     for prefix, title, meaning in _SECTIONS:
         parts.append(f"\n{title}\n\n{meaning}\n\n| Metric | Type | Labels | Description |\n")

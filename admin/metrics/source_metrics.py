@@ -1,4 +1,4 @@
-"""Metrics of subscriptions. Pure."""
+"""Metrics for Kafka and outbox subscriptions."""
 
 from collections import Counter
 

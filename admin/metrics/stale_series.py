@@ -1,6 +1,6 @@
-"""Leaves out the counters of what an operator has removed. Pure.
+"""Omits the time series of deleted resources from scrapes.
 
-A counter stays in memory: if the name comes back, it goes on.
+The counters stay in memory, so they resume from their old values if a name is reused.
 """
 
 from collections import Counter
@@ -16,10 +16,10 @@ from perdure.node.webhooks.statistics import Counts
 def without_removed(
     node: NodeStatistics, has_service: Callable[[str], bool], ruleset: Ruleset
 ) -> NodeStatistics:
-    """Returns the statistics without services, hooks, webhooks and subscriptions that are gone."""
+    """Returns the statistics without deleted services, hooks, webhooks and subscriptions."""
 
     def is_current(service: str) -> bool:
-        return not service or has_service(service)  # "": the request had none
+        return not service or has_service(service)  # Empty if the request had no service.
 
     def of_handlers(counts: Mapping[str, int]) -> Mapping[str, int]:
         return {path: count for path, count in counts.items() if is_current(path.split("/")[0])}

@@ -1,4 +1,4 @@
-"""Metrics of streams. Pure."""
+"""Metrics for streams and stream consumers."""
 
 from collections.abc import Iterator
 

@@ -1,8 +1,8 @@
-"""Access paths to invocations: chooses the table or index to read, and builds rows from it.
+"""Access path selection for invocations: chooses a table or index and builds rows from it.
 
-All scans of a statement use the same table or index, so that no row appears twice. Reading a row
-through an index costs more than reading it in a scan of the table. So an index is used only if
-filters restrict it, or if its keys contain all columns that the statement needs.
+All scans in a statement use the same table or index, so that no row appears twice. Fetching a row
+through an index costs more than reading it in a table scan, so an index is used only if it narrows
+the scan, provides the requested order or covers all the required columns.
 """
 
 from collections.abc import Callable, Iterator
@@ -40,12 +40,12 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import invocation_key, split_invocation_key, split_object_group
 from perdure.engine.tables.partition_store import TableId
 
-# If a service has more objects, its rows are read through the index by status and time.
+# The most per-object ranges to merge. A service with more objects is read through ``statuses``.
 _OBJECTS_MAX = 256
 
 
 def access_ranges(names: StatusNames, need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the key ranges to read, all of the same table."""
+    """Returns the key ranges to read, which all belong to the same table or index."""
     if _is_search_by_key(names, need):
         partitions = partitions_of(need.scans[0], count, KEY_COLUMN)
         return whole_tables(TableId.TARGETS, range(count) if partitions is None else partitions)
@@ -58,7 +58,7 @@ def access_ranges(names: StatusNames, need: ScanRequirements, count: int) -> lis
 
 
 def can_order(scan: Restriction) -> bool:
-    """True if the rows of a scan can be read in the order of their creation."""
+    """Returns whether a scan's rows can be read in creation order."""
     return "id" not in scan.equal
 
 
@@ -70,12 +70,12 @@ def table_of(ranges: list[Range]) -> TableId:
 def invocation_rows(
     names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[InvocationRow]]:
-    """Yields the rows in ranges, in the order of creation if the statement needs one."""
+    """Yields batches of the rows in ``ranges``, in creation order if ``need.order`` is set."""
     if _is_search_by_key(names, need):
         ranges = _find_by_key(names, view, need, ranges)
     elif table_of(ranges) is TableId.TARGETS:
         ranges = _split_by_object(names, view, need, ranges)
-    if len(need.scans) == 1:  # the labels of several scans could select a row twice
+    if len(need.scans) == 1:  # With several scans, label ranges could select a row twice.
         by_label = label_ranges(need.scans[0], {each.partition for each in ranges})
         ranges = narrowest(view, [*by_label, ranges])
     read = _row_reader(table_of(ranges), need)
@@ -87,7 +87,7 @@ def invocation_rows(
 
 
 def _is_search_by_key(names: StatusNames, need: ScanRequirements) -> bool:
-    """True if a statement names the key of an object, and not its service, its id or its status."""
+    """Returns whether the object key is the statement's only selective filter."""
     scan = need.scans[0]
     return (
         searched_keys(need, SERVICE_COLUMN, KEY_COLUMN) is not None
@@ -99,9 +99,9 @@ def _is_search_by_key(names: StatusNames, need: ScanRequirements) -> bool:
 def _find_by_key(
     names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> list[Range]:
-    """Returns the ranges of the objects with the keys that a statement names.
+    """Returns the ranges of the objects whose keys the statement filters on.
 
-    If there are too many services, the ranges are those of the index by status and time.
+    Falls back to the ``statuses`` index if there are too many services to search.
     """
     scan, span = need.scans[0], creation_span(need.scans[0])
     keys = searched_keys(need, SERVICE_COLUMN, KEY_COLUMN) or []
@@ -113,10 +113,10 @@ def _find_by_key(
 
 
 def _table_for(names: StatusNames, need: ScanRequirements, scan: Restriction) -> TableId:
-    """Chooses the table or index that probably reads the fewest rows for a scan.
+    """Chooses the table or index that is likely to read the fewest rows for a scan.
 
-    An object usually has few invocations, and few invocations of all are unfinished. A service
-    usually has only a part of all invocations.
+    There are no row counts to go by. The heuristic assumes that an object has few invocations, that
+    most invocations have completed, and that a service accounts for only part of the total.
     """
     if "id" in scan.equal:
         return TableId.INVOCATIONS
@@ -139,10 +139,10 @@ def _table_for(names: StatusNames, need: ScanRequirements, scan: Restriction) ->
 def _split_by_object(
     names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> list[Range]:
-    """Returns one range per object of a service, if the statement has an order or a time span.
+    """Splits a service's ranges by object if the statement sorts or filters by time.
 
-    Only the invocations of the same object are sorted by time. If a service has too many objects,
-    the ranges are those of the index by status and time instead.
+    The ``targets`` index is sorted by time only within each object. Falls back to the ``statuses``
+    index if the service has too many objects.
     """
     scan = need.scans[0]
     span = creation_span(scan)
@@ -170,7 +170,7 @@ def _row_reader(table: TableId, need: ScanRequirements) -> _RowReader:
     if table is TableId.STATUSES:
         return _row_from_status_key if _is_covered(STATUS_KEY_COLUMNS, need) else read_by_status
     if table is TableId.LABELS:
-        return _row_by_target  # its keys end the same way
+        return _row_by_target  # Label keys also end with the creation time and id.
     if table is not TableId.TARGETS:
         return _row_from_table
     if not _is_covered(TARGET_KEY_COLUMNS, need):
@@ -188,13 +188,13 @@ def _row_from_status_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
 
 
 def read_by_status(view: ReadView, raw: RawRow) -> InvocationRow | None:
-    """Returns the invocation of a row of the index ``statuses``."""
+    """Fetches the invocation for an entry of the ``statuses`` index, or None if it is stale."""
     status, _, id = split_status_key(raw.key)
     value = view.get(raw.partition, TableId.INVOCATIONS, invocation_key(id))
     if value is None:
         return None
     row = stored_row(view, raw.partition, id, value)
-    # Growing the database file replaces the snapshot by a newer one. The status can differ then.
+    # Growing the database file replaces the snapshot, so the status may have changed.
     return row if row.status is status else None
 
 
@@ -209,8 +209,10 @@ def _row_from_target_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
 
 
 def _row_with_object_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
-    """Reads the table if the key is empty. The index has the same key for a plain service, which
-    has none."""
+    """Builds a row from an index entry, or fetches it from the table if the key is empty.
+
+    The index can't distinguish an object with an empty key from a plain service, which has no key.
+    """
     row = _row_from_target_key(view, raw)
     return row if row is None or row.key else _row_by_target(view, raw)
 
@@ -221,5 +223,5 @@ def _row_by_target(view: ReadView, raw: RawRow) -> InvocationRow | None:
     if value is None:
         return None
     row = stored_row(view, raw.partition, id, value)
-    # In a newer snapshot this can be another invocation with the same id.
+    # If the snapshot was replaced, this may be a different invocation that reuses the id.
     return row if row.created_at_ms == created_at_ms else None

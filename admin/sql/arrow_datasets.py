@@ -1,8 +1,10 @@
-"""Exposes tables to the query engine as Arrow datasets. Imported lazily.
+"""Adapters that expose tables to DataFusion as Arrow datasets.
 
-DataFusion accepts any Arrow dataset and reads its batches on its own threads. It passes the columns
-that it needs, and a filter that the dataset must apply completely. To save work, the columns of the
-filter are built first, and the others only for rows that pass.
+DataFusion accepts any Arrow dataset and reads its batches on its own threads. It passes in the
+required columns and a filter, which the dataset must apply exactly. To save work, the filter's
+columns are built first, and the remaining columns only for matching rows.
+
+This module loads Arrow, so it must be imported lazily.
 """
 
 from collections.abc import Iterator, Sequence
@@ -35,10 +37,10 @@ _TYPES: dict[Kind, Any] = {
 
 
 class Table:
-    """A table as one statement reads it. ``need`` is set by the planner, ``view`` when the
-    statement runs. ``filter_columns``: all columns that filters use. ``has_payloads`` False: the
-    columns with payloads are NULL, also for filters. ``limits``: the filter for the rows that the
-    caller may see; None: all."""
+    """A table as seen by one statement.
+
+    If ``has_payloads`` is false, payload columns are NULL, even when evaluating filters.
+    """
 
     def __init__(self, name: str, partition_count: int, *, has_payloads: bool = True) -> None:
         columns = TABLES[name].items()
@@ -48,13 +50,16 @@ class Table:
         self.has_payloads = has_payloads
         self._hidden = frozenset[str]() if has_payloads else PAYLOADS.get(name, frozenset())
         self.partition_count = partition_count
+        # Set by the planner, as are the next two attributes.
         self.need = ScanRequirements()
         self.filter_columns: frozenset[str] = frozenset()
+        # The row-level security filter, or None if the caller may see every row.
         self.limits: Any = None
+        # Set when the statement starts running.
         self.view: ReadView | None = None
 
     def batches(self, columns: Sequence[str], condition: Any) -> Iterator[Any]:
-        """Yields batches with ``columns`` of the rows that match ``condition``, from all nodes."""
+        """Yields batches of the rows that match ``condition``, from all nodes."""
         view = self.view
         if view is None:  # the planner didn't see this scan
             raise QueryRefused(f"the statement reads {self.name} in a way that isn't supported")
@@ -70,15 +75,17 @@ class Table:
                 for chunk in scan.chunks():
                     yield from unpack_batches(schema, chunk)
         except PerdureError as error:
-            view.failure = error  # DataFusion would keep only its text
+            view.failure = error  # DataFusion preserves only the error's message.
             raise
         finally:
             for scan in scans:
                 scan.close()
 
     def local_batches(self, columns: Sequence[str], condition: Any) -> Iterator[Any]:
-        """Yields batches of the rows that this node has; None after some work that found no
-        rows."""
+        """Yields batches of this node's matching rows.
+
+        Yields None for a batch without matches, so that the caller can check its deadline.
+        """
         view, source = self.view, self.source
         if view is None:
             return
@@ -135,15 +142,15 @@ class Table:
             else:
                 arrays.append(arrow.array([read(row) for row in rows], kind))
         batch = arrow.RecordBatch.from_arrays(arrays, [_POSITION, *names])
-        # A batch without columns still counts its rows.
+        # The position column preserves the row count even if no columns are selected.
         return batch.select(list(names))
 
 
 class _OrderedLimit:
     """Decides when ``ORDER BY created_at LIMIT n`` has read enough rows.
 
-    After the n-th row, rows of the same millisecond still count: the engine sorts them by other
-    columns.
+    Rows created in the same millisecond as the nth row are needed too, because DataFusion may break
+    the tie using other columns.
     """
 
     def __init__(self, order: Order) -> None:
@@ -151,8 +158,7 @@ class _OrderedLimit:
         self._last_ms: int | None = None
 
     def is_reached(self, rows: list[Any], chosen: list[Any]) -> bool:
-        """Returns whether reading can stop. ``chosen``: those of the new ``rows`` that passed
-        the filter."""
+        """Returns whether the scan can stop after ``rows``, of which ``chosen`` matched."""
         if self._last_ms is None:
             if len(chosen) < self._remaining:
                 self._remaining -= len(chosen)
@@ -201,7 +207,7 @@ class _Scanner:
         self._columns = table.schema.names if columns is None else list(columns)
         condition = options.get("filter")
         if condition is not None and isinstance(condition, arrow.Scalar):
-            # The filter was reduced to a constant. NULL matches no row, like false.
+            # The filter was folded into a constant. Like false, NULL matches no rows.
             condition = None if condition.as_py() else dataset.scalar(False)
         self._condition = condition
 

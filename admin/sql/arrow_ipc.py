@@ -1,4 +1,4 @@
-"""Serializes Arrow batches and filter conditions for other nodes. Imported lazily."""
+"""Serialization of Arrow batches and filters for remote scans. Import this module lazily."""
 
 import importlib
 from collections.abc import Iterator, Sequence
@@ -11,7 +11,7 @@ _compute: Any = importlib.import_module("pyarrow.compute")
 
 
 def pack_batches(schema: Any, batches: Sequence[Any]) -> bytes:
-    """Returns batches as one Arrow stream; empty if there are none."""
+    """Serializes batches as one Arrow stream, or returns empty bytes if there are none."""
     if not batches:
         return b""
     sink = arrow.BufferOutputStream()
@@ -23,7 +23,7 @@ def pack_batches(schema: Any, batches: Sequence[Any]) -> bytes:
 
 
 def unpack_batches(schema: Any, packed: bytes) -> Iterator[Any]:
-    """Yields the batches of ``pack_batches``.
+    """Yields the batches that ``pack_batches`` serialized.
 
     Raises:
         QueryRefused: the other node's table has different columns.
@@ -40,7 +40,7 @@ def unpack_batches(schema: Any, packed: bytes) -> Iterator[Any]:
 
 
 def pack_condition(condition: Any) -> bytes | None:
-    """Returns a condition in Arrow's own format, which contains data and no code."""
+    """Serializes a filter in Arrow's native format, which can't contain executable code."""
     if condition is None:
         return None
     # pyarrow offers this format only through the pickle protocol.

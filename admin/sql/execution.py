@@ -1,7 +1,8 @@
-"""Plans statements and runs them with DataFusion. Imported with the first statement.
+"""Query planning and execution with DataFusion.
 
-Each statement has its own DataFusion session, so nothing leaks from one to the next and each has
-its own memory limit. ``plan`` and ``Execution.run`` block, so they are called on a thread.
+Each statement gets a new DataFusion session, which isolates it from other statements and gives it a
+separate memory limit. ``plan`` and ``Execution.run`` block, so they must be called in a thread.
+This module is imported when the first statement arrives.
 """
 
 import asyncio
@@ -34,12 +35,12 @@ _OPTIONS = {
     "datafusion.execution.batch_size": str(QUERY_BATCH_ROWS),
     "datafusion.execution.time_zone": "+00:00",
     "datafusion.execution.enable_recursive_ctes": "false",
-    # The bindings don't show the scans of subqueries that stay in expressions.
+    # Rewrite subqueries as joins, because the bindings don't expose scans inside expressions.
     "datafusion.optimizer.enable_physical_uncorrelated_scalar_subquery": "false",
 }
 _ADVICE = "filter by id, status or created_at, or by service and key"
-# Functions that generate many values. Endless rows can't be cancelled, and the memory limit doesn't
-# count such values.
+# These functions can generate unbounded output, which can't be cancelled and isn't counted towards
+# the memory limit.
 _DISABLED_TABLE_FUNCTIONS = ("generate_series", "range")
 _DISABLED_FUNCTIONS = (
     "array_repeat",
@@ -56,14 +57,12 @@ _TEXT = arrow.large_string()
 
 
 class Planned:
-    """A planned statement, which can run once.
-
-    ``partitions``: where it reads tables; ``session_partitions``: where it reads running sessions.
-    """
+    """A planned statement, which can be run once."""
 
     def __init__(self, frame: Any, tables: dict[str, Table], scans: list[Scan]) -> None:
         self.frame = frame
         self.tables = [tables[name] for name in {scan.table for scan in scans}]
+        # The partitions whose tables the statement reads.
         self.partitions = sorted(
             {
                 key_range.partition
@@ -72,6 +71,7 @@ class Planned:
             }
         )
         partitions = (table.partitions() for table in self.tables if table.source.needs_sessions)
+        # The partitions whose running sessions the statement reads.
         self.session_partitions = sorted(set[int]().union(*partitions))
 
 
@@ -83,13 +83,14 @@ def plan(
     has_payloads: bool = True,
     grants: Sequence[Grant] | None = None,
 ) -> Planned:
-    """Parses and plans a statement. ``has_payloads`` False: it sees no payloads.
+    """Parses and plans a statement.
 
-    ``grants``: it sees only rows that one of them reaches.
+    If ``has_payloads`` is false, payload columns are NULL. If ``grants`` is given, the statement
+    sees only rows that at least one grant covers.
 
     Raises:
-        QueryRefused: the statement has an error, or would change something.
-        RightMissing: it reads a table that callers with limits can't read.
+        QueryRefused: the statement is invalid or isn't read-only.
+        RightMissing: the statement reads a table that is unavailable to restricted callers.
     """
     tables = {name: Table(name, partition_count, has_payloads=has_payloads) for name in TABLES}
     context = _session(tables, memory_bytes_max)
@@ -98,15 +99,15 @@ def plan(
         frame, table_scans = _optimize(context, text, tables)
         if empty := {scan.table for scan in table_scans if scan.is_contradictory}:
             empty -= {scan.table for scan in table_scans if not scan.is_contradictory}
-            # The bindings fail on filters that no row can match, so such a table is planned empty.
+            # The bindings fail on contradictory filters, so substitute an empty table.
             for name in empty:
                 _empty(context, name, tables.pop(name))
             frame, table_scans = _optimize(context, text, tables)
         if any(scan.begins_with_literal for scan in table_scans):
-            # They also fail on a literal before a filter. Without this rule scans get no filters.
+            # They also fail if the first of several filters is a literal, so disable pushdown.
             context.remove_optimizer_rule("push_down_filter")
             frame, table_scans = _optimize(context, text, tables)
-    except Exception as error:  # bulkhead: the engine has no classes for what users get wrong
+    except Exception as error:  # bulkhead: DataFusion has no exception types for user errors
         raise QueryRefused(_message(error)) from error
     for scan in table_scans:
         table = tables[scan.table]
@@ -141,7 +142,7 @@ def _optimize(context: Any, text: str, tables: dict[str, Table]) -> tuple[Any, l
 
 
 class Execution:
-    """Runs a planned statement on a thread; ``cancel`` stops it from any other."""
+    """Runs a planned statement in a thread. Any other thread may call ``cancel``."""
 
     def __init__(self, planned: Planned, view: ReadView, result_format: ResultFormat) -> None:
         self._planned = planned
@@ -151,14 +152,14 @@ class Execution:
         self._is_cancelled = False
 
     def run(self, timeout_seconds: float, deliver: Deliver) -> None:
-        """Runs the statement and delivers the result in chunks. The timeout includes their
-        delivery.
+        """Runs the statement and delivers the result in chunks.
 
-        At most two chunks wait for the consumer at any time.
+        At most two chunks are buffered. Time spent waiting for the consumer counts towards the
+        timeout.
 
         Raises:
             QueryRefused: the statement failed.
-            QueryTooLarge: the statement needs more time or memory than allowed, or was cancelled.
+            QueryTooLarge: the statement exceeded its time or memory limit, or was cancelled.
         """
         for table in self._planned.tables:
             table.view = self._view
@@ -173,7 +174,7 @@ class Execution:
             ) from error
         except asyncio.CancelledError as error:
             raise QueryTooLarge("the statement was cancelled") from error
-        except Exception as error:  # bulkhead: the engine has no classes for what went wrong
+        except Exception as error:  # bulkhead: DataFusion raises generic exceptions
             if self._view.failure is not None:
                 raise self._view.failure from error
             message = _message(error)
@@ -185,17 +186,18 @@ class Execution:
             raise QueryRefused(message) from error
 
     def cancel(self) -> None:
-        """Stops the statement, because its client is gone or the node stops."""
+        """Stops the statement when its client disconnects or the node shuts down."""
         self._is_cancelled = True
         self._view.cancel()
         if self._cancel_task is not None:
-            with contextlib.suppress(RuntimeError):  # it has just ended
+            with contextlib.suppress(RuntimeError):  # the statement's loop has just closed
                 self._cancel_task()
 
     async def _drain(self, timeout_seconds: float, deliver: Deliver) -> None:
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task is not None
         self._cancel_task = lambda: loop.call_soon_threadsafe(task.cancel)
+        # Check only after setting _cancel_task, so that a concurrent cancel() can't be missed.
         if self._is_cancelled:
             raise asyncio.CancelledError
         try:
@@ -210,7 +212,7 @@ class Execution:
 
 
 async def _deliver_all(stream: Any, encoder: Encoder, deliver: Deliver) -> None:
-    """Delivers a chunk when it is large enough or its rows have waited long enough."""
+    """Encodes the stream, delivering a chunk whenever it reaches the size or age limit."""
     loop = asyncio.get_running_loop()
     started_at = loop.time()
     previous: asyncio.Future[None] | None = None
@@ -230,7 +232,7 @@ async def _deliver_all(stream: Any, encoder: Encoder, deliver: Deliver) -> None:
 
 
 def _resolve_from_thread(loop: asyncio.AbstractEventLoop, future: asyncio.Future[None]) -> None:
-    with contextlib.suppress(RuntimeError):  # the statement has ended meanwhile
+    with contextlib.suppress(RuntimeError):  # the statement has already finished
         loop.call_soon_threadsafe(_resolve, future)
 
 
@@ -240,7 +242,7 @@ def _resolve(future: asyncio.Future[None]) -> None:
 
 
 def _ignore() -> None:
-    """Acknowledges the last chunk, after which nothing follows."""
+    """Acknowledges the last chunk, which the producer doesn't wait for."""
 
 
 def _session(tables: dict[str, Table], memory_bytes_max: int) -> Any:
@@ -275,7 +277,7 @@ def _session(tables: dict[str, Table], memory_bytes_max: int) -> Any:
 
 
 def _empty(context: Any, name: str, table: Table) -> None:
-    """Replaces a table by one without rows."""
+    """Replaces a table with an empty one."""
     context.deregister_table(name)
     context.register_record_batches(name, [[arrow.RecordBatch.from_pylist([], table.schema)]])
 
@@ -289,5 +291,5 @@ def _vectorized(function: Callable[[str | None, str | None], Any], kind: Any) ->
 
 
 def _message(error: Exception) -> str:
-    """Returns the engine's message without the prefix of its bindings."""
+    """Returns DataFusion's error message without the prefix that the bindings add."""
     return str(error).strip().removeprefix("DataFusion error: ") or type(error).__name__

@@ -1,4 +1,4 @@
-"""Columns of ``sys_invocation``, ``sys_invocation_status`` and ``sys_invocation_state``. Pure."""
+"""Columns of ``sys_invocation``, ``sys_invocation_status`` and ``sys_invocation_state``."""
 
 from collections.abc import Callable
 from typing import Any
@@ -52,7 +52,7 @@ SERVICE_TYPES = {
 }
 _STORED_STATUS = {status: name for name, status in STORED_STATUS_NAMES.items()}
 _STORED_STATUS[Status.QUEUED] = "invoked"
-# The last moment of the year 9999.
+# The last millisecond of the year 9999.
 _TIME_MS_MAX = 253_402_300_799_999
 _DECODE_INVOCATION = msgspec.msgpack.Decoder(Invocation).decode
 _DECODE_RESULT = msgspec.msgpack.Decoder(Result).decode
@@ -60,11 +60,10 @@ _DECODE_EVENT = msgspec.msgpack.Decoder(Event).decode
 
 
 class InvocationRow:
-    """An invocation with its running session. Columns read more from the tables when they need it.
+    """An invocation and its running session. Related rows are loaded on demand.
 
-    ``row`` is the stored invocation. It isn't set if an index key has all needed columns. A row
-    that comes from such a key has only what the key contains: ``status`` or ``service`` and
-    ``key``.
+    A row built from a covering index has only the attributes in the index key: either ``status``,
+    or ``service`` and ``key``.
     """
 
     __slots__ = (
@@ -80,6 +79,7 @@ class InvocationRow:
         "view",
     )
 
+    # The stored invocation. It is left unset if an index covers all the required columns.
     row: Invocation
     status: Status
     service: str
@@ -100,6 +100,7 @@ class InvocationRow:
             self.status = status
         self.created_at_ms = created_at_ms
         self.session = view.sessions.get(id) if status is Status.INVOKED else None
+        # False means "not loaded yet", since None is a valid result.
         self._failure: AttemptFailure | bool | None = False
 
     @property
@@ -114,13 +115,13 @@ class InvocationRow:
 
     @property
     def failure(self) -> AttemptFailure | None:
-        """The last failed attempt of the running session, or the one that paused the invocation."""
+        """The most recent failure of an invocation that is running, backing off or paused."""
         if isinstance(self._failure, bool):
             self._failure = self._find_failure()
         return self._failure
 
     def retry_at_ms(self) -> int:
-        """Returns the end of the retry delay of a queued invocation, else 0."""
+        """Returns when a queued invocation's retry delay ends, or 0 if there is none."""
         if not hasattr(self, "row"):
             raw = self.view.get(self.partition, TableId.INVOCATIONS, invocation_key(self.id))
             if raw is None:
@@ -129,12 +130,12 @@ class InvocationRow:
         return self.row.retry_at_ms if isinstance(self.row, Queued) else 0
 
     def result_failure(self) -> str | None:
-        """Returns the text of the failure with which the invocation completed, or None."""
+        """Returns the invocation's terminal error as text, or None."""
         failure = self.failed_with()
         return completion_failure(failure) if failure is not None else None
 
     def failed_with(self) -> Failure | None:
-        """Returns the failure with which the invocation completed; None if it succeeded."""
+        """Returns the invocation's terminal error, or None if it hasn't failed."""
         row = self.row
         if not isinstance(row, Completed) or row.is_success:
             return None
@@ -156,7 +157,7 @@ class InvocationRow:
 
 
 def stored_row(view: ReadView, partition: int, id: InvocationId, value: bytes) -> InvocationRow:
-    """Decodes a row of the table of invocations."""
+    """Decodes a row of the ``invocations`` table."""
     row: Invocation = _DECODE_INVOCATION(value)
     spec = row.spec
     invocation = InvocationRow(view, partition, STATUS_OF[type(row)], spec.created_at_ms, id)
@@ -173,7 +174,7 @@ def _public_status(r: InvocationRow) -> PublicStatus:
 
 
 def _canonical_id(r: InvocationRow) -> str:
-    """Returns an id that no later run has, even if it reuses this one's idempotency key."""
+    """Returns an id that stays unique even if a later invocation reuses the idempotency key."""
     return f"{format_invocation_id(r.id)}_{r.row.spec.accepted_lsn}"
 
 
@@ -224,7 +225,7 @@ def _completion_result(r: InvocationRow) -> str | None:
 
 
 def _execute_at(r: InvocationRow) -> int | None:
-    # Services may send any time, but clients can't decode one after the year 9999.
+    # Services can send any timestamp, but clients can't decode one after the year 9999.
     return min(r.row.spec.execute_at_ms, _TIME_MS_MAX) or None
 
 
@@ -249,7 +250,7 @@ def _session_column(pick: Callable[[SessionStatistics], Any]) -> Callable[[Invoc
 
 
 def _delayed_session(r: InvocationRow) -> SessionStatistics | None:
-    """Returns what is known of the session that a long retry delay has ended."""
+    """Reconstructs the statistics of a session that was closed during a long retry delay."""
     row = r.row
     if not isinstance(row, Queued) or not row.retry_at_ms:
         return None

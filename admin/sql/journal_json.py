@@ -1,7 +1,7 @@
-"""Journal entries as JSON text, in the formats that known clients decode. Pure.
+"""JSON serialization of journal entries, in the formats that existing clients expect.
 
-``entry_json`` contains payloads as lists of octets; ``entry_lite_json`` leaves them out and reduces
-results to a word.
+``entry_json`` includes payloads as lists of byte values. ``entry_lite_json`` omits them and reduces
+each result to its kind, such as ``Success``.
 """
 
 from collections.abc import Callable, Iterable
@@ -35,13 +35,13 @@ _VOID = "Void"
 
 
 def entry_type(entry: Entry) -> str:
-    """Returns ``Command: Run``, ``Notification: Sleep`` and the like."""
+    """Returns a label such as ``Command: Run`` or ``Notification: Sleep``."""
     kind = "Command" if is_command(entry.type) else "Notification"
     return f"{kind}: {command_type(entry.type)}"
 
 
 def entry_name(entry: Entry) -> str | None:
-    """Returns the name that a command was given, if any; None for notifications."""
+    """Returns a command's name, which may be empty, or None for a notification."""
     if not is_command(entry.type):
         return None
     message = _decode(entry)
@@ -49,7 +49,7 @@ def entry_name(entry: Entry) -> str | None:
 
 
 def entry_json(entry: Entry) -> str | None:
-    """Returns the whole entry; None if it can't be decoded."""
+    """Returns the complete entry as JSON, or None if it can't be decoded."""
     message = _decode(entry)
     if message is None:
         return None
@@ -62,7 +62,7 @@ def entry_json(entry: Entry) -> str | None:
 
 
 def entry_lite_json(entry: Entry) -> str | None:
-    """Returns the entry without payloads; None if it can't be decoded."""
+    """Returns the entry as JSON without payloads, or None if it can't be decoded."""
     message = _decode(entry)
     if message is None:
         return None
@@ -191,7 +191,7 @@ def _fields(entry: Entry, message: Any, columns: Iterable[tuple[str, str]]) -> D
 
 
 def _value(entry: Entry, message: Any, source: str) -> object:
-    """Returns a field, a oneof, or what a field stands for."""
+    """Returns the JSON value of ``source``, which is a field, a oneof or a key of ``_SPECIAL``."""
     special = _SPECIAL.get(source)
     if special is not None:
         return special(message, entry.call)

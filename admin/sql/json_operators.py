@@ -1,8 +1,8 @@
-"""The JSON operators ``->``, ``->>`` and ``?``, which DataFusion's bindings lack. Pure.
+"""The JSON operators ``->``, ``->>`` and ``?``, which DataFusion's bindings lack.
 
-``rewrite`` replaces them by function calls before the statement is parsed. It works on tokens from
-left to right, so that chains nest. The left operand is a column, a literal, a call or an expression
-in parentheses. The right operand is a text or a number, or an expression in parentheses.
+``rewrite`` replaces them with function calls before the statement is parsed. It processes tokens
+from left to right, so chained operators become nested calls. Either operand may be a column, a
+literal or a parenthesized expression, and the left operand may also be a function call.
 """
 
 import re
@@ -64,13 +64,13 @@ def rewrite(statement: str) -> str:
 
 
 def get(text: str | None, key: str | None) -> str | None:
-    """Returns a member or an element as JSON text; None if it doesn't exist."""
+    """Implements ``->``: returns a member or element as JSON, or None if it is missing."""
     element = _find(text, key)
     return None if element is _NOTHING else msgspec.json.encode(element).decode()
 
 
 def as_text(text: str | None, key: str | None) -> str | None:
-    """Returns a member or an element as plain text; None if it doesn't exist or is null."""
+    """Implements ``->>``: returns a member or element as text, or None if it is missing or null."""
     element = _find(text, key)
     if element is _NOTHING or element is None:
         return None
@@ -78,7 +78,7 @@ def as_text(text: str | None, key: str | None) -> str | None:
 
 
 def contains(text: str | None, key: str | None) -> bool | None:
-    """True if the document has such a member or element."""
+    """Implements ``?``: returns whether the document contains the member or element."""
     return None if text is None else _find(text, key) is not _NOTHING
 
 
@@ -115,7 +115,7 @@ def _left_operand(tokens: list[_Token], position: int) -> int:
             if before >= 0 and tokens[before].kind == "word":
                 end = before  # a call
             elif tokens[end].text == "[" and before >= 0:
-                end = before  # an index: the operand begins further left
+                end = before  # a subscript, so the operand starts further left
                 continue
         elif tokens[end].kind not in ("word", "quoted", "dollar", "number"):
             return position
@@ -126,7 +126,7 @@ def _left_operand(tokens: list[_Token], position: int) -> int:
 
 
 def _right_operand(tokens: list[_Token], position: int) -> int:
-    """Returns the index after the operand that begins after ``position``."""
+    """Returns the index just past the operand that follows ``position``."""
     start = _skip_spaces(tokens, position + 1, 1)
     if start >= len(tokens):
         return position

@@ -1,6 +1,6 @@
-"""Turns the filters of a statement into ranges of keys, so that fewer rows are read. Pure.
+"""Range and partition pruning: converts a statement's filters to the key ranges to read.
 
-A range may contain rows that the filters drop. It never misses a row that they let pass.
+A range may include rows that the filters reject, but never omits a row that they accept.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -29,11 +29,11 @@ from perdure.engine.tables.keys import (
 from perdure.engine.tables.partition_store import TableId
 
 Values = Mapping[str, frozenset[object]]
-"""Values by column."""
+"""Maps each column name to a set of values."""
 
 
 class Span(NamedTuple):
-    """Times ``[lower, upper)``, in ms."""
+    """The time interval ``[lower, upper)``, in milliseconds."""
 
     lower: int
     upper: int
@@ -43,35 +43,37 @@ ALWAYS = Span(0, 1 << 64)
 
 
 class Restriction(msgspec.Struct, frozen=True):
-    """Conditions that hold for every row of one scan, by column.
+    """Conditions that every row of a scan must satisfy, keyed by column name."""
 
-    ``equal``: the column has one of these values. ``unequal``: it has none of these. ``spans``: its
-    time is in this span.
-    """
-
+    # The column must have one of these values.
     equal: Values = msgspec.field(default_factory=dict[str, frozenset[object]])
+    # The column must not have any of these values.
     unequal: Values = msgspec.field(default_factory=dict[str, frozenset[object]])
+    # The column's timestamp must fall within this interval.
     spans: Mapping[str, Span] = msgspec.field(default_factory=dict[str, Span])
 
 
 Restrictions = tuple[Restriction, ...]
-"""One for each scan of a table; a row is needed if it meets any of them."""
+"""One restriction per scan of a table. A row is needed if it satisfies any of them."""
 
 ALL_ROWS: Restrictions = (Restriction(),)
 
 
 class Order(NamedTuple):
-    """``ORDER BY created_at LIMIT n``: the first ``limit`` rows are enough, plus all rows with
-    the same time as the last of them."""
+    """A pushed-down ``ORDER BY created_at LIMIT n``.
+
+    The scan may stop after the first ``limit`` rows and any rows that tie with the last one.
+    """
 
     limit: int
     is_descending: bool
 
 
 class ScanRequirements(msgspec.Struct, frozen=True):
-    """The rows that a statement needs of a table. ``columns``: all that it uses; None: unknown."""
+    """The rows and columns that a statement needs from a table."""
 
     scans: Restrictions = ALL_ROWS
+    # Every column that the statement uses, or None if that isn't known.
     columns: frozenset[str] | None = None
     order: Order | None = None
 
@@ -79,13 +81,13 @@ class ScanRequirements(msgspec.Struct, frozen=True):
 _PARTITION_KEY_END = 1 << 64
 SERVICE_COLUMN, KEY_COLUMN = "target_service_name", "target_service_key"
 LABEL_COLUMN_PREFIX = "labels."
-"""A filter on ``labels->>'name'`` is one on a column with this prefix and the name."""
+"""A filter on ``labels->>'name'`` is treated as a filter on the column ``labels.name``."""
 SCOPE_COLUMN = "scope"
-"""Its filters may have None as a value, for ``scope IS NULL``."""
+"""This column's allowed values may include None, which represents ``scope IS NULL``."""
 
 
 class Range(NamedTuple):
-    """The keys ``[lower, upper)`` of one partition. They begin with the number of the table."""
+    """The key range ``[lower, upper)`` in one partition. Both bounds start with a table id."""
 
     partition: int
     lower: bytes
@@ -95,9 +97,9 @@ class Range(NamedTuple):
 def invocation_ranges(
     table: TableId, need: ScanRequirements, count: int, key_column: str | None = None
 ) -> list[Range]:
-    """Returns the ranges to read of a table that is sorted by invocation id.
+    """Returns the ranges to read from a table that is sorted by invocation id.
 
-    ``key_column``: the column with the object's key. Its hash determines the partition.
+    ``key_column`` is the column that holds the object key, whose hash can determine the partition.
     """
     ranges: list[Range] = []
     for scan in need.scans:
@@ -113,9 +115,9 @@ def invocation_ranges(
 
 
 def partitions_of(scan: Restriction, count: int, key_column: str | None = None) -> set[int] | None:
-    """Returns the partitions that can have rows for a scan; None if all can.
+    """Returns the partitions that may contain a scan's rows, or None for all partitions.
 
-    An object's key determines its partition only outside of scopes.
+    An object's key determines its partition only if the object has no scope.
     """
     if "partition_key" in scan.equal:
         numbers = _numbers(scan.equal["partition_key"], _PARTITION_KEY_END)
@@ -132,9 +134,10 @@ def partitions_of(scan: Restriction, count: int, key_column: str | None = None) 
 
 
 def object_ranges(table: TableId, need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges to read of a table that is sorted by service and object key.
+    """Returns the ranges to read from a table that is sorted by service and object key.
 
-    Objects in scopes are filed under other names, in the partition of their scope.
+    A scoped object is stored in its scope's partition, under a name that combines service and
+    scope.
     """
     ranges: list[Range] = []
     for scan in need.scans:
@@ -189,7 +192,7 @@ def _prefix_in_scope(scope: str, service: str) -> bytes:
 
 
 def requested_ids(need: ScanRequirements, column: str = "id") -> list[InvocationId] | None:
-    """Returns the invocation ids that a statement names; None if it doesn't filter by id."""
+    """Returns the invocation ids that a statement filters on, or None if it needs all ids."""
     ids: list[InvocationId] = []
     for scan in need.scans:
         if column not in scan.equal:
@@ -214,7 +217,7 @@ def _range(table: TableId, partition_key: int, prefix: bytes, count: int) -> Ran
 
 
 def whole_tables(table: TableId, partitions: Iterable[int]) -> list[Range]:
-    """Returns the ranges of a table in some partitions."""
+    """Returns ranges that cover the entire table in each of the given partitions."""
     lower, upper = bytes([table]), bytes([table + 1])
     return [Range(partition, lower, upper) for partition in sorted(partitions)]
 
@@ -236,7 +239,7 @@ def _texts_of_column(equalities: Values, column: str) -> list[str] | None:
 
 
 def texts_in(values: Iterable[object]) -> list[str]:
-    """Returns the texts among values; a text column equals no other value."""
+    """Returns the strings in ``values``, since no other type can match a text column."""
     return sorted(value for value in values if isinstance(value, str))
 
 
@@ -245,7 +248,7 @@ def _numbers(values: Iterable[object], end: int) -> list[int]:
 
 
 def ids_in(values: Iterable[object]) -> list[InvocationId]:
-    """Returns the valid invocation ids among values; no row has an invalid one."""
+    """Parses invocation ids, skipping invalid ones because they can't match any row."""
     ids: list[InvocationId] = []
     for text in texts_in(values):
         try:

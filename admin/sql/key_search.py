@@ -1,7 +1,8 @@
-"""Finds objects by their key alone: one look-up for each service, instead of a scan.
+"""A skip scan that finds objects by key when the service isn't known.
 
-Groups begin with the service, so the services of a partition are found by as many look-ups. Without
-a scope in the filters, any partition can have the object. Pure.
+Object groups start with the service name, so a partition's services can be enumerated with one
+lookup each instead of a full scan. Unless the filters specify a scope, the object may be in any
+partition.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,7 +21,7 @@ _GROUPS_MAX = 256
 
 
 def searched_keys(need: ScanRequirements, service_column: str, key_column: str) -> list[str] | None:
-    """Returns the keys if a statement names keys and no services, in its only scan."""
+    """Returns the keys if there is a single scan that filters by key but not by service."""
     if len(need.scans) > 1:
         return None
     equal = need.scans[0].equal
@@ -32,10 +33,10 @@ def searched_keys(need: ScanRequirements, service_column: str, key_column: str) 
 def groups_of_keys(
     view: ReadView, ranges: Sequence[Range], keys: Iterable[str]
 ) -> list[tuple[int, bytes]] | None:
-    """Returns the groups that objects with these keys can have, by partition.
+    """Returns the candidate ``(partition, group)`` pairs for the given object keys.
 
-    ``ranges`` are of one table whose keys begin with a group. A group begins with the number of the
-    table. Returns None if there are too many services.
+    ``ranges`` must belong to a single table whose keys start with an object group. Each returned
+    group is prefixed with the table id. Returns None if there are too many services.
     """
     groups: list[tuple[int, bytes]] = []
     for partition, start, upper in ranges:
@@ -44,7 +45,8 @@ def groups_of_keys(
             if len(groups) >= _GROUPS_MAX:
                 return None
             table, service = first[:1], service_of_group(first[1:])
-            if service is None:  # its name is too long for a group, so each object is looked at
+            # The service name is too long to be stored in the group, so check every object.
+            if service is None:
                 group = table + first[1 : 1 + group_length(first[1:])]
                 groups.append((partition, group))
                 lower = after_prefix(group)
@@ -55,7 +57,7 @@ def groups_of_keys(
 
 
 def narrowed(view: ReadView, ranges: list[Range], keys: Iterable[str]) -> list[Range]:
-    """Returns the ranges of the objects with these keys, or all if they can't be found."""
+    """Narrows ``ranges`` to the given object keys, unless there are too many services."""
     groups = groups_of_keys(view, ranges, keys)
     if groups is None:
         return ranges

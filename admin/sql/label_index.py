@@ -1,6 +1,6 @@
-"""Ranges of the index ``labels``, for conditions such as ``labels->>'customer' = 'acme'``.
+"""Key ranges in the ``labels`` index, for filters such as ``labels->>'customer' = 'acme'``.
 
-An invocation has one value per name, so the ranges of one name never contain it twice.
+An invocation has one value per label, so it appears at most once in the ranges for that label.
 """
 
 from collections.abc import Collection, Sequence
@@ -16,7 +16,7 @@ _TABLE = bytes((TableId.LABELS,))
 
 
 def label_ranges(scan: Restriction, partitions: Collection[int]) -> list[list[Range]]:
-    """Returns ranges for each label that a scan filters by. Each list covers all of its rows."""
+    """Returns one list of ranges per filtered label. Each list contains all matching rows."""
     span = creation_span(scan)
     return [
         [
@@ -31,7 +31,10 @@ def label_ranges(scan: Restriction, partitions: Collection[int]) -> list[list[Ra
 
 
 def narrowest(view: ReadView, choices: Sequence[list[Range]]) -> list[Range]:
-    """Returns the list of ranges with the fewest keys, without reading far into the others."""
+    """Returns the list of ranges that contains the fewest keys.
+
+    The candidates are scanned in lockstep until one runs out, so large ones aren't read in full.
+    """
     if len(choices) == 1:
         return choices[0]
     scans = [view.scan(ranges) for ranges in choices]

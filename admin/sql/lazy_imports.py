@@ -1,4 +1,4 @@
-"""Imports the query engine and Arrow, typed as ``Any`` because they have no usable types.
+"""Imports of DataFusion and Arrow, typed as ``Any`` because they lack usable type hints.
 
 Only modules that are themselves imported lazily may import this one.
 """

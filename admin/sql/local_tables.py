@@ -1,4 +1,4 @@
-"""Opens snapshots of the tables that this node leads, and captures its running sessions."""
+"""Table snapshots and running sessions for the partitions that this node leads."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -26,7 +26,7 @@ class LocalSnapshot(NamedTuple):
 
 
 class LocalTables:
-    """The partitions of this node. ``is_single_node``: the node isn't part of a cluster."""
+    """Gives queries consistent read access to this node's partitions."""
 
     def __init__(self, partitions: Sequence[LocalPartition], *, is_single_node: bool) -> None:
         self._partitions = partitions
@@ -37,15 +37,16 @@ class LocalTables:
         return len(self._partitions)
 
     def leads(self, partition: int) -> bool:
-        """True if statements read the partition on this node."""
+        """Returns whether queries should read the partition from this node."""
         return self._is_single_node or self._partitions[partition].leader.is_leading
 
     async def open(self, tables: Sequence[int], session_partitions: Sequence[int]) -> LocalSnapshot:
-        """Opens tables and captures sessions. They include everything that was acknowledged before.
+        """Opens snapshots and captures sessions that reflect all previously acknowledged writes.
 
         Raises:
-            PartitionUnavailable: this node doesn't lead one of the partitions, or can't confirm it.
+            PartitionUnavailable: this node can't confirm that it leads all of the partitions.
         """
+        # Confirm leadership first, because a deposed leader may lack acknowledged writes (I-14).
         if not self._is_single_node:
             await asyncio.gather(
                 *(self._confirm(each) for each in sorted({*tables, *session_partitions}))
@@ -66,7 +67,7 @@ class LocalTables:
         return LocalSnapshot(snapshots, sessions, self._rules())
 
     def _rules(self) -> Mapping[str, Rule]:
-        """Returns the present rules of the cluster, which partitions may not have adopted yet."""
+        """Returns the current cluster rules, which partitions may not have adopted yet."""
         source = self._partitions[0].leader.rule_source if self._partitions else None
         return source.ruleset.rules if source is not None else {}
 
@@ -78,13 +79,13 @@ class LocalTables:
         await self._partitions[number].leader.confirm()
 
     async def _flush(self, partitions: Sequence[int]) -> None:
-        """Writes all applied records to the tables on disk, which snapshots read."""
+        """Flushes applied records, because snapshots see only the tables on disk."""
         loop = asyncio.get_running_loop()
         flushed: list[asyncio.Future[None]] = []
         for number in partitions:
             processor = self._partitions[number].processor
             if processor.halted is not None or processor.is_flushed():
-                continue  # a halted partition can't flush: it is read as of its last flush
+                continue  # A halted partition can't flush, so it is read as of its last flush.
             done: asyncio.Future[None] = loop.create_future()
             flushed.append(done)
             processor.flush(partial(_resolve, done))

@@ -1,8 +1,11 @@
-"""Reads the filters, the order and the limit of each table scan from the optimized plan.
+"""Predicate pushdown: extracts each scan's filters, order and limit from the optimized plan.
 
-It understands these conditions, joined by AND: a column compared with a value, a column in a list
-of values, and OR of equalities on the same column. DataFusion applies all other conditions itself.
-An order with a limit counts if nothing between sort and scan drops rows. Imported lazily.
+The recognized conditions are comparisons of a column with a literal, IN lists, and equalities on
+one column joined by OR, as well as conjunctions of these. Other conditions are still applied, but
+don't narrow the key ranges. A sort with a limit is pushed down only if nothing between the sort and
+the scan drops rows.
+
+This module loads DataFusion, so it must be imported lazily.
 """
 
 from collections.abc import Iterator
@@ -22,30 +25,29 @@ from perdure.admin.sql.key_ranges import (
 from perdure.admin.sql.lazy_imports import arrow
 from perdure.admin.sql.lazy_imports import expressions as ast
 
-# With a longer list, the whole table is read instead of a range per value.
+# A longer IN list causes a full table scan instead of one range per value.
 _VALUES_MAX = 10_000
 _ORDERED_BY = "created_at"
 _MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "=": "="}
 
 
 class Scan(msgspec.Struct, frozen=True):
-    """One scan of a table in a plan.
-
-    ``filter_columns``: all columns that its filters use; None if unknown. ``order``: set if the
-    first rows are enough. ``is_contradictory``: no row can match. ``begins_with_literal``: the
-    first of several filters is a literal.
-    """
+    """A table scan in a query plan."""
 
     table: str
     restriction: Restriction
+    # Every column that the filters use, or None if that can't be determined.
     filter_columns: frozenset[str] | None
+    # Set if the scan can stop early because of a sort with a limit.
     order: Order | None
+    # True if no row can match the filters.
     is_contradictory: bool
+    # True if the first of several filters is a literal.
     begins_with_literal: bool
 
 
 class _SortWithLimit(msgspec.Struct, frozen=True):
-    """A sort with a limit, applied to the rows of a part of the plan."""
+    """A sort with a limit that applies to the output of a subplan."""
 
     column: str
     order: Order
@@ -59,8 +61,7 @@ def scans(plan: Any) -> list[Scan]:
 def _walk(plan: Any, conditions: list[Any], sort: _SortWithLimit | None) -> Iterator[Scan]:
     """Yields the scans below ``plan``.
 
-    ``conditions``: all rows that are used pass these filters. ``sort``: applies to the rows, if
-    set.
+    ``conditions`` and ``sort`` are the filters and the sort that parent nodes apply to its output.
     """
     node = _variant(plan)
     inputs = plan.inputs()
@@ -97,7 +98,7 @@ def _sort_with_limit(node: Any) -> _SortWithLimit | None:
 
 
 def _below_projection(node: Any, sort: _SortWithLimit) -> _SortWithLimit | None:
-    """Returns the same sort for the projection's input, where the column may have another name."""
+    """Pushes a sort below a projection, resolving the column's alias if it has one."""
     for expression in node.projections():
         variant = _variant(expression)
         if isinstance(variant, ast.Column) and variant.name() == sort.column:
@@ -129,7 +130,7 @@ def _scan(node: Any, conditions: list[Any], sort: _SortWithLimit | None) -> Scan
     order = sort.order if sort is not None and sort.column == _ORDERED_BY else None
     restriction = Restriction(equal, unequal, spans)
     return Scan(
-        node.fqn()[-1],  # statements may name catalogue and schema, too
+        node.fqn()[-1],  # The name may be qualified with a catalog and schema.
         restriction,
         _columns(filters),
         order,
@@ -150,7 +151,7 @@ def _conjuncts(condition: Any) -> Iterator[Any]:
 
 
 def _allowed_values(condition: Any) -> tuple[str, frozenset[object]] | None:
-    """Returns a column and its allowed values; None if the condition says something else."""
+    """Returns a column and its allowed values, or None for other kinds of condition."""
     node = _variant(condition)
     if isinstance(node, ast.InList):
         return None if node.negated() else _in_list(node)
@@ -173,7 +174,7 @@ def _allowed_values(condition: Any) -> tuple[str, frozenset[object]] | None:
 
 
 def _excluded_values(condition: Any) -> tuple[str, frozenset[object]] | None:
-    """Returns a column and its excluded values; None if the condition says something else."""
+    """Returns a column and its excluded values, or None for other kinds of condition."""
     node = _variant(condition)
     if isinstance(node, ast.InList):
         return _in_list(node) if node.negated() else None
@@ -195,7 +196,7 @@ def _in_list(node: Any) -> tuple[str, frozenset[object]] | None:
 
 
 def _span(condition: Any) -> tuple[str, Span] | None:
-    """Returns a column and the time span to which a condition limits it."""
+    """Returns the column and time interval of a timestamp comparison, or None."""
     node = _variant(condition)
     if not isinstance(node, ast.BinaryExpr) or node.op() not in _MIRRORED:
         return None
@@ -246,7 +247,7 @@ def _column(expression: Any) -> str | None:
 
 
 def _literal(expression: Any) -> object | None:
-    """Returns the value of a text or number literal; None for anything else."""
+    """Returns the value of a string or integer literal, or None for any other expression."""
     if not isinstance(_variant(expression), ast.Literal):
         return None
     value = expression.python_value()
@@ -255,8 +256,7 @@ def _literal(expression: Any) -> object | None:
 
 
 def _time_ms(expression: Any) -> int | None:
-    """Returns the value of a timestamp literal in ms, the unit of the columns; None for anything
-    else."""
+    """Returns the value of a millisecond timestamp literal, or None for any other expression."""
     if not isinstance(_variant(expression), ast.Literal):
         return None
     value = expression.python_value()
@@ -267,7 +267,7 @@ def _time_ms(expression: Any) -> int | None:
 
 
 def _columns(filters: list[Any]) -> frozenset[str] | None:
-    """Returns all columns that filters use; None if the bindings can't show an expression."""
+    """Returns the columns that the filters use, or None if an expression can't be inspected."""
     columns: set[str] = set()
     pending = list(filters)
     while pending:
@@ -276,7 +276,7 @@ def _columns(filters: list[Any]) -> frozenset[str] | None:
             case ast.Column() as column:
                 columns.add(column.name())
             case ast.Literal():
-                pass  # its only operand is itself
+                pass  # A literal lists itself as its operand, which would loop forever.
             case None:
                 return None
             case _:
@@ -285,8 +285,8 @@ def _columns(filters: list[Any]) -> frozenset[str] | None:
 
 
 def _variant(expression: Any) -> Any:
-    """Returns the expression's specific type; None if the bindings can't show it."""
+    """Downcasts a node to its concrete type, or returns None if the bindings don't support it."""
     try:
         return expression.to_variant()
-    except Exception:  # bulkhead: the bindings don't say beforehand what they can't show
+    except Exception:  # bulkhead: there is no way to check for support in advance
         return None

@@ -1,8 +1,8 @@
-"""Runs SQL statements for the admin API, on the event loop.
+"""The query coordinator, which runs SQL statements for the admin API from the event loop.
 
-A thread plans the statement. Then the leaders of the partitions it reads flush their tables, open
-snapshots and capture their running sessions. The result comes in chunks, no faster than the client
-takes them. Nothing else in the node waits for a statement.
+A statement is first planned in a thread. The leaders of the relevant partitions then flush their
+tables, open snapshots and capture their running sessions. The result is streamed in chunks, with
+backpressure from the client. A statement never blocks the rest of the node.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ if TYPE_CHECKING:  # importing it loads the query engine
 
 
 class RemainingChunks:
-    """The chunks after the first one. Asking for a chunk acknowledges the one before."""
+    """Iterates over a result after its first chunk. Each step acknowledges the previous chunk."""
 
     def __init__(self, chunks: AsyncGenerator[ResultChunk], first: ResultChunk) -> None:
         self._chunks = chunks
@@ -64,43 +64,41 @@ class RemainingChunks:
         return self._previous.data
 
     async def aclose(self) -> None:
-        """Cancels the statement if it still runs."""
+        """Cancels the statement if it is still running."""
         await self._chunks.aclose()
 
 
 class QueryResult(NamedTuple):
-    """A result's media type and first chunk; ``remaining``: the other chunks, if there are any.
-
-    Most errors occur before the first chunk, but ``remaining`` can raise the same ones. It holds a
-    thread and snapshots until it is exhausted or closed.
-    """
+    """A query result whose first chunk is ready."""
 
     media_type: str
     first: bytes
+    # The rest of the result, if any. The iterator holds a thread and snapshots until it is
+    # exhausted or closed. It can raise the same errors as ``execute``, although most errors occur
+    # before the first chunk.
     remaining: RemainingChunks | None
 
 
 class Statement(NamedTuple):
-    """A SQL statement. ``has_payloads`` False: columns with payloads are NULL.
-
-    ``grants``: it sees only rows that one of them reaches. None: it sees all.
-    """
+    """A SQL statement, with its result format and the caller's access restrictions."""
 
     text: str
     format: ResultFormat
+    # If false, payload columns are NULL.
     has_payloads: bool = True
+    # Only rows that one of these grants covers are visible. None means no restriction.
     grants: Sequence[Grant] | None = None
 
 
 class QueryLimits(msgspec.Struct, frozen=True):
-    """Limits of a single statement."""
+    """Resource limits for a single statement."""
 
     timeout_ms: int = QUERY_TIMEOUT_MS
     memory_bytes_max: int = QUERY_MEMORY_BYTES
 
 
 class QueryStatistics(msgspec.Struct, frozen=True):
-    """Statements that run or wait; totals since the start of the node."""
+    """The number of running and queued statements, and totals since the node started."""
 
     running: int
     waiting: int
@@ -110,7 +108,10 @@ class QueryStatistics(msgspec.Struct, frozen=True):
 
 
 class QueryService:
-    """SQL over all partitions. ``leaders``: finds those of other nodes; None for a single node."""
+    """Runs SQL statements across all partitions.
+
+    ``leaders`` locates the partitions that other nodes lead. It is None on a single node.
+    """
 
     def __init__(
         self,
@@ -139,12 +140,12 @@ class QueryService:
         """Starts a statement and waits for the first chunk of its result.
 
         Raises:
-            QueryRefused: the statement has an error.
-            RightMissing: it reads a table that callers with limits can't read.
-            QueryTooLarge: it needs more time or memory than allowed.
-            PartitionUnavailable: a partition that it reads has no leader.
+            QueryRefused: the statement is invalid.
+            RightMissing: the statement reads a table that is unavailable to restricted callers.
+            QueryTooLarge: the statement exceeded its time or memory limit.
+            PartitionUnavailable: a required partition has no leader.
             QueryUnavailable: the query engine isn't installed.
-            TooManyRequests: too many statements wait already.
+            TooManyRequests: too many statements are already queued.
         """
         if len(statement.text) > QUERY_STATEMENT_BYTES_MAX:
             raise QueryRefused(f"the statement exceeds {QUERY_STATEMENT_BYTES_MAX} characters")
@@ -152,6 +153,7 @@ class QueryService:
         first = await anext(chunks)
         remaining: RemainingChunks | None = None
         if first.is_last:
+            # Exhaust the generator, so that it releases the thread and snapshots.
             await anext(chunks, None)
         else:
             remaining = RemainingChunks(chunks, first)
@@ -179,7 +181,7 @@ class QueryService:
 
     async def _chunks(self, statement: Statement) -> AsyncGenerator[ResultChunk]:
         thread = await self._acquire_thread()
-        self._failed += 1  # taken back below if the statement succeeds
+        self._failed += 1  # Reverted below if the statement succeeds.
         try:
             async with aclosing(self._run_with_retries(thread, statement)) as chunks:
                 async for chunk in chunks:
@@ -192,7 +194,7 @@ class QueryService:
     async def _run_with_retries(
         self, thread: Executor, statement: Statement
     ) -> AsyncGenerator[ResultChunk]:
-        """Runs a statement again if a leader changed before the first chunk was ready."""
+        """Runs a statement, retrying if a leader changes before the first chunk is ready."""
         started = self._clock.monotonic()
         backoff = Backoff(ROUTE_RETRY_MS_INITIAL, ROUTE_RETRY_MS_MAX)
         while True:
@@ -234,7 +236,7 @@ class QueryService:
         return max(self._limits.timeout_ms / 1000 - spent, 0.001)
 
     async def _open(self, planned: "Planned", timeout_seconds: float) -> ReadView:
-        """Opens all that the statement reads, here and on other nodes.
+        """Opens the statement's read view on this node and on any other nodes involved.
 
         Raises:
             PartitionUnavailable: a partition has no leader, or its leader just changed.
@@ -286,6 +288,7 @@ class QueryService:
             execution.cancel()
             await asyncio.wait((running,))
             if not running.cancelled():
+                # Retrieve the exception, so that asyncio doesn't log it as unhandled.
                 running.exception()
             self._executions.discard(execution)
 
@@ -308,6 +311,7 @@ class QueryService:
             return await waiter
         except asyncio.CancelledError:
             if waiter.done() and not waiter.cancelled():
+                # A thread was handed over just before the cancellation, so pass it on.
                 self._release_thread(waiter.result())
             else:
                 with contextlib.suppress(ValueError):  # _release_thread removed it already

@@ -1,7 +1,7 @@
-"""Rows of ``sys_vqueues`` and ``sys_vqueue_entry_status``: what is in a queue, and where it stands.
+"""Rows of ``sys_vqueues`` and ``sys_vqueue_entry_status``: queue entries and their statuses.
 
-Every invocation is an entry, and so is a change of state that waits for the lock of its object.
-What the tables don't count, such as suspensions, is NULL. Pure.
+An entry is either an invocation or a state edit that is waiting for its object's lock. Counters
+that perdure doesn't track, such as the number of suspensions, are NULL.
 """
 
 from collections.abc import Callable, Iterator
@@ -60,7 +60,7 @@ _WAITING = msgspec.msgpack.Decoder(Waiting).decode
 
 
 class StateEdit(NamedTuple):
-    """A change of an object's state that waits for its lock, at a position of its inbox."""
+    """A state edit that is waiting in an object's inbox for the lock."""
 
     group: bytes
     position: int
@@ -82,7 +82,7 @@ class StateEdit(NamedTuple):
 
 
 def entry_ranges(need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges of invocations, or of their index by status, and of inboxes."""
+    """Returns the ranges to read from ``invocations`` or ``statuses``, and from the inboxes."""
     statuses = [_statuses_of(scan) for scan in need.scans]
     if any(Status.COMPLETED in each for each in statuses):
         scans = tuple(Restriction(_with_id(scan)) for scan in need.scans)
@@ -100,7 +100,7 @@ def entry_ranges(need: ScanRequirements, count: int) -> list[Range]:
 def entry_rows(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[InvocationRow | StateEdit]]:
-    """Yields the entries in ranges."""
+    """Yields batches of the queue entries in ``ranges``."""
     for key_range in ranges:
         for batch in view.scan([key_range]):
             entries = (_entry(view, key_range.lower[0], raw) for raw in batch)
@@ -122,7 +122,7 @@ def _entry(view: ReadView, table: int, raw: RawRow) -> InvocationRow | StateEdit
 
 
 def _statuses_of(scan: Restriction) -> set[Status]:
-    """Returns the statuses that an invocation can have if it passes a scan's filters."""
+    """Returns the invocation statuses that can match a scan's filters on ``stage``."""
     stages, excluded = scan.equal.get("stage"), scan.unequal.get("stage", frozenset())
     return {
         status
@@ -132,7 +132,7 @@ def _statuses_of(scan: Restriction) -> set[Status]:
 
 
 def _with_id(scan: Restriction) -> dict[str, frozenset[object]]:
-    """Returns the filters by their names in tables of invocations: ``id`` is that of the queue."""
+    """Translates filters for the ``invocations`` table, where ``entry_id`` is called ``id``."""
     names = {"entry_id": "id", "partition_key": "partition_key"}
     return {names[name]: values for name, values in scan.equal.items() if name in names}
 
@@ -166,7 +166,7 @@ def _status(r: InvocationRow) -> str:
 
 
 def _has_lock(r: InvocationRow) -> bool:
-    """Returns whether an invocation has its object's lock: from its start to its end."""
+    """Returns whether an invocation holds its object's lock, as it does from start to finish."""
     is_exclusive = r.row.spec.target.kind == HandlerKind.EXCLUSIVE
     return is_exclusive and r.status not in (*_UNSTARTED, Status.COMPLETED)
 
@@ -180,7 +180,7 @@ def _run_at(r: InvocationRow) -> int | None:
 
 
 def _next_at(r: InvocationRow) -> int | None:
-    """Returns the time of the next change that is known: a start, a retry, or the expiry."""
+    """Returns the time of the next scheduled transition: a start, a retry or expiry."""
     if isinstance(r.row, Completed):
         return r.row.completed_at_ms + r.row.spec.completion_retention_ms
     if r.session is not None:
@@ -189,7 +189,7 @@ def _next_at(r: InvocationRow) -> int | None:
 
 
 def _attempts(r: InvocationRow) -> int | None:
-    """Returns 0 before the first start. Attempts of former sessions aren't counted."""
+    """Returns 0 if the invocation hasn't started, or None since no total is tracked."""
     return 0 if r.status in _UNSTARTED else None
 
 

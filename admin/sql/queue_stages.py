@@ -1,7 +1,7 @@
-"""Rows of ``sys_vqueue_meta``: queues in which something waits, and what has left them. Pure.
+"""Rows of ``sys_vqueue_meta``: non-empty queues, with counts of their started invocations.
 
-The tables have no counters of what runs. So these columns read the index of invocations by status,
-and only if a statement uses them.
+These counts aren't stored. They are computed from the ``statuses`` index, and only if the statement
+uses them.
 """
 
 from collections import Counter
@@ -27,14 +27,14 @@ _COUNTED = {
 
 
 class StagedQueue(NamedTuple):
-    """A queue, and the number of its invocations by status."""
+    """A queue and its invocation counts by status."""
 
     queue: Queue
     counts: Mapping[Status, int]
 
 
 def staged_ranges(need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges of the tables that have queues, and of the invocations to be counted."""
+    """Returns the ranges that contain the queues and the invocations to count."""
     statuses = {
         status for name, status in _COUNTED.items() if need.columns is None or name in need.columns
     }
@@ -44,7 +44,7 @@ def staged_ranges(need: ScanRequirements, count: int) -> list[Range]:
 def staged_queues(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[StagedQueue]]:
-    """Yields the queues in which something waits."""
+    """Yields the non-empty queues with their counts, as a single batch."""
     waiting = [each for each in ranges if each.lower[0] != TableId.STATUSES]
     all_queues = list(chain.from_iterable(queues(view, need, waiting)))
     counts = {queue.id: Counter[Status]() for queue in all_queues}

@@ -1,7 +1,7 @@
-"""Rows of ``sys_rules``, ``sys_user_limits`` and ``sys_scheduler``. Pure.
+"""Rows of ``sys_rules``, ``sys_user_limits`` and ``sys_scheduler``.
 
-A queue is listed while something waits in it. Besides those of scopes, objects outside of scopes
-have one: the inbox of their lock.
+Only non-empty queues are listed. In addition to the queues within scopes, the inbox of each
+unscoped object is presented as a queue.
 """
 
 from collections import Counter
@@ -40,31 +40,33 @@ _LOCK = msgspec.msgpack.Decoder(Lock).decode
 _WAITING = msgspec.msgpack.Decoder(Waiting).decode
 _NAMES = msgspec.msgpack.Decoder(ObjectNames).decode
 _LEVELS = ("Scope", "Level1", "Level2")
-_INBOX_POSITIONS_MAX = 64  # that are searched for the first invocation
+_INBOX_POSITIONS_MAX = 64  # How far to search an inbox for its first invocation.
 
 
 class Limit(NamedTuple):
-    """A pool. ``queues``: those that wait for room in it, not in one above or below it."""
+    """A row of ``sys_user_limits``, which describes one pool."""
 
     parts: list[str]
     usage: int
+    # The number of queues blocked by this pool, rather than by a parent or child.
     queues: int
     rule: tuple[str, Rule] | None
 
 
 class Queue(NamedTuple):
-    """A queue. ``scope`` and ``limit_key`` are None outside of scopes, ``key`` for services.
+    """A non-empty queue in a scope, or the inbox of an unscoped object."""
 
-    ``name``: its key in the tables. ``closed``: the pool without room.
-    """
-
+    # The queue's storage key.
     name: bytes
     service: str
+    # The object key, or None for a plain service.
     key: str | None
+    # The scope and limit key are both None for an unscoped object.
     scope: str | None
     limit_key: str | None
     length: int
     head: InvocationId | None
+    # The pool whose limit is blocking the queue, or None if the queue is waiting for a lock.
     closed: ClosedPool | None
 
     @property
@@ -85,7 +87,7 @@ def rules(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterat
 
 
 def pool_ranges(need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges of the table ``pools``."""
+    """Returns ranges that cover the ``pools`` table."""
     return whole_tables(TableId.POOLS, range(count))
 
 
@@ -106,7 +108,8 @@ def limits(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Itera
                 find_rule(view.rules, key.decode()),
             )
             for key, row in pools.items()
-            if is_pool(key) and (row.usage or row.waiting)  # others remember a rate
+            # Skip idle pools, whose rows only hold rate-limiter state.
+            if is_pool(key) and (row.usage or row.waiting)
         ]
         yield from _batches(limit_rows)
 
@@ -115,12 +118,12 @@ def limits(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Itera
 
 
 def queue_ranges(need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges of the tables that have queues."""
+    """Returns ranges that cover the tables in which queues are stored."""
     return pool_ranges(need, count) + whole_tables(TableId.LOCKS, range(count))
 
 
 def queues(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[Queue]]:
-    """Yields the queues in which something waits."""
+    """Yields batches of non-empty queues."""
     for key_range in ranges:
         if key_range.lower[0] == TableId.POOLS:
             pools = _pools(view, key_range)
@@ -158,7 +161,7 @@ def _inbox(view: ReadView, partition: int, group: bytes, value: bytes) -> Queue 
         return None
     filed, key = names_of(view, partition, group)
     service, scope = split_filed_service(filed)
-    if scope is not None:  # listed with the queues of the scope
+    if scope is not None:  # Already listed among the scope's queues.
         return None
     head = None
     for position in range(lock.head, min(lock.tail, lock.head + _INBOX_POSITIONS_MAX)):
@@ -171,7 +174,7 @@ def _inbox(view: ReadView, partition: int, group: bytes, value: bytes) -> Queue 
 
 
 def names_of(view: ReadView, partition: int, group: bytes) -> tuple[str, str]:
-    """Returns the service, as it is filed, and the key of an object's group."""
+    """Returns an object group's stored service name, including any scope, and its key."""
     names = split_object_group(group)
     if names is not None:
         return names

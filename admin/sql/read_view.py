@@ -1,7 +1,7 @@
-"""A statement's view of the node: snapshots, running sessions, the registry, and other nodes.
+"""A statement's read view: snapshots, running sessions, the registry and remote nodes.
 
-A view is created on the event loop and read on threads. Scans pause after each stretch of work, so
-that the event loop gets the interpreter. They stop when the statement is cancelled.
+A view is created on the event loop and read from threads. Scans sleep at regular intervals so that
+the event loop can acquire the GIL, and they stop when the statement is cancelled.
 """
 
 import threading
@@ -22,7 +22,7 @@ from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.node.registry.model import Registry
 from perdure.storage.kv_store import Snapshot
 
-# A scan pauses for this time after it has worked for this time. The event loop can run meanwhile.
+# Scans alternate between working and sleeping for this long, to let the event loop run.
 QUERY_PAUSE_MS = 1
 
 
@@ -30,7 +30,7 @@ _MERGE_ROWS_MIN = 8
 
 
 class RawRow(NamedTuple):
-    """A stored row. The key doesn't include the number of the table."""
+    """A stored row, with the table id removed from its key."""
 
     partition: int
     key: bytes
@@ -38,14 +38,15 @@ class RawRow(NamedTuple):
 
 
 class ScanRequest(NamedTuple):
-    """A scan for another node. ``condition``: the serialized filter; ``filter_columns``: those
-    it uses. ``has_payloads`` False: columns with payloads are NULL."""
+    """The parameters of a scan to run on another node."""
 
     table: str
     columns: tuple[str, ...]
     filter_columns: frozenset[str]
     need: ScanRequirements
+    # The serialized filter, which uses ``filter_columns``.
     condition: bytes | None
+    # If false, payload columns are NULL.
     has_payloads: bool
 
 
@@ -53,7 +54,7 @@ class RemoteScan(Protocol):
     """A scan that another node runs."""
 
     def chunks(self) -> Iterator[bytes]:
-        """Yields serialized batches. Blocks, so it is called on a thread.
+        """Yields serialized batches. This blocks, so it must be called in a thread.
 
         Raises:
             PerdureError: the scan failed.
@@ -61,7 +62,7 @@ class RemoteScan(Protocol):
         ...
 
     def close(self) -> None:
-        """Ends the scan; may be called from any thread."""
+        """Stops the scan. This method is thread-safe."""
         ...
 
 
@@ -70,28 +71,24 @@ class RemoteNode(Protocol):
 
     @property
     def partitions(self) -> frozenset[int]:
-        """The partitions that it reads there."""
+        """The partitions that the statement reads from this remote node."""
         ...
 
     def scan(self, request: ScanRequest) -> RemoteScan:
-        """Starts a scan; may be called from any thread."""
+        """Starts a scan. This method is thread-safe."""
         ...
 
     def cancel(self) -> None:
-        """Stops all scans; may be called from any thread."""
+        """Stops all scans. This method is thread-safe."""
         ...
 
     def close(self) -> None:
-        """Closes the view on the other node; called on the event loop."""
+        """Closes the view on the remote node. This must be called on the event loop."""
         ...
 
 
 class ReadView:
-    """One statement's view of all tables.
-
-    ``rows_read`` counts rows read from this node's tables. ``failure``: the error that ended a
-    scan. ``opened_at_ms``: its time.
-    """
+    """One statement's view of all tables."""
 
     def __init__(
         self,
@@ -107,7 +104,9 @@ class ReadView:
         self.registry = registry
         self.remote_nodes = remote_nodes
         self.partitions = frozenset(snapshots)
+        # Counts only the rows read from this node's tables.
         self.rows_read = 0
+        # The error that aborted a scan, saved here because DataFusion discards its type.
         self.failure: PerdureError | None = None
         self._snapshots = snapshots
         self.opened_at_ms = clock.now_ms()
@@ -136,7 +135,7 @@ class ReadView:
                 lower = rows[-1][0] + b"\x00"
 
     def first_key(self, partition: int, lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the first key in ``[lower, upper)``, with the number of the table, or None."""
+        """Returns the first key in ``[lower, upper)``, including its table id, or None."""
         self.pause()
         rows = self._snapshots[partition].scan(lower, upper, 1, QUERY_SCAN_BYTES)
         self.rows_read += len(rows)
@@ -145,10 +144,10 @@ class ReadView:
     def distinct_prefixes(
         self, ranges: Sequence[Range], suffix_bytes: int, limit: int
     ) -> list[tuple[int, bytes]] | None:
-        """Returns the distinct key prefixes in ranges, without the last ``suffix_bytes``, by
-        partition.
+        """Returns the distinct ``(partition, prefix)`` pairs in ``ranges``.
 
-        None: there are more than ``limit``.
+        A prefix is a key without its last ``suffix_bytes`` bytes. Returns None if there are more
+        than ``limit`` pairs.
         """
         prefixes: list[tuple[int, bytes]] = []
         for partition, start, upper in ranges:
@@ -177,7 +176,7 @@ class ReadView:
         count = max(order.limit // max(len(ranges), 1), _MERGE_ROWS_MIN)
         runs = [self._run(each, order.is_descending, count) for each in ranges]
         rows = merge(*runs, key=lambda raw: raw.key[-suffix_bytes:], reverse=order.is_descending)
-        # One more row shows whether the next one has the same time as the last.
+        # Read one row past the limit, to detect a tie with the last row's timestamp.
         count = min(max(order.limit + 1, _MERGE_ROWS_MIN), QUERY_SCAN_ROWS)
         while batch := list(islice(rows, count)):
             yield batch
@@ -196,7 +195,7 @@ class ReadView:
             for key, value in rows:
                 yield RawRow(partition, key[1:], value)
             if len(rows) < count:
-                return  # values of these keys are too small to reach the limit in bytes
+                return  # Index rows are too small to hit the byte limit, so this is the end.
             if is_descending:
                 upper = rows[-1][0]
             else:
@@ -216,7 +215,7 @@ class ReadView:
             raise QueryTooLarge("the statement was cancelled")
 
     def cancel(self) -> None:
-        """Stops all scans; may be called from any thread."""
+        """Stops all scans. This method is thread-safe."""
         self._cancelled.set()
         for other in self.remote_nodes:
             other.cancel()

@@ -1,8 +1,8 @@
-"""Reads the partitions that other nodes lead, for a statement on this node.
+"""The client side of remote scans, which reads partitions that other nodes lead.
 
-Each such node opens a view of its partitions, identified by a ticket. It runs scans on that view
-and returns them chunk by chunk. The next chunk is requested while the previous one is processed.
-The view is closed when the statement ends, is cancelled or times out, or when this node is gone.
+Each remote node opens a view of its partitions, identified by a ticket, and returns scan results in
+chunks. The client prefetches the next chunk while the previous one is processed. A view is closed
+when the statement finishes, is cancelled or times out, or when the nodes lose their connection.
 """
 
 import asyncio
@@ -30,12 +30,12 @@ from perdure.core.limits import QUERY_OPEN_MS
 from perdure.core.task_set import cancel_and_wait
 from perdure.node.partition.leader_directory import LeaderDirectory
 
-# How often a scan that waits for another node checks whether its statement was cancelled.
+# How often a scan checks for cancellation while it is waiting for another node.
 QUERY_CANCEL_CHECK_MS = 250
 
 
 class RemoteReadView:
-    """A statement's view of the partitions that one other node leads. Created on the event loop."""
+    """A statement's view of one remote node's partitions. It must be created on the event loop."""
 
     def __init__(
         self, transport: Transport, node: NodeId, ticket: int, partitions: frozenset[int]
@@ -79,17 +79,17 @@ class RemoteReadView:
         return RunningRemoteScan(self, message)
 
     def request_chunk(self, request: Request[ScanChunk]) -> "concurrent.futures.Future[ScanChunk]":
-        """Sends a request for a chunk; may be called from any thread."""
+        """Sends a request for a chunk. This method is thread-safe."""
         return asyncio.run_coroutine_threadsafe(self._send_in_time(request), self._loop)
 
     def close_scan(self, request: OpenScan) -> None:
-        """Ends a scan on the other node; may be called from any thread."""
+        """Stops a scan on the remote node. This method is thread-safe."""
         message = CloseScan(self._ticket, request.scan)
         with contextlib.suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(self._transport.send, self._node, message)
 
     def wait_for(self, pending: "concurrent.futures.Future[ScanChunk]") -> ScanChunk:
-        """Waits for a chunk; blocks, so it is called on a thread.
+        """Blocks the calling thread until a chunk arrives.
 
         Raises:
             QueryTooLarge: the statement was cancelled.
@@ -179,11 +179,13 @@ async def open_all(
     needed: tuple[list[int], list[int]],
     timeout_s: float,
 ) -> list[RemoteReadView]:
-    """Opens a view on every node that leads some of the partitions.
+    """Opens a view on every node that leads one of the required partitions.
+
+    ``needed`` holds the partitions whose tables are read and the partitions whose sessions are
+    read. If any view fails to open, all of them are closed.
 
     Raises:
-        PartitionUnavailable: a partition has no leader, or a leader can't be reached. All views are
-            closed then.
+        PartitionUnavailable: a partition has no leader, or a leader is unreachable.
     """
     tables, sessions = needed
     nodes: dict[NodeId, set[int]] = {}
@@ -202,6 +204,6 @@ async def open_all(
     except BaseException:  # bulkhead: after any error, all views must be closed
         await cancel_and_wait(*opening)
         for view in views:
-            view.close()  # messages keep their order, so this arrives after the request to open
+            view.close()  # Messages are ordered, so this can't overtake the open request.
         raise
     return views

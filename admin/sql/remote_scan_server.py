@@ -1,8 +1,8 @@
-"""Runs scans on the partitions that this node leads, for statements on other nodes.
+"""The server side of remote scans, which reads local partitions for other nodes' statements.
 
-All scans share a few threads. Each request makes one chunk, which takes a bounded time. So a slow
-reader keeps snapshots open, but blocks no thread. A view is closed when the statement's time is
-over, whatever happens to the other node.
+All scans share a small thread pool. Each request produces one chunk in bounded time, so a slow
+reader keeps snapshots open but doesn't tie up a thread. A view is always closed at the statement's
+deadline, even if the requesting node never closes it.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ from perdure.core.limits import (
 )
 from perdure.node.registry.model import Registry
 
-# Statements of each other node that may read from this one, and the threads that they share.
+# The maximum number of open statements per peer, and the size of the shared thread pool.
 QUERY_REMOTE_SCANS_PER_PEER_MAX = 2 * QUERIES_MAX
 QUERY_REMOTE_SCAN_THREADS = 2
 
@@ -53,10 +53,11 @@ _NextChunk = Callable[[], ScanChunk]
 
 
 class _RemoteStatement:
-    """A statement of another node. ``opening``: the task that opens ``view``."""
+    """The local state of a statement that is running on another node."""
 
     def __init__(self, peer: Peer) -> None:
         self.peer = peer
+        # The task that is opening ``view``.
         self.opening: asyncio.Task[None] | None = None
         self.view: ReadView | None = None
         self.expiry: asyncio.TimerHandle | None = None
@@ -65,7 +66,7 @@ class _RemoteStatement:
         self.has_ended = False
 
     def end(self) -> None:
-        """Cancels all scans, and closes the view when none of them runs."""
+        """Cancels all scans. The view is closed once no thread is using it."""
         self.has_ended = True
         if self.expiry is not None:
             self.expiry.cancel()
@@ -83,7 +84,7 @@ class _RemoteStatement:
 
 
 class RemoteScanServer:
-    """Handles the requests of ``admin/sql/scan_messages.py``."""
+    """Handles the requests defined in ``admin/sql/scan_messages.py``."""
 
     def __init__(
         self,
@@ -108,7 +109,7 @@ class RemoteScanServer:
         transport.on_session(self._on_session)
 
     def close(self) -> None:
-        """Ends all statements and stops the threads."""
+        """Cancels all statements and stops the threads."""
         self._is_closed = True
         for key in tuple(self._statements):
             self._end(key)
@@ -141,7 +142,8 @@ class RemoteScanServer:
     ) -> ReadViewOpened:
         try:
             opened = await self._tables.open(request.partitions, request.live)
-        except BaseException:  # bulkhead: raised again
+        except BaseException:  # bulkhead: re-raised after cleanup
+            # Clear the task first, so that _end() doesn't cancel it.
             statement.opening = None
             self._end(key)
             raise
@@ -155,7 +157,7 @@ class RemoteScanServer:
         self._end((peer.incarnation, message.ticket))
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
-        """Ends the statements of a node when its session is lost."""
+        """Cancels a peer's statements when the session with that peer is lost."""
         if not is_up:
             for key, statement in tuple(self._statements.items()):
                 if statement.peer == peer:
@@ -209,7 +211,7 @@ class RemoteScanServer:
                     )
                 )
             else:
-                # The libraries raise errors of many types if a condition fails.
+                # Arrow raises many different exception types when it can't evaluate a filter.
                 respond(QueryRefused(str(failure) or type(failure).__name__))
 
         def release() -> None:
@@ -226,7 +228,7 @@ class RemoteScanServer:
         return statement
 
     def _next_thread(self) -> Executor:
-        """Chooses the thread for all chunks of a new scan."""
+        """Assigns a thread to a new scan, round-robin. It produces all of the scan's chunks."""
         if len(self._threads) < QUERY_REMOTE_SCAN_THREADS:
             self._threads.append(SingleThreadExecutor(f"query-remote-{len(self._threads)}"))
             return self._threads[-1]
@@ -235,7 +237,7 @@ class RemoteScanServer:
 
 
 class _Scan:
-    """A scan on its thread. The query engine's libraries are imported with the first chunk."""
+    """A scan that runs in a pool thread. Arrow isn't imported until the first chunk is read."""
 
     def __init__(
         self, view: ReadView, request: OpenScan, partition_count: int, clock: Clock
@@ -262,7 +264,7 @@ class _Scan:
         return ScanChunk(bytes(part), self._is_last and not is_cut, is_cut)
 
     def _read_rows(self) -> tuple[bytes, bool]:
-        """Returns some rows, serialized, and whether they are the last ones."""
+        """Returns the next serialized batches, and whether the scan is complete."""
         incoming = self._batches if self._batches is not None else self._start()
         from perdure.admin.sql.arrow_ipc import pack_batches
 

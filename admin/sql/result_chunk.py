@@ -1,4 +1,4 @@
-"""Chunks of a result, passed from the thread that makes them to the event loop that sends them."""
+"""Result chunks, which the query thread produces and the event loop sends to the client."""
 
 from collections.abc import Callable
 from enum import Enum, auto
@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class ResultFormat(Enum):
-    """Encodings of a result. Known clients expect JSON that has nothing but rows."""
+    """A result encoding. Plain ``JSON`` contains only rows, as existing clients expect."""
 
     ARROW = auto()
     JSON = auto()
@@ -22,7 +22,7 @@ _ARROW_TYPE = "application/vnd.apache.arrow.stream"
 
 
 class ResultChunk(NamedTuple):
-    """Bytes of a result. The receiver calls ``on_consumed`` when it can take the next chunk."""
+    """Part of an encoded result. The receiver calls ``on_consumed`` when it is ready for more."""
 
     data: bytes
     is_last: bool
@@ -30,4 +30,4 @@ class ResultChunk(NamedTuple):
 
 
 Deliver = Callable[[ResultChunk], None]
-"""Passes a chunk to its receiver. Called on the query's thread; must not block."""
+"""Passes a chunk to its receiver. It is called in the query thread and must not block."""

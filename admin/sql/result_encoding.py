@@ -1,7 +1,9 @@
-"""Encodes rows as JSON or as an Arrow stream. Imported lazily.
+"""Result encoders for JSON and Arrow streams.
 
-Known clients expect this JSON: NULL columns are left out, times are RFC 3339, durations ISO 8601,
-and binary values hexadecimal.
+The JSON format is the one that existing clients expect: NULL columns are omitted, timestamps use
+RFC 3339, durations use ISO 8601, and binary values are hexadecimal.
+
+This module loads Arrow, so it must be imported lazily.
 """
 
 import io
@@ -24,7 +26,7 @@ class Encoder(Protocol):
 
     @property
     def size(self) -> int:
-        """Encoded bytes that ``take`` would return."""
+        """The number of encoded bytes that are buffered."""
         ...
 
     def add(self, batch: Any) -> None:
@@ -32,7 +34,7 @@ class Encoder(Protocol):
         ...
 
     def take(self) -> bytes:
-        """Returns what was encoded since the last call."""
+        """Returns the bytes encoded since the last call."""
         ...
 
     def finish(self) -> bytes:
@@ -41,14 +43,16 @@ class Encoder(Protocol):
 
 
 def encoder_for(result_format: ResultFormat, schema: Any) -> Encoder:
-    """Returns an encoder for rows with a schema."""
     if result_format is ResultFormat.ARROW:
         return ArrowEncoder(schema)
     return JsonEncoder(schema, result_format is ResultFormat.JSON_WITH_COLUMNS)
 
 
 class JsonEncoder:
-    """Encodes rows as ``{"rows":[…]}``. With ``"columns":[…]``, each column has its own name."""
+    """Encodes rows as ``{"rows":[…]}``.
+
+    With ``has_columns``, it also writes ``"columns":[…]`` and makes the column names unique.
+    """
 
     def __init__(self, schema: Any, has_columns: bool = False) -> None:
         names = [field.name for field in schema]
@@ -102,12 +106,12 @@ class ArrowEncoder:
 
     def add(self, batch: Any) -> None:
         if batch.num_rows:
-            # Functions may return another text type than the plan declares.
+            # Functions may return a different string type from the one that the plan declares.
             is_same = batch.schema.equals(self._schema)
             self._writer.write_batch(batch if is_same else batch.cast(self._schema))
 
     def take(self) -> bytes:
-        # Arrow aligns messages to eight bytes of the stream. Whole messages keep the alignment.
+        # Arrow requires 8-byte alignment, which is preserved because we take whole messages.
         content = self._sink.getvalue()
         self._sink.seek(0)
         self._sink.truncate()
@@ -119,7 +123,7 @@ class ArrowEncoder:
 
 
 def _distinct(names: list[str]) -> list[str]:
-    """Appends numbers to names that several columns have, such as ``id`` and ``id_1`` of a join."""
+    """Numbers duplicate column names, so that a join returns ``id`` and ``id_1``, for example."""
     taken = set(names)
     unique: list[str] = []
     for name in names:

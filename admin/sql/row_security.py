@@ -1,6 +1,7 @@
-"""Limits the rows of tables to those that a caller with limited grants may see. Imported lazily.
+"""Row-level security for callers whose grants are restricted to certain services.
 
-The limits are a part of each scan's filter, so they also hold on other nodes.
+The restrictions are added to each scan's filter, so remote nodes enforce them too. This module
+loads Arrow, so it must be imported lazily.
 """
 
 import importlib
@@ -16,7 +17,7 @@ _compute: Any = importlib.import_module("pyarrow.compute")
 
 
 class _Target(NamedTuple):
-    """The columns of a table that name a service, a handler and an object's key."""
+    """The names of a table's service, handler and object key columns."""
 
     service: str
     handler: str | None = None
@@ -39,10 +40,10 @@ _TARGETS = {
 
 
 def limited_columns(table: str) -> frozenset[str]:
-    """Returns the columns that ``limit_rows`` uses.
+    """Returns the columns that ``limit_rows`` filters on.
 
     Raises:
-        RightMissing: the rows of the table don't name a service.
+        RightMissing: the table can't be filtered by service.
     """
     if table not in _TARGETS:
         raise RightMissing(
@@ -53,13 +54,13 @@ def limited_columns(table: str) -> frozenset[str]:
 
 
 def limit_rows(table: str, grants: Sequence[Grant]) -> Any:
-    """Returns the Arrow expression for rows that at least one of the grants reaches."""
+    """Returns an Arrow expression that matches the rows covered by at least one grant."""
     target = _TARGETS[table]
     return reduce(or_, (_reached(target, grant) for grant in grants), _compute.scalar(False))
 
 
 def _reached(target: _Target, grant: Grant) -> Any:
-    """Returns the expression for what ``Grant.reaches`` says."""
+    """Returns the Arrow equivalent of ``Grant.reaches``."""
     keys = [f"{prefix}*" for prefix in grant.keys]
     limits = zip(target, (grant.services, grant.handlers, keys), strict=True)
     return reduce(and_, (_fits(name, patterns) for name, patterns in limits if patterns))
@@ -67,6 +68,7 @@ def _reached(target: _Target, grant: Grant) -> Any:
 
 def _fits(name: str | None, patterns: Sequence[str]) -> Any:
     if name is None:
+        # The table lacks the column needed to check this restriction, so deny access.
         return _compute.scalar(False)
     column = _compute.field(name)
     return reduce(

@@ -1,7 +1,7 @@
-"""Messages with which nodes read each other's tables: 0x0601 on
-(cluster/protocol/message_codec.py).
+"""The wire protocol for remote scans.
 
-The reading node chooses the numbers: ``ticket`` identifies a statement, ``scan`` one of its scans.
+Message tags start at 0x0601 (see cluster/protocol/message_codec.py). The requesting node assigns
+the identifiers: ``ticket`` identifies a statement, and ``scan`` one of its scans.
 """
 
 import msgspec
@@ -9,12 +9,11 @@ import msgspec
 from perdure.admin.sql.key_ranges import ALWAYS, Order, Restriction, ScanRequirements, Span, Values
 from perdure.cluster.protocol.message_codec import Message, Request
 
-_Values = dict[str, tuple[str, ...]]  # as JSON
+_Values = dict[str, tuple[str, ...]]  # Each value is JSON-encoded.
 
 
 class Conditions(msgspec.Struct, frozen=True, array_like=True):
-    """A ``key_ranges.Restriction`` in a message. A span without an end has None as its upper
-    bound."""
+    """The wire format of ``key_ranges.Restriction``. An open-ended span's upper bound is None."""
 
     equal: _Values
     unequal: _Values
@@ -26,45 +25,42 @@ class ReadViewOpened(Message, frozen=True, tag=0x0601):
 
 
 class OpenReadView(Request[ReadViewOpened], frozen=True, tag=0x0602):
-    """Opens snapshots of ``partitions``, and captures the running sessions of the partitions
-    ``live``.
-
-    The receiver must lead all of them. It closes the view after ``timeout_ms`` at the latest.
-    """
+    """Opens a read view. The receiver must lead all of the listed partitions."""
 
     ticket: int
+    # The partitions to snapshot.
     partitions: tuple[int, ...]
+    # The partitions whose running sessions are captured.
     live: tuple[int, ...]
+    # The receiver closes the view after this long if it is still open.
     timeout_ms: int
 
 
 class ScanChunk(Message, frozen=True, tag=0x0603):
-    """Some rows as an Arrow stream; empty if none was found yet.
+    """The next part of a scan's result."""
 
-    ``is_cut``: the stream continues in the next chunk, because a single row can exceed a message.
-    """
-
+    # An Arrow stream, or empty if no matching rows were found in time for this chunk.
     batches: bytes
     is_last: bool
+    # True if the stream continues in the next chunk. A single row can be larger than a message.
     is_cut: bool = False
 
 
 class OpenScan(Request[ScanChunk], frozen=True, tag=0x0604):
-    """Starts a scan of a table and returns its first chunk.
-
-    ``condition`` is the filter for rows, and ``filtered`` the columns that it uses. ``scans`` and
-    ``order`` say which rows need not be read. ``hides_payloads``: the columns with payloads are
-    NULL, also for the filter.
-    """
+    """Starts a table scan and returns its first chunk."""
 
     ticket: int
     scan: int
     table: str
     columns: tuple[str, ...]
+    # The columns that ``condition`` uses.
     filtered: tuple[str, ...]
+    # The receiver uses ``scans`` and ``order`` to avoid reading unneeded rows.
     scans: tuple[Conditions, ...]
     order: tuple[int, bool] | None
+    # The serialized row filter.
     condition: bytes | None
+    # If true, payload columns are NULL, even when evaluating the filter.
     hides_payloads: bool = False
 
 
@@ -76,20 +72,20 @@ class NextChunk(Request[ScanChunk], frozen=True, tag=0x0605):
 
 
 class CloseScan(Message, frozen=True, tag=0x0606):
-    """Ends a scan before its last chunk."""
+    """Stops a scan early."""
 
     ticket: int
     scan: int
 
 
 class CloseReadView(Message, frozen=True, tag=0x0607):
-    """Closes the view when the statement has ended or was cancelled."""
+    """Closes the view after the statement has finished or been cancelled."""
 
     ticket: int
 
 
 def pack_scans(need: ScanRequirements) -> tuple[Conditions, ...]:
-    """Returns a need's restrictions in the form for messages."""
+    """Converts the restrictions in ``need`` to their wire format."""
     return tuple(
         Conditions(
             _pack_values(scan.equal),
@@ -104,7 +100,7 @@ def pack_scans(need: ScanRequirements) -> tuple[Conditions, ...]:
 
 
 def unpack_need(request: OpenScan) -> ScanRequirements:
-    """Returns the need of a request. Its columns are those of the scan."""
+    """Decodes a request's scan requirements. The scan fills in ``columns`` later."""
     scans = tuple(
         Restriction(
             _unpack_values(scan.equal),

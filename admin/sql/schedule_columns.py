@@ -1,4 +1,4 @@
-"""Rows and columns of ``perdure_schedules`` and ``perdure_schedule_runs``. Pure."""
+"""Rows and columns of ``perdure_schedules`` and ``perdure_schedule_runs``."""
 
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -45,7 +45,7 @@ class RunRow(NamedTuple):
 
 
 def schedule_ranges(table: TableId, need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges to read of a table that is sorted by schedule."""
+    """Returns the ranges to read from a table that is sorted by schedule name."""
     ranges: list[Range] = []
     for scan in need.scans:
         if "name" not in scan.equal:

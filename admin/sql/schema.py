@@ -1,13 +1,14 @@
-"""The tables that statements can read: names, columns in order, and types. Pure data.
+"""The SQL schema: table names, columns and types.
 
-Compatible clients expect these names, this order and these types. Every column may be NULL.
+Compatible clients depend on these names and types, and on the column order. Every column is
+nullable.
 """
 
 from enum import Enum
 
 
 class Kind(Enum):
-    """Column types, by the names that ``_TABLES`` uses."""
+    """A column type. The values are the type suffixes used in ``_TABLES``."""
 
     TEXT = "text"
     U32 = "u32"
@@ -141,7 +142,7 @@ _TABLES = {
         partition_key:u64 name planned_at:time status cause invocation_id started_at:time
         ended_at:time reason""",
 }
-# A separate table, because older nodes refuse a `select *` that includes columns they don't know.
+# This is a separate table because older nodes reject a `select *` that includes unknown columns.
 _TABLES["perdure_invocations"] = _TABLES["sys_invocation"] + " labels deadline_at:time"
 
 
@@ -150,7 +151,7 @@ PAYLOADS: dict[str, frozenset[str]] = {
     "state": frozenset({"value", "value_utf8"}),
     "sys_promise": frozenset({"completion_success_value", "completion_success_value_utf8"}),
 }
-"""Columns that are NULL for callers without the right ``read``."""
+"""Columns that are NULL for callers without the ``read`` permission."""
 
 
 def _parse(columns: str) -> dict[str, Kind]:

@@ -1,4 +1,4 @@
-"""Rows and columns of ``perdure_sources`` and ``perdure_parked``. Pure."""
+"""Rows and columns of ``perdure_sources`` and ``perdure_parked``."""
 
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
@@ -35,7 +35,7 @@ class ParkedRow(NamedTuple):
 def source_partition_rows(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[SourcePartitionRow]]:
-    """Yields parts in batches."""
+    """Yields source partitions in batches."""
     for batch in view.scan(ranges):
         yield [
             SourcePartitionRow(*split_source_partition_key(raw.key), _SOURCE_PARTITION(raw.value))

@@ -1,7 +1,7 @@
-"""Ranges of the index ``statuses``, which has invocations by status and time of creation. Pure.
+"""Key ranges in the ``statuses`` index, which sorts invocations by status and creation time.
 
-Its keys contain status, time of creation and id. Statements that use no other columns read only the
-index.
+Each key consists of the status, creation time and id. A statement that uses no other columns is
+answered from the index alone.
 """
 
 from collections.abc import Iterable, Mapping
@@ -21,7 +21,7 @@ from perdure.engine.tables.keys import after_prefix
 from perdure.engine.tables.partition_store import TableId
 
 StatusNames = Mapping[str, Status]
-"""Values of the column ``status``; several names may stand for the same stored status."""
+"""Maps values of the ``status`` column to stored statuses. Several may map to the same one."""
 
 STORED_STATUS_NAMES: StatusNames = {
     status.name.lower(): status for status in Status if status is not Status.QUEUED
@@ -37,12 +37,13 @@ PUBLIC_STATUS_NAMES: StatusNames = {
     "completed": Status.COMPLETED,
 }
 
-# What a queued invocation may be called, besides others.
+# The names under which a queued invocation can appear. They are shared with invoked ones.
 _QUEUED_NAMES = frozenset({"ready", "backing-off", "invoked"})
 
 STATUS_KEY_COLUMNS = frozenset({"partition_key", "id", "status", "created_at"})
-# Columns with the time of creation, or NULL, for which no comparison is true. Later times don't
-# limit it: if a clock was ahead and then corrected, an invocation can end before its creation.
+# These columns hold either the creation time or NULL, which matches no comparison. Later timestamps
+# can't bound the creation time, because after a clock correction an invocation can appear to finish
+# before it was created.
 _CREATION_COLUMNS = ("created_at", "scheduled_at")
 
 
@@ -56,12 +57,12 @@ def status_ranges(names: StatusNames, need: ScanRequirements, count: int) -> lis
             creation_span(scan),
             range(count) if partitions is None else partitions,
         )
-    # With an order, adjacent ranges stay separate, because only the rows within each are sorted.
+    # An ordered scan needs adjacent ranges kept apart, since each is sorted by time separately.
     return ranges if need.order is not None else merged(ranges)
 
 
 def stored_statuses(shown: Iterable[str], names: StatusNames = PUBLIC_STATUS_NAMES) -> set[Status]:
-    """Returns the stored statuses that some names stand for."""
+    """Returns the stored statuses that correspond to the given display names."""
     shown = set(shown)
     statuses = {names[name] for name in shown}
     return statuses if shown.isdisjoint(_QUEUED_NAMES) else statuses | {Status.QUEUED}
@@ -79,7 +80,7 @@ def ranges_of_statuses(statuses: set[Status], span: Span, partitions: Iterable[i
 
 
 def statuses_of(names: StatusNames, scan: Restriction) -> set[Status]:
-    """Returns the statuses that an invocation can have if it passes a scan's filters."""
+    """Returns the stored statuses that can match a scan's filters."""
     allowed, excluded = scan.equal.get("status"), scan.unequal.get("status", frozenset())
     statuses = stored_statuses(
         (name for name in names if name not in excluded and (allowed is None or name in allowed)),
@@ -93,7 +94,7 @@ def statuses_of(names: StatusNames, scan: Restriction) -> set[Status]:
 
 
 def creation_span(scan: Restriction) -> Span:
-    """Returns when an invocation can have been created if it passes a scan's filters."""
+    """Returns the range of creation times that can match a scan's filters."""
     spans = [scan.spans[column] for column in _CREATION_COLUMNS if column in scan.spans]
     return Span(
         max((span.lower for span in spans), default=ALWAYS.lower),

@@ -1,6 +1,6 @@
-"""Defines for each table how its rows are read and how each column is computed.
+"""Table sources, which define how each SQL table's rows are read and its columns computed.
 
-A source yields rows in batches of bounded size. Columns without a definition are NULL in every row.
+A source yields rows in batches of bounded size. A column without a definition is always NULL.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -82,7 +82,7 @@ from perdure.node.registry.model import Deployment, Service, ServiceType
 from perdure.node.streams.subscription_names import SERVICE, subscription_name, without_path
 from perdure.node.streams.subscription_state import MAIN, Subscription, decode_subscription
 
-# Larger journal entries have no JSON column. A byte may take four characters in JSON.
+# ``entry_json`` is NULL for larger entries, since each byte can take four characters in JSON.
 QUERY_ENTRY_JSON_BYTES_MAX = 1 * MIB
 
 
@@ -94,7 +94,7 @@ def _no_ranges(need: ScanRequirements, partition_count: int) -> list[Range]:
 
 
 def _all_of(table: TableId) -> Callable[[ScanRequirements, int], list[Range]]:
-    """Has all rows of a table read, whatever is needed."""
+    """Returns a ``ranges`` function that always scans the entire table."""
     return lambda need, partition_count: whole_tables(table, range(partition_count))
 
 
@@ -103,23 +103,25 @@ def _never(scan: Restriction) -> bool:
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
-    """Reads the rows of a table and computes its columns.
-
-    ``ranges`` returns the key ranges to read, ``rows`` reads them. ``can_order``: true if rows can
-    come in the order of creation. ``needs_sessions``: true if columns use running sessions.
-    ``session_partitions``: for a table of sessions only, the partitions to ask.
-    """
+    """Reads the rows of a table and computes its columns."""
 
     columns: Mapping[str, Column]
+    # Reads the given key ranges and yields batches of rows.
     rows: Callable[[ReadView, ScanRequirements, list[Range]], Iterator[list[Any]]]
+    # Returns the key ranges to read, given the requirements and the partition count.
     ranges: Callable[[ScanRequirements, int], list[Range]] = msgspec.field(default=_no_ranges)
+    # Returns whether a scan's rows can be read in creation order.
     can_order: Callable[[Restriction], bool] = msgspec.field(default=_never)
+    # True if any column depends on running sessions.
     needs_sessions: bool = False
+    # Returns the partitions to query, for a table that consists only of sessions.
     session_partitions: Callable[[ScanRequirements, int], set[int]] | None = None
 
     def partitions(self, need: ScanRequirements, partition_count: int) -> set[int]:
-        """Returns the partitions that can have needed rows; empty for the registry, which all
-        nodes have."""
+        """Returns the partitions that may contain the required rows.
+
+        The set is empty for registry tables, because every node has a copy of the registry.
+        """
         if self.session_partitions is not None:
             return self.session_partitions(need, partition_count)
         return {each.partition for each in self.ranges(need, partition_count)}
@@ -170,7 +172,7 @@ def _journal(
         rows: list[_JournalRow] = []
         size = 0
         for raw in batch:
-            if size >= QUERY_SCAN_BYTES:  # payloads in chunks didn't count towards the scan's limit
+            if size >= QUERY_SCAN_BYTES:  # The scan's byte limit doesn't cover chunked payloads.
                 yield rows
                 rows, size = [], 0
                 view.pause()
@@ -227,11 +229,12 @@ _EVENTS: dict[str, Column] = {
 
 
 class _ObjectRow(NamedTuple):
-    """A row that belongs to an object. ``suffix``: the key after the object's group."""
+    """A stored row that belongs to an object."""
 
     scope: str | None
     service: str
     key: str
+    # The part of the storage key that follows the object group.
     suffix: bytes
     stored: Any
 
@@ -299,14 +302,14 @@ def _inbox(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[_ObjectRow]]:
     for rows in _objects(msgspec.msgpack.Decoder(Waiting))(view, need, ranges):
-        # The queue also contains waiting edits of state, which are not invocations.
+        # Skip queued state edits, which aren't invocations.
         yield [row for row in rows if isinstance(row.stored, WaitingInvocation)]
 
 
 def _unscoped_locks(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[_ObjectRow]]:
-    """Leaves out the locks of scopes, for which this table of former releases has no column."""
+    """Yields only unscoped locks, because this legacy table has no scope column."""
     for rows in _objects(msgspec.msgpack.Decoder(Lock))(view, need, ranges):
         yield [row for row in rows if row.scope is None]
 
@@ -401,7 +404,7 @@ _SHOWN_STATES = (StreamState.OPEN, StreamState.CLOSED)
 
 
 def _streams(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[Stream]]:
-    """Yields the streams, without forks that are being made and streams that were deleted."""
+    """Yields batches of streams, skipping incomplete forks and deleted streams."""
     for batch in view.scan(ranges):
         streams = (_STREAM(raw.value) for raw in batch)
         yield [stream for stream in streams if stream.state in _SHOWN_STATES]
@@ -433,21 +436,21 @@ _STREAMS: dict[str, Column] = {
 
 
 class _SubscriptionRow(NamedTuple):
-    """A stream subscription. Each one is an object of a built-in service, with this key."""
+    """A stream subscription, which is stored as an object of a built-in service under ``key``."""
 
     key: str
     found: Subscription
 
 
 def _subscription_ranges(need: ScanRequirements, partition_count: int) -> list[Range]:
-    """Returns the state of the service in each partition."""
+    """Returns the ranges that hold the built-in subscription service's state."""
     table = bytes([TableId.STATE])
     lower, upper = key_range(SERVICE, "")
     return [Range(number, table + lower, table + upper) for number in range(partition_count)]
 
 
 def _subscription_row(key: str, entry: StateEntry) -> _SubscriptionRow | None:
-    """Returns the row of a value, or None if the value has only cursors."""
+    """Decodes a state entry, or returns None if it holds only cursors."""
     if entry.key != MAIN.encode():
         return None
     return _SubscriptionRow(key, decode_subscription(entry.value))

@@ -1,9 +1,8 @@
-"""Ranges of the index ``targets``, which has invocations by service, object and time of creation.
-Pure.
+"""Key ranges in the ``targets`` index, which sorts invocations by service, object and time.
 
-Its keys contain time of creation and id, and also service and key unless these are long. The
-invocations of one object, or of one service without keys, are sorted by time. The objects of a
-service are adjacent.
+Each key contains the creation time and id, as well as the service name and object key unless they
+are long enough to be hashed. A service's objects are adjacent. Invocations are sorted by creation
+time within each object, or within the service if it has no keys.
 """
 
 from perdure.admin.sql.key_ranges import (
@@ -27,8 +26,7 @@ _TABLE = bytes((TableId.TARGETS,))
 
 
 def target_ranges(need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges of the index that contain the rows for all scans; each scan names
-    services."""
+    """Returns the index ranges for all scans, each of which must filter by service."""
     ranges: list[Range] = []
     for scan in need.scans:
         span = creation_span(scan)
@@ -38,14 +36,14 @@ def target_ranges(need: ScanRequirements, count: int) -> list[Range]:
             ranges += _ranges_of_objects(scan, span, count)
         else:
             ranges += _ranges_of_services(scan, count)
-    # No group is a prefix of another, so ranges of two objects are never joined. Each stays sorted.
+    # No group is a prefix of another, so merging never joins two objects or breaks the time order.
     return merged(ranges)
 
 
 def object_range(partition: int, group: bytes, span: Span) -> Range:
-    """Returns the range of an object's invocations created in ``span``.
+    """Returns the range of an object's invocations that were created in ``span``.
 
-    ``group`` begins with the number of the table.
+    ``group`` must be prefixed with the table id.
     """
     lower = group + max(span.lower, 0).to_bytes(8)
     if span.upper >= ALWAYS.upper:

@@ -1,4 +1,4 @@
-"""Formats failures, futures and events for columns. Pure."""
+"""Text and JSON formatting of failures, futures and events for SQL columns."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from perdure.proto.journal_commands import type_name
 Document = dict[str, Any]
 
 _ENCODE = msgspec.json.Encoder().encode
-# Names shown with the codes of failed attempts.
+# The names displayed next to the error codes of failed attempts.
 _CODE_NAMES = {
     400: "Bad Request",
     401: "Unauthorized",
