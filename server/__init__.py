@@ -1,1 +1,1 @@
-"""Starts and stops a node with all its parts."""
+"""Node startup, shutdown and process management."""

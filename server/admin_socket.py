@@ -22,7 +22,7 @@ from perdure.node.ingress import responses
 from perdure.node.ingress.public_routes import CONNECT
 from perdure.web.exchange import Application, Exchange
 
-if TYPE_CHECKING:  # loaded with the first program that connects
+if TYPE_CHECKING:  # Imported when the first worker connects.
     from perdure.node.ingress.connect import ConnectEndpoint
 
 _MODE = 0o600
@@ -30,7 +30,10 @@ _DIGITS = 16
 
 
 class AdminSocket:
-    """The socket file of a node, which has locked its folder: an older file is left over."""
+    """Manages a node's socket file.
+
+    The node must hold the lock on its folder, so any existing socket file is stale and is replaced.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.path = folder.absolute() / ADMIN_SOCKET
@@ -39,35 +42,35 @@ class AdminSocket:
 
     @property
     def address(self) -> Path:
-        """The place of the socket itself, which programs can connect to."""
+        """The path that the socket is bound to, which is never a link."""
         return self._other_path or self.path
 
     def open(self) -> socket.socket:
-        """Creates the file, and returns a socket that is ready to listen.
+        """Creates the socket file and returns the bound socket.
 
         Raises:
-            OSError: neither the folder nor the runtime directory can have it.
+            OSError: the socket can't be created in the node's folder or in a runtime directory.
         """
         self._remove_old()
         self._other_path, self._inode = None, 0
         try:
             bound = _bind(self.path)
-        except OSError:  # the path is too long, or the file system has no sockets
+        except OSError:  # The path is too long, or the file system doesn't support sockets.
             self.path.unlink(missing_ok=True)
             bound = self._bind_elsewhere()
-        with suppress(OSError):  # if it is gone already, ``is_intact`` reports that
+        with suppress(OSError):  # If the file has already been deleted, is_intact() detects it.
             self._inode = self.path.stat().st_ino
         return bound
 
     def is_intact(self) -> bool:
-        """Returns whether ``path`` still leads to the socket that was opened last."""
+        """Returns whether ``path`` still points to the most recently opened socket."""
         try:
             return self.path.stat().st_ino == self._inode
         except OSError:
             return False
 
     def remove(self) -> None:
-        """Removes the file, because the node stops."""
+        """Removes the socket file and any link to it."""
         for path in (self.path, self._other_path):
             if path is not None:
                 with suppress(OSError):
@@ -95,7 +98,7 @@ class AdminSocket:
 
     def _remove_old(self) -> None:
         if self.path.is_symlink():
-            with suppress(OSError):  # another user's file has taken its place
+            with suppress(OSError):  # The link's target may now belong to another user.
                 self.path.readlink().unlink(missing_ok=True)
         self.path.unlink(missing_ok=True)
 
@@ -119,7 +122,7 @@ class SocketApplication:
         """Serves ``/metrics`` to the engine process that combines the machine's metrics."""
 
     def on_head(self, exchange: Exchange) -> None:
-        """Identifies the caller. The socket has done so already, unless there is a key."""
+        """Authenticates the caller by API key if there is one, or else as the local user."""
         if self._is_scrape(exchange):
             return
         if not exchange.target.startswith(CONNECT):
@@ -158,7 +161,7 @@ def _bind(path: Path) -> socket.socket:
     bound = socket.socket(socket.AF_UNIX)
     try:
         bound.bind(str(path))
-        path.chmod(_MODE)  # nothing can connect before the socket listens
+        path.chmod(_MODE)  # There is no race, since clients can't connect before listen().
     except OSError:
         bound.close()
         raise
@@ -166,11 +169,11 @@ def _bind(path: Path) -> socket.socket:
 
 
 def _runtime_paths(path: Path) -> Iterator[Path]:
-    """Yields places for a socket that can't be at ``path``, in order of preference."""
+    """Yields fallback paths for a socket that can't be bound at ``path``, best first."""
     name = f"perdure-{sha256(os.fsencode(path)).hexdigest()[:_DIGITS]}.sock"
     if runtime := os.environ.get("XDG_RUNTIME_DIR"):  # removed when the user logs out
         yield Path(runtime) / name
     temporary = Path(tempfile.gettempdir())
     yield temporary / name
-    # Another user's file has taken that name.
+    # Use a random name as a last resort, in case another user has taken the predictable one.
     yield temporary / f"perdure-{SystemEntropy().bits(4 * _DIGITS):x}.sock"

@@ -1,7 +1,7 @@
-"""The parts of a started node for its operators: admin API, SQL, maintenance, and statistics.
+"""A node's operator-facing components: the admin API, SQL, maintenance and statistics.
 
-These are half of what a node imports. One within a Python program makes them when it is first asked
-for something of the admin API.
+They account for half of a node's imports, so an embedded node doesn't create them until the admin
+API is first used.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ from perdure.server.listeners import HttpListeners
 
 
 class Administration:
-    """Serves the operators of a node, from its start to ``aclose``."""
+    """Owns the admin API and its background tasks, which run until ``aclose`` is called."""
 
     def __init__(self, node: NodeComponents, listeners: HttpListeners) -> None:
         self._node = node
@@ -73,7 +73,7 @@ class Administration:
             node.supervisor.start("access.use", following)
 
     def statistics(self) -> NodeStatistics:
-        """Returns the statistics of all parts of the node."""
+        """Returns a snapshot of every component's statistics."""
         node = self._node
         registry = node.registry.registry
         status = self._maintenance.status()
@@ -132,13 +132,13 @@ class Administration:
         return readiness_blockers(cluster.status, self._target_lsns)
 
     def _count_processes(self) -> dict[str, int]:
-        """Returns how many processes get new calls of each service that connects by itself."""
+        """Returns the number of workers that accept new calls, for each worker-based service."""
         registry = self._node.registry
         processes = Counter(each.deployment for each in self._node.processes())
         return count_workers(registry.registry, registry.presence, processes)
 
     def _count_waiting(self) -> dict[str, int]:
-        """Returns how many invocations wait for each service whose workers connect."""
+        """Returns the number of waiting invocations for each worker-based service."""
         waiting = Counter[str]()
         for local in self._node.runtime.partitions:
             waiting += local.leader.invoker.count_waiting() + local.leader.timers.count_waiting()
@@ -153,7 +153,7 @@ class Administration:
         )
 
     async def aclose(self) -> None:
-        """Ends the background tasks and all SQL statements, and closes the audit log."""
+        """Cancels background tasks and SQL statements, and closes the audit log."""
         for task in self._tasks:
             task.cancel()
         await asyncio.wait(self._tasks)

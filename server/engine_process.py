@@ -23,7 +23,7 @@ ENGINE_REPORT_MS = 500
 
 
 class EngineProcess:
-    """One node of a machine. ``context`` is set once it has started."""
+    """A node's role as one of several engine processes on a machine."""
 
     def __init__(self, config: Config, machine: MachineStatus, health: NodeHealth) -> None:
         self._name = config.node_name
@@ -32,6 +32,7 @@ class EngineProcess:
         self.is_first = machine.names[0] == config.node_name
         self._drained_file = config.base_dir / config.node_name / DRAINED
         self._is_drained: bool | None = None
+        # Set once the node has started, and cleared when it stops.
         self.context: Context | None = None
 
     @property

@@ -19,15 +19,16 @@ def has_data(config: Config) -> bool:
 
 
 def needs_preparation(config: Config) -> bool:
-    """Returns whether this is a single node without data, which may have a backup."""
+    """Returns whether this is an empty single node with a snapshot store to check."""
     has_store = config.cluster.restore_from is not None or config.snapshots.destination is not None
     return has_store and not config.is_clustered and not has_data(config)
 
 
 async def prepare_single_node(config: Config, on_progress: Callable[[str], None]) -> None:
-    """Restores the data directory, completely or not at all, or checks that there is no backup.
+    """Restores the data directory atomically, or checks that there is no backup to restore.
 
-    The work runs in a thread, which also calls ``on_progress``. A cancellation doesn't wait for it.
+    The work runs in a thread, which also calls ``on_progress``. Cancellation doesn't wait for that
+    thread.
 
     Raises:
         PerdureError: the node must not start, the snapshots can't be read, or the directory can't

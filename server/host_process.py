@@ -1,4 +1,4 @@
-"""The process around a node: programs that embed one replace parts of it."""
+"""The dependencies that a node takes from its host process, which embedders can replace."""
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -12,7 +12,7 @@ from perdure.node.node_storage import NodeStorage
 from perdure.server.listeners import HttpListeners
 from perdure.storage.wal import WalSizes
 
-if TYPE_CHECKING:  # only some nodes have these
+if TYPE_CHECKING:  # These are imported only by nodes that use them.
     from perdure.server.machine_status import MachineStatus
     from perdure.web.in_process import InProcessServer
 
@@ -41,5 +41,5 @@ class HostProcess(msgspec.Struct, frozen=True):
 
     @property
     def has_operators(self) -> bool:
-        """True if people operate the node, whose data directory is a folder."""
+        """Whether this is a standalone server with a data directory, and so has operators."""
         return self.storage is None and not self.is_embedded

@@ -1,6 +1,6 @@
-"""The HTTP listeners of a node: ingress, admin API, and its own port for health and metrics.
+"""A node's HTTP listeners: the ingress, the admin API, and the node port for health and metrics.
 
-The admin API also has a Unix socket, for commands on the same machine.
+The admin API is also served on a Unix socket, for commands run on the same machine.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from perdure.node.ingress.routes import HEALTH_PATHS
 from perdure.web.codec_selection import make_server_codec
 from perdure.web.exchange import Application, Exchange
 
-if TYPE_CHECKING:  # loaded with the first port: an embedded node may have none
+if TYPE_CHECKING:  # Imported when the first port opens, since an embedded node may have none.
     from perdure.server.admin_socket import AdminSocket
     from perdure.web.prebound_socket import HeldPort
     from perdure.web.server import HttpServer
@@ -39,15 +39,15 @@ SOCKET_CHECK_MS = 1_000
 
 
 _CLOSE_TIMEOUT_S = 1.0
-# Probes of containers and load balancers may go on without TLS.
+# These paths are exempt from ``tls.required``, for container and load balancer probes.
 _HEALTH_PATHS = ("/health", *HEALTH_PATHS)
 
 
 class Guarded(Application, Protocol):
-    """An application that sees each request before its body arrives."""
+    """An application that inspects each request before its body arrives."""
 
     def on_head(self, exchange: Exchange) -> None:
-        """Called with each request. It may respond at once."""
+        """Called when a request's headers arrive. It may respond without waiting for the body."""
         ...
 
 
@@ -59,9 +59,9 @@ class _OpenListener(msgspec.Struct, frozen=True):
 
 
 class HttpListeners:
-    """All HTTP listeners of a node.
+    """Opens and closes a node's HTTP listeners.
 
-    With ``is_shared`` several workers listen on the same ingress and admin ports.
+    If ``is_shared`` is true, several engine processes listen on the same ingress and admin ports.
     """
 
     last_request_ms = LAST_REQUEST_MS
@@ -78,12 +78,11 @@ class HttpListeners:
         self._socket_keeper: asyncio.Task[None] | None = None
         self._tls_config = config.tls
         self._tls: ServerTls | None = None
-        self.gates: dict[
-            Listener, Authenticator
-        ] = {}  # the node sets them before it opens their ports
+        # The node must set a listener's authenticator before opening its port.
+        self.gates: dict[Listener, Authenticator] = {}
 
     def is_wanted(self, name: Listener) -> bool:
-        """Returns whether others than this process can reach a listener."""
+        """Returns whether a listener is reachable from outside this process."""
         return True
 
     @property
@@ -92,14 +91,14 @@ class HttpListeners:
         return {listener.name: listener.url for listener in self._open}
 
     def ingress_url(self) -> str:
-        """Returns the URL at which clients reach the ingress, or nothing before it listens."""
+        """Returns the ingress URL, or an empty string if the ingress isn't listening yet."""
         return self.urls.get(Listener.INGRESS, "")
 
     async def hold(self, name: Listener, address: Address) -> None:
-        """Lets clients connect to a port that is opened later. Their requests wait until then.
+        """Binds a port early, so that connections queue up until ``open`` is called.
 
         Raises:
-            AddressInUse: another process listens there.
+            AddressInUse: another process is listening on the address.
         """
         from perdure.web.prebound_socket import HeldPort
 
@@ -111,7 +110,7 @@ class HttpListeners:
         self._held[name] = held
 
     async def share(self, name: Listener, bound: socket.socket) -> None:
-        """Uses a port of another process, which keeps it open when this one ends."""
+        """Adopts a socket from another process, which keeps it open after this one exits."""
         from perdure.web.prebound_socket import HeldPort
 
         self._held[name] = held = HeldPort()
@@ -124,10 +123,10 @@ class HttpListeners:
         address: Address,
         advertised_url: str | None,
     ) -> str:
-        """Listens at ``address`` and returns the URL for clients.
+        """Listens on ``address`` and returns the advertised URL.
 
         Raises:
-            AddressInUse: another process listens there.
+            AddressInUse: another process is listening on the address.
             InvalidConfiguration: the certificate can't be used.
         """
         if self._tls is None and (certificate := open_certificate(self._tls_config)) is not None:
@@ -161,7 +160,7 @@ class HttpListeners:
         return checks
 
     async def open_socket(self, application: Guarded, folder: Path) -> None:
-        """Serves the admin API on the Unix socket of the node's folder, if the system allows it."""
+        """Serves the admin API on a Unix socket in ``folder``, or logs a warning if it can't."""
         from perdure.node.access.local_user import admit_local_user
         from perdure.server.admin_socket import AdminSocket
 
@@ -177,7 +176,7 @@ class HttpListeners:
             self._socket_keeper = asyncio.create_task(keeping, name="admin.socket")
 
     def socket_path(self) -> str:
-        """Returns the Unix socket's permanent path, which may be a link; empty if there is none."""
+        """Returns the Unix socket's stable path, which may be a link, or an empty string."""
         if self._socket is None or self._socket_server is None:
             return ""
         return str(self._socket.path)
@@ -196,7 +195,7 @@ class HttpListeners:
         return HttpServer(application, make_codec, self._clock, limits, _chain_checks(*checks))
 
     def stop_accepting(self) -> None:
-        """Accepts no further connections. Open ones stay."""
+        """Stops accepting connections, but leaves existing ones open."""
         for held in self._held.values():
             held.close()
         self._held.clear()
@@ -210,13 +209,13 @@ class HttpListeners:
             listener.server.stop_accepting()
 
     async def retire(self) -> None:
-        """Lets callers of the ingress move to another node. Their requests are still served."""
+        """Asks ingress clients to reconnect elsewhere, while still serving their requests."""
         for listener in self._open:
             if listener.name is Listener.INGRESS:
                 await listener.server.retire(self.last_request_ms / 1000)
 
     async def aclose(self) -> None:
-        """Closes all connections; those with open requests after a second."""
+        """Closes all connections, giving in-flight requests one second to finish."""
         servers = [listener.server for listener in self._open]
         if self._socket_server is not None:
             servers.append(self._socket_server)
@@ -273,7 +272,7 @@ def open_certificate(tls: TlsConfig) -> "CurrentContext | None":
         opened = certificate_of_server(
             tls.certificate_file, tls.key_file, tls.client_authority_file
         )
-        opened.get()  # unusable files prevent the start
+        opened.get()  # Load the files now, so that invalid ones fail at startup.
         return opened
     if tls.certificate_file is not None or tls.key_file is not None:
         raise InvalidConfiguration(
@@ -289,7 +288,7 @@ def open_certificate(tls: TlsConfig) -> "CurrentContext | None":
 
 
 def _behind(gate: Authenticator | None, on_head: OnHead) -> OnHead:
-    """Returns a check that lets requests wait at a gate, if it can't identify their callers yet."""
+    """Wraps ``on_head`` so that a request is held until ``gate`` can authenticate it."""
     if gate is None:
         return on_head
 
@@ -301,8 +300,8 @@ def _behind(gate: Authenticator | None, on_head: OnHead) -> OnHead:
 
 
 def _chain_checks(*checks: OnHead) -> OnHead | None:
-    """Returns one check that calls all of them, until one has responded; None if there are none."""
-    if len(checks) < 2:  # calls of the ingress need no further function
+    """Combines checks into one that stops at the first response, or returns None if empty."""
+    if len(checks) < 2:  # Avoid a wrapper on the ingress's hot path.
         return checks[0] if checks else None
 
     def check(exchange: Exchange) -> None:
@@ -314,7 +313,7 @@ def _chain_checks(*checks: OnHead) -> OnHead | None:
 
 
 def _reject_plain(exchange: Exchange) -> None:
-    """Refuses requests without TLS."""
+    """Rejects plaintext requests, except for health checks."""
     is_plain = exchange.get_extra_info("ssl_object") is None
     if is_plain and exchange.target.partition("?")[0] not in _HEALTH_PATHS:
         exchange.reject(400, "this port requires TLS: use https:// instead of http://")

@@ -23,19 +23,18 @@ if TYPE_CHECKING:
     from perdure.server.node import Node
 
 PROCESSES_MAX = 4
-"""By default: each process may have connections to databases of its own."""
+"""Caps the default number of workers, since each may open its own database connections."""
 
 
 class HandlerOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The program whose handlers run beside a node. ``count`` None: as many as there are CPUs.
-
-    ``on_connected`` is called with the names of its services when they can be called.
-    """
+    """Options for the program whose workers run alongside a node."""
 
     program: str
+    # The number of workers. The default is one per CPU, up to ``PROCESSES_MAX``.
     count: int | None = None
     worker: WorkerOptions = WorkerOptions()
     show: Show
+    # Called with the program's service names once they are ready for calls.
     on_connected: Callable[[Sequence[str]], None]
 
     @property
@@ -44,7 +43,7 @@ class HandlerOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _usable_cpus() -> int:
-    if sys.platform == "linux":  # where a process may have fewer than the machine
+    if sys.platform == "linux":  # CPU affinity may restrict the process to fewer CPUs.
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
 
@@ -82,7 +81,7 @@ class LocalWorkers:
 
 
 def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> None:
-    """Starts the workers of a node that has started."""
+    """Starts a node's workers. The node must already be running."""
     options = workers.options
     command = [sys.executable, "-P", "-m", "perdure", "run", options.program]
     command += ["--connect", f"unix:{node.socket_path()}", *options.worker.to_arguments()]
@@ -102,7 +101,7 @@ def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> No
             options.on_connected(sorted(deployment.services))
 
     def on_crash(worker: WorkerProcess) -> bool:
-        cause = worker.describe_failure().rpartition("\n")[2]  # without the lines of its output
+        cause = worker.describe_failure().rpartition("\n")[2]  # Omit the captured output.
         programs.crash_loops.on_exit(worker.name, socket.gethostname(), cause, clock.now_ms())
         return True
 

@@ -27,7 +27,7 @@ def wait_until_unlocked(folder: Path, timeout_ms: int) -> bool:
 
     async def wait() -> bool:
         stopped = asyncio.Event()
-        for number in stop_signals():  # process 1 of a container would ignore them otherwise
+        for number in stop_signals():  # PID 1 in a container ignores signals that have no handler.
             asyncio.get_running_loop().add_signal_handler(number, stopped.set)
         log.warning("data.locked", reason=conflict, timeout_ms=timeout_ms)
         with suppress(TimeoutError):
@@ -43,7 +43,7 @@ def wait_until_unlocked(folder: Path, timeout_ms: int) -> bool:
 
 def _find_conflict(folder: Path) -> DataDirectoryLocked | None:
     try:
-        with suppress(OSError):  # the start explains why the folder is inaccessible
+        with suppress(OSError):  # Startup reports an inaccessible folder later.
             if (folder / LOCK).exists():
                 lock_folder(folder).release()
     except DataDirectoryLocked as error:

@@ -18,15 +18,15 @@ from perdure.node.config.values import PORT_MAX, Address, parse_address
 from perdure.storage.data_directory import MARKER
 
 DRAINED = "DRAINED"
-"""A file in the folder of an engine process. It exists while the cluster doesn't need the node."""
+"""A marker file in an engine process's folder, present while the node is drained."""
 
 
 def machine_configs(config: Config, count: int) -> list[Config]:
     """Returns the configuration of each process, without changing the data directory.
 
     Raises:
-        InvalidConfiguration: the names or ports don't fit, or a process that has data would no
-            longer run.
+        InvalidConfiguration: the derived names or ports are invalid, or ``count`` omits a process
+            that hasn't been drained.
     """
     _check_omitted(config, count)
     if count == 1:
@@ -129,4 +129,4 @@ def _is_needed(folder: Path) -> bool:
     try:
         return (folder / MARKER).exists() and not (folder / DRAINED).exists()
     except PermissionError:
-        return False  # the start reports that the data directory is inaccessible
+        return False  # Startup reports an inaccessible data directory later.

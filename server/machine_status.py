@@ -1,4 +1,4 @@
-"""The status of the engine processes of one machine in a cluster, in memory that they share.
+"""A shared-memory status table for the engine processes of a clustered machine.
 
 A health check reaches an arbitrary process, but load balancers and rolling updates act on the whole
 machine. Each process therefore publishes its status here, and checks the others before it responds.
@@ -29,7 +29,7 @@ class Status(IntFlag):
 
 
 class MachineStatus:
-    """One slot for each process. Create it before the processes are forked.
+    """A table with one slot per process, which must be created before forking.
 
     A slot is a single aligned word, so it needs no lock. It holds the time of the last report and
     the status, or 0 while the process isn't running.

@@ -34,7 +34,7 @@ if TYPE_CHECKING:  # These are imported only by nodes that use them.
 
 log = structured_logging.logger("node")
 
-# When a node stops, calls may end for so long before the processes beside it are asked to.
+# During shutdown, in-flight calls get this long to finish before the node stops its workers.
 CALLS_END_MS = 2_000
 # Once its workers have exited, a node gives the last sends this long to be stored.
 SENDS_END_MS = 500
@@ -43,7 +43,7 @@ SENDS_END_MS = 500
 class SupervisedWorkers(WorkerHealth, Protocol):
     """The workers of a node that was started with a program."""
 
-    # None until the workers have been started, which happens after the node has.
+    # None until the workers are started, which happens after the node has started.
     group: "WorkerGroup | None"
 
 
@@ -217,7 +217,7 @@ class Node:
         self._supervisor.start("ingress.drain", self.components.ingress.drain(0))
 
     def end_grace(self) -> None:
-        """Like ``end_drain``, and kills the workers instead of waiting for their steps."""
+        """Like ``end_drain``, but also kills the workers instead of waiting for their steps."""
         self.end_drain()
         if self.worker_group is not None:
             self.worker_group.kill_all()

@@ -1,7 +1,7 @@
-"""Runs a node until a signal or a failure ends the process.
+"""The entry point of a node's process, which runs until a stop signal or a fatal error.
 
-A failed log write or a bug in a background task ends the process with exit code 1. The log has
-everything that was acknowledged, and the next start replays it.
+A failed log write or a bug in a background task terminates the process with exit code 1. This is
+safe because all acknowledged work is in the log, which is replayed on the next start.
 """
 
 import asyncio
@@ -51,11 +51,12 @@ def run(
     machine: "MachineStatus | None" = None,
     handlers: HandlerOptions | None = None,
 ) -> int:
-    """Runs a node until a signal or a failure ends it, and returns the exit code of the process.
+    """Runs a node until a stop signal or a fatal error, and returns the exit code.
 
-    ``sibling_sockets`` are the admin sockets of other engine processes that share the ports.
-    ``machine`` is their status, if they belong to a cluster of several machines.
-    ``handlers``: a program that runs beside the node.
+    Args:
+        sibling_sockets: The admin sockets of the other engine processes that share the ports.
+        machine: The status of those processes, if they belong to a multi-machine cluster.
+        handlers: A program whose workers should run alongside the node.
 
     Raises:
         PerdureError: the node can't start.
@@ -83,7 +84,7 @@ async def _run_until_stopped(
     loop = asyncio.get_running_loop()
     supervisor = Supervisor()
     loop.set_exception_handler(partial(on_unhandled_exception, supervisor))
-    # The handlers are set before the start, so that a signal during the start ends it cleanly too.
+    # Install the handlers first, so that a signal during startup also causes a clean exit.
     stopped = asyncio.Event()
     stopping = stop_signals()
     for number in stopping:
@@ -111,7 +112,7 @@ async def _run_until_stopped(
     elif isinstance(failure, RestartRequested):
         log.warning("node.restarting", reason=str(failure))
         if info is not None:
-            node.end_drain()  # callers would wait in vain
+            node.end_drain()  # Pending calls can't finish before the restart.
     elif failure is not None:
         signalled.cancel()
         log.error("node.failed", cause=failure)
@@ -120,9 +121,11 @@ async def _run_until_stopped(
     failed.cancel()
     signalled.cancel()
     if info is not None:
-        for number in stopping:  # a second signal skips the wait for callers
+        for number in stopping:  # A second signal skips the wait for pending calls.
             loop.add_signal_handler(number, node.end_drain)
-            if node.worker_group is not None:  # and the grace period, unless it is a duplicate
+            # It also ends the workers' grace period, unless it comes so soon that it is a
+            # duplicate.
+            if node.worker_group is not None:
                 delay_s = REPEATED_SIGNAL_MS / 1000
                 loop.call_later(delay_s, loop.add_signal_handler, number, node.end_grace)
     await node.stop(is_clean=info is not None)
@@ -136,12 +139,12 @@ async def _run_until_stopped(
 async def _start_unless_stopped(
     node: Node, signalled: "asyncio.Task[Any]", failed: "asyncio.Task[BaseException]"
 ) -> ReadyInfo | None:
-    """Starts the node. Returns None if a signal or a failed task interrupted the start."""
+    """Starts the node, or returns None if a signal or a failed task interrupts startup."""
     start = asyncio.ensure_future(node.start())
     await asyncio.wait((start, signalled, failed), return_when=asyncio.FIRST_COMPLETED)
     if not start.done():
         node.cancel_start()
-        # A start that needs the failed task would never end.
+        # Also stop waiting on a failure, since startup would hang if it needs the failed task.
         await asyncio.wait((start, failed), return_when=asyncio.FIRST_COMPLETED)
         start.cancel()
     try:

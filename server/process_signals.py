@@ -1,4 +1,4 @@
-"""Signals to a node's process: some stop it, others make it log what it is doing."""
+"""Signal handling: stop signals, and diagnostic signals that make a node log its state."""
 
 import asyncio
 import signal
@@ -18,7 +18,8 @@ REPORT_SIGNALS: Final = (signal.SIGUSR1, signal.SIGUSR2)
 def stop_signals() -> list[signal.Signals]:
     """Returns the signals that stop this process.
 
-    ``nohup`` has made it ignore SIGHUP, and a shell in the background SIGQUIT. That stays so.
+    Signals that are already ignored stay ignored: SIGHUP under ``nohup``, and SIGQUIT in a
+    background job.
     """
     optional = (signal.SIGHUP, signal.SIGQUIT)
     not_ignored = [each for each in optional if signal.getsignal(each) is not signal.SIG_IGN]
@@ -26,14 +27,14 @@ def stop_signals() -> list[signal.Signals]:
 
 
 def handle_report_signals(loop: asyncio.AbstractEventLoop, config: Config) -> None:
-    """Logs the configuration at SIGUSR1, and the running tasks at SIGUSR2."""
+    """Installs handlers that log the configuration on SIGUSR1 and the running tasks on SIGUSR2."""
     reports: tuple[Callable[[], None], ...] = (lambda: _log_configuration(config), _log_tasks)
     for number, report in zip(REPORT_SIGNALS, reports, strict=True):
         loop.add_signal_handler(number, report)
 
 
 def _log_configuration(config: Config) -> None:
-    """Logs all settings that don't have their default."""
+    """Logs every setting that differs from its default."""
     for setting in settings():
         value: object = config
         for name in setting.field_path:
@@ -43,21 +44,21 @@ def _log_configuration(config: Config) -> None:
 
 
 def _log_tasks() -> None:
-    """Logs what the tasks of the event loop wait for. Tasks at the same place share an event."""
+    """Logs where each asyncio task is suspended, grouping tasks by name and source location."""
     locations = Counter((_name(task), _source_location(task)) for task in asyncio.all_tasks())
     for (name, place), count in sorted(locations.items()):
         log.report("process.tasks", name=name, at=place, count=count)
 
 
 def _name(task: asyncio.Task[Any]) -> str:
-    """Returns the name that was given to a task, or that of its function."""
+    """Returns a task's explicit name, falling back to the name of its coroutine."""
     name = task.get_name()
     coroutine = task.get_coro()
     return getattr(coroutine, "__qualname__", name) if name.startswith("Task-") else name
 
 
 def _source_location(task: asyncio.Task[Any]) -> str:
-    """Returns file and line where a task waits."""
+    """Returns the ``file:line`` at which a task is suspended."""
     stack = task.get_stack()
     if not stack:
         return "unknown"

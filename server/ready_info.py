@@ -1,4 +1,4 @@
-"""The addresses of a node that is ready, and its report about the start."""
+"""The addresses of a running node, and its startup log events."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -11,7 +11,7 @@ from perdure.core import structured_logging
 from perdure.node.access.port_auth import PortAuthenticators
 from perdure.node.runtime.base import Runtime
 
-if TYPE_CHECKING:  # a node loads the one that it needs
+if TYPE_CHECKING:
     pass
 
 log = structured_logging.logger("node")
@@ -21,10 +21,7 @@ EXIT_REMOVED = 79
 
 
 class ReadyInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """Addresses of a started node, and how long its start took.
-
-    ``fixed_settings`` has, by key, the values that were fixed when the data was created.
-    """
+    """A running node's addresses and startup statistics."""
 
     ingress_url: str
     admin_url: str
@@ -32,6 +29,7 @@ class ReadyInfo(msgspec.Struct, frozen=True, kw_only=True):
     data_directory: Path
     started_in_ms: int
     records_replayed: int
+    # The settings that were fixed when the data was created, by configuration key.
     fixed_settings: dict[str, str] = {}
 
 
@@ -43,7 +41,7 @@ def report_ready(
     authenticators: PortAuthenticators,
     fixed_settings: dict[str, str],
 ) -> ReadyInfo:
-    """Logs the start, and what an operator should know of it."""
+    """Logs that the node has started, with warnings about exposed ports or a torn log tail."""
     boot = runtime.boot_statistics
     info = ReadyInfo(
         ingress_url=urls[Listener.INGRESS],

@@ -177,7 +177,7 @@ class Startup:
         self._storage = host.storage or FolderStorage(self.folder)
         shutdown.add(StopStep.STORAGE, self._storage.close)
         self._cluster_waits: list[asyncio.Future[Any]] = []
-        # These two can't be passed on, because components that are opened earlier refer to them.
+        # These are attributes because components that are opened earlier need to refer to them.
         self._runtime: Runtime | None = None
         self._audit: AuditLog | None = None
         self._split: SplitParticipant | None = None
@@ -346,7 +346,7 @@ class Startup:
         return NodeMetadata(cluster.registers, cluster.identity, cluster)
 
     async def _continue_split(self, registers: Registers) -> None:
-        """Plays this node's part in a split, which may replace its tables and its log."""
+        """Runs this node's steps of a partition split, which may replace its tables and log."""
         from perdure.node.runtime.split_protocol import SplitParticipant
         from perdure.node.runtime.split_steps import NodeSplitSteps
 
@@ -383,7 +383,7 @@ class Startup:
         )
 
     async def _load_access(self, metadata: NodeMetadata) -> PortAuthenticators:
-        """Loads the access settings and API keys, and follows them if others can change them."""
+        """Loads the access settings and API keys, and watches for external changes if needed."""
         authenticators = make_authenticators(
             self._config,
             metadata.registers,
@@ -583,8 +583,10 @@ class Startup:
             self._supervisor.start("split", self._follow_split(stores.snapshots))
         scrubber = Scrubber(runtime, scheduler, self._supervisor)
         self._shutdown.add(StopStep.SCRUBBER, scrubber.aclose)
+        # During a split, the scrubber would mistake the split's snapshot set for an abandoned one
+        # and delete it.
         if self._split is None or not self._split.is_paused:
-            scrubber.start()  # it would delete the split set, taking it for an abandoned one
+            scrubber.start()
         return scrubber
 
     async def _serve_ingress(
@@ -629,7 +631,7 @@ class Startup:
         return ingress, url
 
     async def _open_audit_log(self, registers: Registers) -> "AuditLog | None":
-        """Returns the audit log, if people operate the node."""
+        """Opens the audit log, or returns None if the node has no operators."""
         if not self._host.has_operators:
             return None
         from perdure.server.setup.audit import open_audit_log

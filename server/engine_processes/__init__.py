@@ -1,1 +1,1 @@
-"""Several worker processes on one machine: each is a node, and all share the same ports."""
+"""Multiple engine processes on one machine, each running a node behind the same ports."""

@@ -1,8 +1,8 @@
-"""Divides a data directory among workers, and makes the configuration of each.
+"""The data directory layout and per-process configuration for ``--engine-processes``.
 
-The base directory holds ``LOCK``, ``workers.json`` (the number of workers), ``workers.secret`` (the
-cluster secret) and a directory ``worker-<n>`` for each worker. Each worker is a node of a cluster
-on the loopback interface that stores everything once. The first worker holds the metadata.
+The engine processes form an unreplicated cluster on the loopback interface, and the first one
+stores the metadata. The base directory contains ``LOCK``, ``workers.json`` (the process count),
+``workers.secret`` (the cluster secret) and a ``worker-<n>`` directory for each process.
 """
 
 import os
@@ -25,7 +25,7 @@ SECRET = "workers.secret"
 _FORMAT = 1
 _SECRET_BITS = 256
 _LOOPBACK = "127.0.0.1"
-# Directories that don't hold a single node's data. A file system has lost+found at its top.
+# Directories that aren't a single node's data. lost+found appears if the base is a mount point.
 _NO_NODE = re.compile(r"worker-\d+|lost\+found")
 
 
@@ -35,18 +35,18 @@ class _Marker(msgspec.Struct, frozen=True):
 
 
 def engine_name(number: int) -> str:
-    """Returns the node name of a worker. Workers are numbered from 1."""
+    """Returns the node name of an engine process. Numbering starts at 1."""
     return f"worker-{number}"
 
 
 def engine_process_count(base_dir: Path) -> int | None:
-    """Returns the number of workers that the data directory was made for.
+    """Returns the number of engine processes that the data directory was created for.
 
     Returns None if the directory is new or belongs to a single node.
 
     Raises:
         DataDirectoryDamaged: ``workers.json`` can't be decoded.
-        DataDirectoryUnwritable: this user has no access to the directory.
+        DataDirectoryUnwritable: the current user can't access the directory.
     """
     path = base_dir / MARKER
     try:
@@ -62,10 +62,10 @@ def engine_process_count(base_dir: Path) -> int | None:
 
 
 def check_not_for_engine_processes(base_dir: Path) -> None:
-    """Checks that a node without workers may use the data directory.
+    """Checks that a single-process node can use the data directory.
 
     Raises:
-        InvalidConfiguration: it was made for workers.
+        InvalidConfiguration: the directory was created for multiple engine processes.
     """
     count = engine_process_count(base_dir)
     if count is not None:
@@ -76,10 +76,10 @@ def check_not_for_engine_processes(base_dir: Path) -> None:
 
 
 def process_configs(config: Config, count: int) -> list[Config]:
-    """Returns the configuration of each engine process, in a cluster or not.
+    """Returns each engine process's configuration, for a standalone or a clustered machine.
 
     Raises:
-        InvalidConfiguration: the data directory or the settings don't allow this number.
+        InvalidConfiguration: ``count`` is incompatible with the data directory or the settings.
     """
     if count > 1 and not config.is_clustered:
         return engine_configs(config, count)
@@ -98,15 +98,18 @@ def process_configs(config: Config, count: int) -> list[Config]:
 
 
 def prepare_engine_processes(config: Config, count: int, entropy: Entropy) -> list[Config]:
-    """Sets up the data directory, which the caller has locked. Returns each worker's configuration.
+    """Initializes the data directory and returns each engine process's configuration.
+
+    The caller must hold the directory's lock.
 
     Raises:
-        InvalidConfiguration: the directory was made for another number of workers or for a single
-            node, or a setting isn't possible with workers.
+        InvalidConfiguration: the directory was created for a different number of processes, or a
+            setting is incompatible with multiple engine processes.
     """
     configs = engine_configs(config, count)
     base = config.base_dir
     if engine_process_count(base) is None:
+        # Write the secret first: once the marker exists, this block never runs again.
         _make_secret(base, entropy)
         OsDisk(base).replace(MARKER, msgspec.json.encode(_Marker(_FORMAT, count)))
     for worker_config in configs:
@@ -115,10 +118,10 @@ def prepare_engine_processes(config: Config, count: int, entropy: Entropy) -> li
 
 
 def engine_configs(config: Config, count: int) -> list[Config]:
-    """Returns each worker's configuration, without changing the data directory.
+    """Returns each engine process's configuration, without changing the data directory.
 
     Raises:
-        InvalidConfiguration: as ``prepare_engine_processes``.
+        InvalidConfiguration: see ``prepare_engine_processes``.
     """
     _check(config, count)
     known = engine_process_count(config.base_dir)
@@ -152,9 +155,9 @@ def _check(config: Config, count: int) -> None:
 
 
 def _check_new(base: Path, count: int) -> None:
-    """Checks that the directory has no data of a single node.
+    """Checks that the directory doesn't contain a single node's data.
 
-    Worker directories may exist, from a first start that was interrupted.
+    ``worker-<n>`` directories are allowed, since an interrupted first start may have left them.
     """
     others = [
         entry.name
@@ -170,7 +173,7 @@ def _check_new(base: Path, count: int) -> None:
 
 
 def _make_secret(base: Path, entropy: Entropy) -> None:
-    """Creates the cluster secret, readable only for its owner, unless there is one."""
+    """Creates the cluster secret, readable only by its owner, unless it already exists."""
     path = base / SECRET
     if path.exists() and path.stat().st_size >= _SECRET_BITS // 4:
         return

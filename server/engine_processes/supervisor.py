@@ -1,7 +1,7 @@
-"""Starts, restarts and stops the processes of ``--engine-processes N``.
+"""A pre-fork supervisor that starts, restarts and stops the engine processes.
 
-The supervisor itself has no event loop and no threads, so it can fork a worker at any time. When it
-ends, for whatever reason, the kernel kills the workers.
+The supervisor has no event loop or threads, so it can safely fork at any time. If it exits for any
+reason, the kernel kills the engine processes.
 """
 
 import os
@@ -32,22 +32,22 @@ from perdure.server.ready_info import EXIT_REMOVED, ReadyInfo
 
 log = structured_logging.logger("workers")
 
-# Pauses before a worker that has died is restarted.
+# The backoff before a crashed engine process is restarted.
 ENGINE_RESTART_MS_INITIAL = 100
 ENGINE_RESTART_MS_MAX = 10_000
 
 
 Work = Callable[[Config, Callable[[ReadyInfo], None]], int]
-"""Runs a worker until it ends, in its own process, and returns the exit code."""
+"""The main function of a forked engine process, which returns its exit code."""
 
-# Exit code for failures that a restart may solve, such as a first worker that isn't up yet.
+# The exit code for failures that a restart may fix, such as the first process not being up yet.
 _TRANSIENT_FAILURE = 1
 _READ_BYTES = 65_536
 _WAIT_S_MAX = 3600.0  # the grace period may be infinite
 
 
 class _Engine(msgspec.Struct):
-    """An engine process. ``output`` collects the ``ReadyInfo`` that it sends when it serves."""
+    """The supervisor's view of one engine process."""
 
     config: Config
     process: Child | None = None
@@ -56,6 +56,7 @@ class _Engine(msgspec.Struct):
         default_factory=lambda: RestartBackoff(ENGINE_RESTART_MS_INITIAL, ENGINE_RESTART_MS_MAX)
     )
     restart_at: float | None = None
+    # Buffers the JSON ``ReadyInfo`` that the process writes to ``pipe`` once it is serving.
     output: bytearray = msgspec.field(default_factory=bytearray)
     ready: ReadyInfo | None = None
     ready_at: float | None = None
@@ -67,7 +68,7 @@ class _Engine(msgspec.Struct):
 
 
 class EngineSupervisor:
-    """Runs one worker process for each configuration."""
+    """Runs one engine process for each configuration."""
 
     def __init__(
         self,
@@ -89,9 +90,9 @@ class EngineSupervisor:
         self._failed: int | None = None
 
     def run(self, on_ready: Callable[[list[ReadyInfo]], None]) -> int:
-        """Runs the workers until a signal, or until a first start fails. Returns the exit code.
+        """Supervises the processes until a stop signal arrives or initial startup fails.
 
-        ``on_ready`` is called once, when all workers serve.
+        ``on_ready`` is called once, when all processes are serving. Returns the exit code.
         """
         with ExitStack() as stack:
             self._catch_signals(stack)
@@ -113,7 +114,7 @@ class EngineSupervisor:
             code = self._stop()
         return self._failed if self._failed is not None else code
 
-    # --- Watching the workers -------------------------------------------------------------------
+    # --- Monitoring -----------------------------------------------------------------------------
 
     def _catch_signals(self, stack: ExitStack) -> None:
         self._wakeup = os.pipe()
@@ -134,7 +135,7 @@ class EngineSupervisor:
         return any(number in self._stop_signals for number in self._signals)
 
     def _forward_reports(self) -> None:
-        """Passes signals on that make each worker log what it is doing."""
+        """Forwards diagnostic signals to every engine process."""
         for number in REPORT_SIGNALS:
             while number in self._signals:
                 self._signals.remove(number)
@@ -142,7 +143,7 @@ class EngineSupervisor:
                     self._send(engine, number)
 
     def _wait(self, until: float | None = None) -> None:
-        """Waits for output of a worker, for a signal, or until a restart or ``until`` is due."""
+        """Waits for a signal, child output or ``until``, which defaults to the next restart."""
         times = [engine.restart_at for engine in self._engines if engine.restart_at is not None]
         if until is not None:
             times = [until]
@@ -165,7 +166,7 @@ class EngineSupervisor:
             return
         os.close(engine.pipe)
         engine.pipe = None
-        with suppress(msgspec.DecodeError):  # the worker died before it had written everything
+        with suppress(msgspec.DecodeError):  # The process died before it finished writing.
             engine.ready = msgspec.json.decode(engine.output, type=ReadyInfo, dec_hook=_read_path)
             engine.ready_at = self._clock.monotonic()
 
@@ -177,14 +178,14 @@ class EngineSupervisor:
             engine.process, engine.ready = None, None
             if self._machine is not None:
                 self._machine.clear(engine.name)
-            if engine.pipe is not None:  # an unread ReadyInfo is outdated
+            if engine.pipe is not None:  # Any unread ReadyInfo is stale now.
                 os.close(engine.pipe)
                 engine.pipe = None
             engine.is_removed = code == EXIT_REMOVED
             if engine.is_removed or self._is_stopping():
                 continue
             if not self._is_announced and not was_ready and code > _TRANSIENT_FAILURE:
-                self._failed = code  # the worker has printed the reason
+                self._failed = code  # The process has already printed the reason.
                 return
             self._restart_later(engine, code)
 
@@ -213,7 +214,7 @@ class EngineSupervisor:
                 on_failure.callback(os.close, ours)
                 on_failure.callback(os.close, theirs)
                 process = fork_child()
-            except OSError as error:  # a shortage of memory or file descriptors may pass
+            except OSError as error:  # Running out of memory or descriptors may be temporary.
                 self._restart_later(engine, str(error))
                 return
             on_failure.pop_all()
@@ -225,7 +226,7 @@ class EngineSupervisor:
         log.info("worker.started", worker=engine.name, process=process.pid, starts=starts)
 
     def _run_engine(self, engine: _Engine, pipe: int) -> NoReturn:
-        """Runs the worker in the new process, and ends the process."""
+        """Runs the node in the forked child, and then exits."""
         code = 70
         try:
             signal.set_wakeup_fd(-1)
@@ -248,14 +249,15 @@ class EngineSupervisor:
                 sys.stdout.flush()
                 sys.stderr.flush()
             flush_output()
+            # Exit directly, so that the child never unwinds into the supervisor's code.
             os._exit(code)
 
     def _stop(self) -> int:
-        """Stops all workers, and returns their highest exit code.
+        """Stops all engine processes and returns the highest exit code.
 
-        If the first worker is the only metadata member, it ends last, because the others need it
-        for their own stop. After the timeout or a second signal, workers are killed. Their logs
-        keep everything.
+        If the first process is the only metadata member, it stops last, because the others need the
+        metadata to shut down. After the timeout or a second signal, the processes are killed. This
+        is safe because all acknowledged work is in their logs.
         """
         codes = [0]
         first = self._engines[0]
@@ -280,7 +282,7 @@ class EngineSupervisor:
 
     @staticmethod
     def _is_running(engine: _Engine, codes: list[int]) -> bool:
-        """True while the worker runs. When it has just ended, adds its exit code to ``codes``."""
+        """Returns whether the process is running. On exit, its code is appended to ``codes``."""
         if engine.process is None:
             return False
         if (code := engine.process.poll()) is None:
@@ -303,19 +305,19 @@ def _read_path(kind: type, raw: object) -> object:
 
 
 class SharedPorts:
-    """Addresses that all workers listen at.
+    """The addresses that all engine processes listen on.
 
-    The supervisor keeps them bound, so that no other program can take them while no worker runs.
+    The supervisor keeps them bound, so that no other program can take them during a restart.
     """
 
     def __init__(self) -> None:
         self._sockets: list[socket.socket] = []
 
     def reserve(self, address: Address, key: str) -> Address:
-        """Binds an address and returns it. For port 0 the result has the chosen port.
+        """Binds an address and returns it, with port 0 replaced by the assigned port.
 
         Raises:
-            AddressInUse: another program uses the address.
+            AddressInUse: another program is using the address.
         """
         port = address.port
         try:
@@ -328,7 +330,7 @@ class SharedPorts:
             if not address.listen_host and not socket.has_dualstack_ipv6():
                 addresses = [each for each in addresses if each[0] != socket.AF_INET6]
             for family, kind, protocol, _, where in addresses:
-                # Without SO_REUSEPORT this fails if another program uses the address.
+                # Probe without SO_REUSEPORT, which would hide a conflict with another program.
                 with _bound(
                     family, kind, protocol, (str(where[0]), port), is_shared=False
                 ) as probe:
@@ -347,11 +349,11 @@ class SharedPorts:
 
 
 def share_ports(config: Config, shared: SharedPorts) -> Config:
-    """Reserves the ingress and admin ports, and returns the configuration with them.
+    """Reserves the ingress and admin ports, and returns a configuration that uses them.
 
     Raises:
         InvalidConfiguration: this operating system can't share ports.
-        AddressInUse: another program uses one of the ports.
+        AddressInUse: another program is using one of the ports.
     """
     if sys.platform != "linux":
         raise InvalidConfiguration(

@@ -1,4 +1,4 @@
-"""Opens the audit log of a node as its configuration says."""
+"""Opens a node's audit log."""
 
 import sys
 from collections.abc import Callable
@@ -24,7 +24,7 @@ _FOLDER = "audit"
 
 
 class HostProcess(Protocol):
-    """Clock and threads of the process."""
+    """The host process's clock and thread factory."""
 
     @property
     def clock(self) -> Clock: ...
@@ -36,7 +36,7 @@ class HostProcess(Protocol):
 async def open_audit_log(
     config: Config, metadata: MetadataStore, process: HostProcess, entropy: Entropy
 ) -> AuditLog:
-    """Returns the audit log. Waits until the metadata has its published end."""
+    """Opens the audit log, waiting until its published head can be read from the metadata."""
     register = HeadRegister(metadata, config.node_name)
     head = await retry_until_available(
         register.read, "the end of the audit log", process.clock, entropy
@@ -51,11 +51,11 @@ async def open_audit_log(
 
 
 async def _record_pending(audit: AuditLog, disk: OsDisk) -> None:
-    """Records a change that was made without metadata, which the log needs in order to open."""
+    """Records a change made while the metadata, and therefore the audit log, was unavailable."""
     if not disk.exists(PENDING_FILE):
         return
     audited = msgspec.json.decode(disk.read_file(PENDING_FILE), type=AuditedRequest)
-    with suppress(AuditUnwritable):  # the status reports that, and the next start tries again
+    with suppress(AuditUnwritable):  # Shown in the node's status, and retried on the next start.
         audit.end(audited, await audit.begin(audited), 200)
         disk.remove(PENDING_FILE)
 

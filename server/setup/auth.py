@@ -1,4 +1,4 @@
-"""Makes the doors of a node's ports from its configuration."""
+"""Sets up authentication for a node's ports."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -25,14 +25,14 @@ log = logger("access")
 def make_authenticators(
     config: Config, metadata: Registers, clock: Clock, entropy: Entropy, start: Start
 ) -> PortAuthenticators:
-    """Returns the doors of a node. Load their ``store`` before a port is opened.
+    """Returns an authenticator for each port. Load their ``store`` before opening any port.
 
-    ``start`` runs a task in the background.
+    ``start`` is used to spawn background tasks.
     """
     digests = FileDigests(metadata, config.node_name) if config.is_clustered else None
     if config.auth.access_file is None:
         store = AccessStore(metadata, digests=digests)
-    else:  # a node without an access file starts sooner without this module
+    else:  # Imported only when needed, to keep startup fast.
         from perdure.node.access.access_file import AccessFile
 
         store = AccessStore(metadata, AccessFile(config.auth.access_file), digests)

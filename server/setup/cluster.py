@@ -1,4 +1,4 @@
-"""Makes the partitions of a node in a cluster, and what else only such nodes have."""
+"""Sets up the partition runtime and other components that only cluster nodes need."""
 
 from perdure.node.access.store import AccessStore
 from perdure.node.registry.registry_store import RegistryStore
@@ -18,10 +18,10 @@ def make_cluster_runtime(
     stores: tuple[RegistryStore, AccessStore, RuleStore],
     accept: Accept,
 ) -> tuple[ClusterRuntime, OtherNodes]:
-    """Returns the partitions, and the programs that are connected to other nodes.
+    """Returns the cluster runtime and the relay for workers connected to other nodes.
 
-    ``stores``: those whose changes all nodes hear of. ``accept`` gets connections that others pass
-    on.
+    Changes to ``stores`` are announced to all nodes. ``accept`` is called for each worker
+    connection that another node relays.
     """
     runtime = ClusterRuntime(identity, ports, options, cluster)
     RegistryAnnouncements(stores, cluster.transport, lambda: runtime.plane.detector.alive())

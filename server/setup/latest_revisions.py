@@ -1,4 +1,7 @@
-"""Stores the decisions of ``node/workers/stand_ins.py`` as workers come and go."""
+"""Keeps the registry's latest revisions up to date as workers connect and disconnect.
+
+The decisions are made in ``node/workers/stand_ins.py``. This module persists them.
+"""
 
 import asyncio
 
@@ -22,7 +25,7 @@ class LatestRevisions:
         self._start_task = start_task
         self._is_starting = True
         self._may_fall_back = False
-        self._events = 0  # each one allows a single fallback
+        self._events = 0  # Counts worker changes, each of which allows one fallback.
         self._is_writing = False
         registry.on_change(self._write_if_outdated)
         start_task("handlers.reconnect", self._wait_for_workers())

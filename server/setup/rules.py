@@ -1,4 +1,4 @@
-"""Opens the rules of the cluster on a node, and the webhooks in them."""
+"""Sets up the cluster rules on a node, along with incoming and outgoing webhooks."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -33,10 +33,10 @@ async def open_rules(
     services: BuiltinServices,
     partitions: Callable[[], Sequence[LocalPartition]],
 ) -> tuple[RuleStore, NodeWebhooks]:
-    """Reads the rules that partitions adopt, and offers each change to the leaders here.
+    """Loads the cluster rules, and notifies local partition leaders whenever they change.
 
-    Also adds the built-in services that send events to the URLs of hooks, wait for pools, and
-    change schedules.
+    Also registers the built-in services that deliver hook events, wait for pool slots and modify
+    schedules.
     """
     clock, entropy, supervisor = process
     rule_store = RuleStore(metadata, supervisor.start)

@@ -1,4 +1,4 @@
-"""Adds the service by which handlers change schedules."""
+"""Sets up the built-in service that handlers use to manage schedules."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -25,13 +25,14 @@ def add_schedule_service(
     process: tuple[Clock, Entropy],
     partitions: Callable[[], Sequence[LocalPartition]],
 ) -> None:
-    """Adds ``perdure.Schedules``. Its calls run where their schedule is, so they stay on this node.
+    """Registers ``perdure.Schedules``.
 
-    ``partitions`` returns all, once they are open.
+    Each call runs in the partition that stores its schedule, so a local gateway is sufficient.
+    ``partitions`` is a function because the partitions aren't open yet.
     """
 
     async def run(handler: str, call: Call) -> bytes:
-        # Loaded with the first call: a node starts sooner without them.
+        # Imported on the first call, to keep startup fast.
         from perdure.node.ingress.content_types import check_input
         from perdure.node.schedules.changes import ScheduleChanges
         from perdure.node.schedules.schedule_service import ScheduleService

@@ -1,4 +1,4 @@
-"""Gives the ports of a node access to the streams of all partitions."""
+"""Sets up a node's access to the streams in all partitions."""
 
 from collections.abc import Callable
 from functools import cache
@@ -38,12 +38,14 @@ from perdure.node.webhooks.signatures import SigningKey
 
 
 class NodeStreams:
-    """The streams of a node for its ingress, its services and other nodes."""
+    """Provides streams to a node's ingress, its services and other nodes.
+
+    ``find_url`` returns the ingress URL, or an empty string if the ingress isn't listening yet.
+    """
 
     def __init__(
         self, config: Config, builtin: BuiltinServices, find_url: Callable[[], str]
     ) -> None:
-        """``find_url``: returns the URL of the ingress, or nothing before it listens."""
         self._config = config.streams
         self._handler = AppendHandler(builtin)
         self.subscriptions = SubscriptionService(builtin)
@@ -59,7 +61,7 @@ class NodeStreams:
         )
 
     def url(self) -> str:
-        """Returns where services reach the streams, or nothing if the ingress doesn't listen."""
+        """Returns the base URL that services use for streams, or an empty string if unknown."""
         if not self._url:
             self._url = self._find_url()
         return self._url or self._expected_url
@@ -72,10 +74,10 @@ class NodeStreams:
         registry: RegistryStore,
         rule_store: RuleStore,
     ) -> StreamAccess:
-        """Returns access to all streams, and serves them to others.
+        """Connects streams to the runtime, and starts serving them to other nodes.
 
-        ``transport``: None for a single node. ``rule_store``: has the key that signs webhooks of
-        subscriptions.
+        ``transport`` is None on a single node. ``rule_store`` holds the key that signs webhook
+        requests to stream consumers.
         """
 
         assert webhooks is not None
@@ -140,9 +142,9 @@ def _open_access(
 
 
 def _known_ingress_url(config: Config) -> str:
-    """Returns the URL of the ingress before it listens, or nothing if its port will be any.
+    """Predicts the ingress URL, or returns an empty string if it depends on an ephemeral port.
 
-    Attempts of earlier invocations begin so early.
+    Recovered invocations need the URL, and their attempts can start before the ingress opens.
     """
     ingress = config.ingress
     address, url = ingress.bind_address, ingress.advertised_address

@@ -1,4 +1,4 @@
-"""Sends the spans of a node to its collector. Only nodes that have one load this."""
+"""Sets up span export. This module is imported only if a tracing endpoint is configured."""
 
 import perdure
 from perdure.core.clock import Clock
@@ -11,7 +11,7 @@ from perdure.node.tracing import export, tracer
 def open_tracing(
     config: Config, identity: Identity, clock: Clock, entropy: Entropy
 ) -> tuple[export.Tracing, tracer.Tracer]:
-    """Returns the export of spans, and the tracer of the node."""
+    """Returns the node's span exporter and tracer."""
     assert config.tracing_endpoint is not None
     headers = [(name, value.reveal()) for name, value in config.tracing_headers]
     resource = {

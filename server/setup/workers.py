@@ -1,4 +1,4 @@
-"""Lets programs connect to a node: registers them, and calls their processes."""
+"""Sets up worker connections: registers each program and routes calls to its workers."""
 
 import asyncio
 from collections.abc import Callable
@@ -54,10 +54,10 @@ if TYPE_CHECKING:
 
 
 class ConnectedPrograms:
-    """Programs whose processes connect to this node.
+    """The programs whose workers connect to this node.
 
-    ``socket`` and ``audit``: as for ``ConnectEndpoint``. ``cluster``: the other nodes, if there are
-    any, and the gate for processes that are connected to them.
+    ``socket`` and ``audit`` are passed to ``ConnectEndpoint``. ``cluster`` holds the relay to other
+    nodes, which is None on a single node, and the authenticator for relayed workers.
     """
 
     def __init__(
@@ -109,12 +109,12 @@ class ConnectedPrograms:
             workers.is_node_dead = cluster_runtime.is_node_dead
 
     def accept(self, process: WorkerInfo, is_local: bool) -> Callable[[asyncio.Transport], None]:
-        """Returns what uses the connection of a process that another node passes on.
+        """Returns a callback that takes over a worker connection relayed by another node.
 
-        ``is_local``: it runs as the user of that node, and has no credentials.
+        If ``is_local`` is true, the worker runs as that node's user and has no credentials.
 
         Raises:
-            DeploymentNotFound: as ``ConnectEndpoint.accept``.
+            DeploymentNotFound: see ``ConnectEndpoint.accept``.
         """
         return self.endpoint.accept(process, None if is_local else self._gate)
 
@@ -126,7 +126,7 @@ class ConnectedPrograms:
         return True
 
     def _on_workers_changed(self, origin: Origin, connected: WorkerPresence) -> None:
-        """Notes which processes of a version are connected. A lost one may come back."""
+        """Updates a version's worker presence, giving lost workers time to reconnect."""
         host, presence = origin.host, self._registry.presence
         if (timer := self._returning.pop(host, None)) is not None:
             timer.cancel()
@@ -144,10 +144,10 @@ class ConnectedPrograms:
         self._latest.on_workers_changed(has_left=not connected.count and not connected.is_lost)
 
     async def _announce(self, announcement: Announcement, caller: Caller) -> Announced:
-        """Registers a version of a program. A known one costs no write, except in a rollback.
+        """Registers a program version. A known version needs no write, except in a rollback.
 
         Raises:
-            RightMissing: the caller may not serve one of its services, or not take it over.
+            RightMissing: the caller lacks permission to serve or take over one of the services.
             PerdureError: the program can't be registered.
         """
         self._runtime.gateway.check_version(CONNECTED_HANDLERS, "handlers that connect")
