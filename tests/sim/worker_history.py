@@ -1,6 +1,6 @@
 """Records every execution of a step, and checks the guarantees for workers as each one starts.
 
-The exceptions are the windows in docs/python/long-running.md#restarts-and-failures. They are
+The exceptions are the windows in docs/python/execution.md#when-attempts-can-overlap. They are
 derived from the injected faults alone, never from what the product believes.
 """
 
