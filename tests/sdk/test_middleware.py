@@ -422,6 +422,7 @@ def test_only_generator_functions_are_accepted():
 
 
 _SENTRY = """
+import logging
 from contextlib import nullcontext
 from types import SimpleNamespace
 
@@ -434,9 +435,18 @@ def isolation_scope():
 
 def capture_exception():
     events.append(dict(tags))
+
+
+class LoggingIntegration(logging.Handler):
+    def emit(self, record):
+        capture_exception()
+
+
+logging.getLogger().addHandler(LoggingIntegration(logging.ERROR))
 """
 _CHECKS = """
 import pytest
+from perdure import Retry
 
 
 def test_rejection_is_reported_and_counted(durable):
@@ -445,6 +455,21 @@ def test_rejection_is_reported_and_counted(durable):
     assert [event["invocation"][:4] for event in sentry_sdk.events] == ["inv_"]
     counts = [each for each in completed.collect()[0].samples if each.name.endswith("_total")]
     assert {each.labels["outcome"]: each.value for each in counts} == {"succeeded": 1, "failed": 1}
+
+
+@shop.handler
+async def buy_without_retries() -> str:
+    return await charge.using(retry=Retry(tries=1))(990)
+
+
+@pytest.mark.parametrize("failing", [charge, buy_without_retries])
+def test_failure_is_reported_once(durable, failing):
+    sentry_sdk.events.clear()
+    durable.stub(failing, "charged", fails=[KeyError()])
+    token = tenant.set("acme")
+    assert durable.run(buy_without_retries).has_ended
+    tenant.reset(token)
+    assert len(sentry_sdk.events) == 1
 """
 
 
@@ -455,7 +480,7 @@ def test_page_works_as_written(tmp_path):
     (tmp_path / "test_shop.py").write_text("\n".join([*blocks, _CHECKS]))
     command = [sys.executable, "-m", "pytest", "-W", "error", "test_shop.py"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
-    assert "2 passed" in done.stdout, done.stdout + done.stderr
+    assert "4 passed" in done.stdout, done.stdout + done.stderr
 
 
 @step(process=True, retry=Retry(tries=1))
