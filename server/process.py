@@ -123,9 +123,7 @@ async def _run_until_stopped(
     if info is not None:
         for number in stopping:  # A second signal skips the wait for pending calls.
             loop.add_signal_handler(number, node.end_drain)
-            # It also ends the workers' grace period, unless it comes so soon that it is a
-            # duplicate.
-            if node.worker_group is not None:
+            if node.worker_group is not None:  # It also kills workers, unless it is a duplicate.
                 delay_s = REPEATED_SIGNAL_MS / 1000
                 loop.call_later(delay_s, loop.add_signal_handler, number, node.end_grace)
     await node.stop(is_clean=info is not None)

@@ -1,1 +1,1 @@
-"""HTTP ingress: calls of handlers, completion of awakeables, and results of invocations."""
+"""The HTTP ingress, where clients call handlers, complete awakeables and fetch results."""

@@ -104,20 +104,22 @@ P = TypeVar("P", bound=Pending)
 
 
 class IngressOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of the ingress.
-
-    ``concurrent_requests_max`` is None for no limit. If ``cors`` is set, web pages from any origin
-    may call handlers.
-    """
+    """The ingress's configuration."""
 
     body_bytes_max: int = MESSAGE_BYTES_MAX
+    # None means unlimited.
     concurrent_requests_max: int | None = None
+    # If true, web pages from any origin may call handlers.
     cors: bool = True
     streams: StreamOptions = StreamOptions()
 
 
 class IngressApplication:
-    """The HTTP application on the ingress port."""
+    """The HTTP application on the ingress port.
+
+    ``connect`` and ``audit`` are functions because the worker endpoint and the audit log are
+    created after the ingress.
+    """
 
     def __init__(
         self,
@@ -135,7 +137,6 @@ class IngressApplication:
         connect: "Callable[[], ConnectEndpoint] | None" = None,
         audit: "Callable[[], AuditLog | None]" = lambda: None,
     ) -> None:
-        """``connect`` and ``audit`` lazily return the endpoint for workers and the audit log."""
         self.body_bytes_max = options.body_bytes_max
         self._gateway = gateway
         self._catalogue = catalogue
@@ -185,7 +186,7 @@ class IngressApplication:
 
     def on_exchange(self, exchange: Exchange) -> None:
         """Handles a complete request."""
-        # An in-process client, for which nothing has called ``on_head``.
+        # Requests from in-process clients bypass ``on_head``.
         if exchange.caller is None:
             self.on_head(exchange)
             if exchange.is_finished:
@@ -223,7 +224,10 @@ class IngressApplication:
     # --- Called by the node ---------------------------------------------------------------------
 
     async def begin_shutdown(self, limit_ms: int, *, accepts_calls: bool) -> None:
-        """Fails health checks, but still accepts sends. Waits like ``finish_calls``."""
+        """Starts failing health checks, and waits up to ``limit_ms`` for pending requests.
+
+        Sends are still accepted, because a running step may need to send an invocation.
+        """
         self._health.mark_stopping()
         self._accepts_calls = accepts_calls
         await self._wait_until_idle(limit_ms)
@@ -307,7 +311,7 @@ class IngressApplication:
         )
 
     def _check_timed_keys(self) -> bool:
-        """Returns whether clients may use timed keys. An apply version never goes back."""
+        """Returns whether timed keys are supported. Once true, this never becomes false again."""
         with suppress(NotImplementedHere):
             self._gateway.check_version(TIMED_KEYS, "timed keys")
             self._has_timed_keys = True
@@ -316,7 +320,7 @@ class IngressApplication:
     # --- One method per kind of request ---------------------------------------------------------
 
     def _begin_own(self, exchange: Exchange) -> bool:
-        """Handles a request below ``/perdure/``. Returns False if this node has no such route."""
+        """Handles a request under ``/perdure/``. Returns False if this node has no such route."""
         if self.streams is not None and exchange.target.startswith(PREFIX):
             self.streams.on_exchange(exchange)
         elif self._webhooks is not None and exchange.target.startswith(WEBHOOKS):
@@ -537,6 +541,7 @@ class IngressApplication:
             pending.reject(lookup)
             return
         if lookup is not None and not _may(pending.exchange, Permission.CALL, lookup.target):
+            # Report "not found", so that the caller can't learn that the invocation exists.
             lookup = None
         if lookup is not None and lookup.id is not None:
             invocation = lookup.id

@@ -1,4 +1,4 @@
-"""Completes awakeables from outside: the Signal command for resolve and reject."""
+"""Builds the ``Signal`` command with which a client resolves or rejects an awakeable."""
 
 from codecs import BOM_UTF8
 
@@ -20,13 +20,13 @@ _NO_JSON = (
 
 
 def read_value(body: bytes, content_type: str) -> bytes:
-    """Returns the value with which a request resolves an awakeable.
+    """Validates and returns the value that resolves an awakeable.
 
-    Only the waiting handler knows the format. But it can't refuse a value: it fails on each retry,
-    and the first value counts. So a body that isn't what its content type says is refused here.
+    The first value is final, so one that the handler can't deserialize would make it fail on every
+    retry. Only the handler knows the expected format, but we can at least reject invalid JSON.
 
     Raises:
-        BadRequest: the body is declared as JSON, and isn't.
+        BadRequest: the content type is JSON, but the body isn't valid JSON.
     """
     if not body or not is_json(content_type):
         return body
@@ -36,16 +36,16 @@ def read_value(body: bytes, content_type: str) -> bytes:
     except msgspec.DecodeError as error:
         raise BadRequest(_NO_JSON.format(error)) from error
     except RecursionError:
-        pass  # more nesting than this parser reads
+        pass  # Too deeply nested for this parser, but possibly valid.
     return value
 
 
 def make_signal(
     invocation: InvocationId, signal: int | str, is_resolve: bool, body: bytes
 ) -> Signal:
-    """Returns the command that completes an awakeable, or a signal with a name.
+    """Returns the command that completes an awakeable or a named signal.
 
-    It is resolved with the body's bytes, or rejected with the body's text as a terminal error.
+    When resolving, ``body`` is the value. When rejecting, it is the terminal error's message.
     """
     index = signal if isinstance(signal, int) else None
     name = signal if isinstance(signal, str) else None

@@ -68,7 +68,7 @@ def parse_inputs(exchange: Exchange) -> list[Input]:
 
 
 class _SingleSend(Exchange):
-    """The request that would send one input. It has no connection to respond on.
+    """A synthetic request for one input of a bulk send, with no connection behind it.
 
     Requests with the same ``shape`` differ only in their bodies and idempotency keys.
     """
@@ -78,7 +78,7 @@ class _SingleSend(Exchange):
     def __init__(self, request: Exchange, headers: Headers, index: int, input: Input) -> None:
         self.method, self.target, self.caller = request.method, request.target, request.caller
         self.index, self.body = index, input.body
-        # HTTP would strip the key, too.
+        # Strip whitespace as HTTP does for headers, so that a single send gets the same key.
         self.key = key = input.idempotency_key and input.idempotency_key.strip(" \t")
         self.shape = not input.body, key is None, input.content_type, input.input_values
         self.headers = [*headers]
@@ -91,7 +91,7 @@ class _SingleSend(Exchange):
 
 
 class PendingBulkSend(Pending):
-    """A bulk send: it waits until each of its inputs has a response."""
+    """A bulk send that is waiting for the responses to all of its inputs."""
 
     __slots__ = ("_bodies", "_remaining", "_template", "_trace", "_unavailable")
 
@@ -103,6 +103,7 @@ class PendingBulkSend(Pending):
         trace: Callable[[Pending, int], None] | None,
     ) -> None:
         """Passes each input to ``send``, which must ``track`` it or raise an error."""
+        # The extra count holds back the response until the loop below has finished.
         self._bodies, self._remaining = [b""] * len(inputs), len(inputs) + 1
         self._trace, self._unavailable = trace, b""
         self._template: tuple[object, Invoke, pb.InputCommandMessage] | None = None
@@ -113,7 +114,8 @@ class PendingBulkSend(Pending):
                 self._record(index, self._unavailable)
                 continue
             try:
-                if index and request.caller.limits is not NO_LIMITS:  # the request was the first
+                # The bulk request itself has already been counted, which covers the first input.
+                if index and request.caller.limits is not NO_LIMITS:
                     throttle.count(request.caller)
                 send(_SingleSend(request, headers, index, input))
             except PerdureError as error:

@@ -1,10 +1,13 @@
-"""``/perdure/connect``: programs announce themselves, and their processes connect.
+"""The ``/perdure/connect`` endpoint, where workers register their program and connect.
 
-A ``POST`` has the program with its manifest. Each connection is then a ``GET`` with ``Upgrade``,
-either plain or to WebSocket, after which the node sends requests over it. A ``POST`` to a
-connection's path is the heartbeat of a worker whose event loop is blocked. A worker runs code for
-all callers, so a port always requires a key from it: the port may be behind a reverse proxy.
-Before it starts a worker, a supervisor fetches ``/perdure/connect/hash-seed``.
+A worker first announces its program and manifest with a ``POST``. It then opens each connection
+with a ``GET`` and an ``Upgrade``, either plain or to WebSocket. The roles are then reversed, and
+the node sends requests over the connection. A worker whose event loop is blocked sends heartbeats
+as a ``POST`` to the connection's path. A supervisor fetches ``/perdure/connect/hash-seed`` before
+it starts a worker.
+
+A worker runs code on behalf of every caller, so it always needs an API key to connect over TCP.
+Even a loopback port may be behind a reverse proxy.
 """
 
 import asyncio
@@ -46,7 +49,7 @@ from perdure.node.workers.registration import Announced, Announcement
 from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
 
-if TYPE_CHECKING:  # only clusters have it
+if TYPE_CHECKING:  # Imported only in a cluster.
     from perdure.node.workers.relay import OtherNodes
 
 log = logger("handlers")
@@ -60,14 +63,17 @@ _PID_DIGITS_MAX = 10
 _AUDITED_MAX = 10_000
 
 Announce = Callable[[Announcement, Caller], Awaitable[Announced]]
-"""Registers a program. Raises PerdureError if it is refused."""
+"""Registers a program, or raises PerdureError if it is rejected."""
 
 
 class ConnectEndpoint:
-    """Announces programs, and takes the connections of their processes.
+    """Registers programs and accepts their workers' connections.
 
-    ``socket``: where the user of this node needs no key; nothing if there is no such place.
-    ``audit`` returns the audit log, if there is one. ``others``: None on a single node.
+    Args:
+        socket: Returns the Unix socket on which the node's own user needs no API key, or an empty
+            string if there is none.
+        audit: Returns the audit log, if there is one.
+        others: The relay to other nodes, or None on a single node.
     """
 
     def __init__(
@@ -91,14 +97,14 @@ class ConnectEndpoint:
         self._socket = socket
         self._audit = audit
         self._others = others
-        self._audited: dict[str, None] = {}  # processes, oldest first
+        self._audited: dict[str, None] = {}  # An ordered set of worker IDs, oldest first.
         self._tasks = TaskSet()
 
     def on_exchange(self, exchange: Exchange, gate: Authenticator) -> None:
-        """Handles a complete request below ``CONNECT``, which has passed the gate.
+        """Handles a request under ``CONNECT`` that ``gate`` has already admitted.
 
         Raises:
-            PerdureError: the request is refused.
+            PerdureError: the request is rejected.
         """
         if exchange.caller.name == ANONYMOUS.name:
             self._reject_unauthenticated(exchange, gate)
@@ -116,7 +122,7 @@ class ConnectEndpoint:
             )
 
     def _start(self, exchange: Exchange, work: Coroutine[Any, Any, None]) -> None:
-        """Answers a request later."""
+        """Runs ``work`` in a background task, and sends an error response if it fails."""
 
         async def respond() -> None:
             try:
@@ -124,7 +130,7 @@ class ConnectEndpoint:
                 return
             except PerdureError as error:
                 response = responses.rejection(error)
-            except Exception as error:  # bulkhead: or the process would wait for an answer
+            except Exception as error:  # bulkhead: the worker must always get a response
                 logger("ingress").error("ingress.request.failed", cause=error, path=exchange.target)
                 response = responses.rejection(PerdureError("internal error: see the node's log"))
             exchange.respond(response.status, response.headers, response.body)
@@ -132,7 +138,7 @@ class ConnectEndpoint:
         self._tasks.start(respond(), name="handlers.connect")
 
     def _reject_unauthenticated(self, exchange: Exchange, gate: Authenticator) -> None:
-        """Asks for a key. On this machine, its user can use the node's socket instead."""
+        """Rejects an anonymous worker. On loopback, the response points to the Unix socket."""
         error = CredentialsMissing(
             "workers need an API key with the `connect` permission: set PERDURE_AUTH_TOKEN"
         )
@@ -172,13 +178,13 @@ class ConnectEndpoint:
         exchange.respond(200, [_JSON], b"{}")
 
     def _take(self, exchange: Exchange, gate: Authenticator) -> None:
-        """Uses the connection of a process, or passes it on to the node that the process names."""
+        """Accepts a worker's connection, or relays it to the node that the worker asked for."""
         deployment = self._authorize(exchange, gate)
         handshake, wrap = _negotiate(exchange)
         details = _query(exchange)
         worker = _read_worker(details, deployment, exchange.caller, self._clock.now_ms())
         is_local, address = local_user(exchange) is not None, exchange.remote
-        # Only a worker on this machine is certainly in this zone: others may use a load balancer.
+        # Only a local worker is known to be in this zone. Others may come through a load balancer.
         if is_local and not worker.zone:
             worker = replace(worker, zone=self._connected_workers.zone)
 
@@ -200,10 +206,10 @@ class ConnectEndpoint:
     def accept(
         self, worker: WorkerInfo, gate: Authenticator | None
     ) -> Callable[[asyncio.Transport], None]:
-        """Returns what uses the connection of a process that another node passes on.
+        """Returns a callback that takes over a worker connection relayed by another node.
 
         Raises:
-            DeploymentNotFound: this node doesn't know its program.
+            DeploymentNotFound: this node doesn't know the worker's program.
         """
         deployment = self._find(worker.deployment)
         return lambda transport: self._use(worker, deployment, transport, gate)
@@ -221,7 +227,7 @@ class ConnectEndpoint:
         transport: asyncio.Transport,
         gate: Authenticator | None,
     ) -> None:
-        """Lets this node call a process. ``gate``: checks its credentials again and again."""
+        """Makes a connection available for calls. ``gate`` is used to recheck its credentials."""
 
         def admit(request: Exchange) -> None:
             if gate is not None and gate.admit(request) is ANONYMOUS:
@@ -240,7 +246,7 @@ class ConnectEndpoint:
             )
 
     def _note(self, worker: WorkerInfo, deployment: Deployment, address: str) -> None:
-        """Writes a line about a process into the audit log, not about each of its connections."""
+        """Writes one audit log entry per worker, rather than one per connection."""
         audit = self._audit()
         if audit is None or worker.id in self._audited:
             return
@@ -260,10 +266,10 @@ class ConnectEndpoint:
 
 
 def check_connect(caller: Caller, services: Iterable[str]) -> None:
-    """Checks that a caller may serve all these services.
+    """Checks that a caller may serve all of the given services.
 
     Raises:
-        RightMissing: it may not.
+        RightMissing: the caller lacks the ``connect`` permission for one of them.
     """
     for service in services:
         check_permission(caller, Permission.CONNECT, service)
@@ -277,11 +283,7 @@ def _query(exchange: Exchange) -> dict[str, str]:
 def _negotiate(
     exchange: Exchange,
 ) -> tuple[Headers, Callable[[asyncio.Transport], asyncio.Transport]]:
-    """Returns the headers that accept an upgrade, and a function that adds its framing, if any.
-
-    Raises:
-        BadRequest: the request is neither a plain upgrade nor a worker's WebSocket handshake.
-    """
+    """Returns the upgrade's response headers, and a transport wrapper that adds any framing."""
     upgrade = (exchange.header(b"upgrade") or b"").lower()
     if exchange.is_http2 or upgrade not in (_PROTOCOL, b"websocket"):
         raise BadRequest(
@@ -305,11 +307,7 @@ def _negotiate(
 def _read_worker(
     details: dict[str, str], deployment: Deployment, caller: Caller, now_ms: int
 ) -> WorkerInfo:
-    """Returns the process that a connection belongs to.
-
-    Raises:
-        BadRequest: the request doesn't name it.
-    """
+    """Parses the worker's description from a connection's query parameters."""
     # A draining worker uses another parameter, so that release 0.5.0 rejects its connections
     # instead of sending it new work.
     id = details.get("process") or details.get("draining")

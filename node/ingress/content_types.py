@@ -1,4 +1,4 @@
-"""Checks request bodies against a handler's input rules; determines the content type of its output.
+"""Content type rules for handlers' input and output.
 
 Bodies are neither parsed nor validated against a JSON schema.
 """
@@ -8,10 +8,10 @@ from perdure.node.registry.model import Handler, InputRules, OutputRules
 
 
 def check_input(handler: Handler, content_type: str | None, body: bytes) -> None:
-    """Checks body and content type of a request.
+    """Checks a request's body and content type against the handler's input rules.
 
     Raises:
-        BadRequest: the handler doesn't accept them.
+        BadRequest: the handler doesn't accept this input.
     """
     rules = handler.input
     if not content_type and not body and not rules.required:
@@ -22,16 +22,16 @@ def check_input(handler: Handler, content_type: str | None, body: bytes) -> None
 
 
 def output_content_type(rules: OutputRules, output: bytes) -> str:
-    """Returns the content type of a successful response, or an empty text."""
+    """Returns the content type of a successful response, or an empty string for none."""
     if output or rules.sets_content_type_if_empty:
         return rules.content_type or ""
     return ""
 
 
 def matches(content_type: str, pattern: str) -> bool:
-    """Returns whether a media type matches the declared one, which may be ``*/*`` or ``type/*``.
+    """Returns whether a media type matches a pattern, which may be ``*/*`` or ``type/*``.
 
-    Parameters, and upper and lower case, are ignored.
+    The comparison is case-insensitive and ignores parameters.
     """
     if content_type == pattern:
         return True
@@ -44,7 +44,7 @@ def matches(content_type: str, pattern: str) -> bool:
 
 
 def is_json(content_type: str) -> bool:
-    """Returns whether a media type is JSON, or a format that consists of JSON."""
+    """Returns whether a media type is ``application/json`` or has the ``+json`` suffix."""
     media = content_type.partition(";")[0].strip().lower()
     return media == "application/json" or media.endswith("+json")
 
@@ -54,12 +54,12 @@ def _rejection(rules: InputRules, content_type: str | None, body: bytes) -> str 
     if pattern is None:
         if rules.required:
             return None if body else "needs a body"
-        # Many clients send a content type always, so without a body it means nothing.
+        # Many clients always send a content type, so ignore it if there is no body.
         return "takes no input: send no body" if body else None
     if not content_type:
         return f"needs a content-type header: it accepts {pattern}"
     if not matches(content_type, pattern):
-        # The same clients call handlers without input, which TypeScript's SDK declares as optional.
+        # Ignore it here too: the TypeScript SDK declares "no input" as optional input.
         if not body and not rules.required:
             return None
         return f"accepts {pattern}, not {content_type!r}"

@@ -1,9 +1,9 @@
-"""Parses the delay of a send (``?delay=``): ISO 8601, or numbers with units.
+"""Parses a send's ``?delay=`` parameter, an ISO 8601 or human-readable duration.
 
-Examples: ``PT1M30S``, ``P1DT12H``, ``1h30m``, ``60 sec``, ``1.5s``, ``1 hour, 30 minutes``,
-``900ms``. Two forms are accepted only here: commas between the parts, and a plain integer, which is
-milliseconds, because an official client sends that. Months and years have no fixed length, so they
-are refused. So are negative delays.
+Examples are ``PT1M30S``, ``P1DT12H``, ``1h30m``, ``60 sec``, ``1.5s``, ``1 hour, 30 minutes`` and
+``900ms``. Unlike other durations, a delay may have commas between its parts. It may also be a bare
+integer of milliseconds, because one of Restate's clients sends that. Negative delays are rejected,
+as are months and years, which have no fixed length.
 """
 
 import re

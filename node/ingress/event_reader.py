@@ -1,4 +1,4 @@
-"""A reader of a stream by server-sent events. It never has more text than its connection takes."""
+"""Tails a stream as server-sent events, with backpressure from the client's connection."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,10 +17,10 @@ from perdure.web.exchange import Exchange
 
 
 class EventReader:
-    """Sends the text of a stream as events until it is closed, or the time is over.
+    """Sends a stream's data as events until the stream closes or the response's time limit.
 
-    If this node leads the stream's partition, the reader follows the stream. Otherwise it asks the
-    leader for each part of the text.
+    If this node leads the stream's partition, new data is pushed to the reader. Otherwise, the
+    reader long-polls the leader.
     """
 
     __slots__ = (
@@ -38,7 +38,7 @@ class EventReader:
     )
 
     _latest: ClassVar[tuple[StreamResponse, str, bytes] | None] = None
-    """The answer and the cursor that were encoded last, and their events."""
+    """The most recently encoded response and cursor, with the resulting events."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class EventReader:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, response: StreamResponse) -> None:
-        """Sends the first events, and goes on."""
+        """Sends the initial response as events, and starts tailing the stream."""
         self._exchange.on_disconnect = self._stop
         self._exchange.on_writable = self._on_writable
         goes_on = self._take(response)
@@ -71,7 +71,7 @@ class EventReader:
             self._next(is_pause=response.is_end)
 
     def finish(self) -> None:
-        """Ends the response. The reader continues with a new request."""
+        """Ends the response. The client can resume with a new request."""
         self._stop()
         self._exchange.end()
 
@@ -85,14 +85,14 @@ class EventReader:
             self._cancel = None
 
     def _take(self, response: StreamResponse | PerdureError) -> bool:
-        """Sends text. Returns whether there may be more, and the client keeps up."""
+        """Sends data to the client, and returns whether to keep reading."""
         exchange = self._exchange
         if exchange.is_finished:
             return False
-        # With an error or a stale offset the response ends, and the next request shows the reason.
+        # On an error or a stale offset, end the response. The client's next request reports why.
         if isinstance(response, PerdureError) or response.result != StreamResult.DONE:
             if isinstance(response, OutcomeUnknown) and self._access.has_other_leaders:
-                # the next leader
+                # Retry with the next leader.
                 self._cancel = self._loop.call_later(0, self._request_next).cancel
             else:
                 self.finish()
@@ -104,12 +104,13 @@ class EventReader:
             self.finish()
             return False
         if not exchange.is_writable:
+            # Stop reading until _on_writable() reports that the client has caught up.
             self._cancel = None
             return False
         return True
 
     def _encode(self, response: StreamResponse) -> bytes:
-        """Returns the events for an answer. The readers of a stream get it one after the other."""
+        """Encodes a response, caching the result because a stream's readers receive it in turn."""
         latest = EventReader._latest
         if latest is None or latest[0] is not response or latest[1] != self._cursor:
             latest = response, self._cursor, to_events(response, self._cursor)
@@ -121,7 +122,7 @@ class EventReader:
             self._next(is_pause=False)
 
     def _next(self, *, is_pause: bool) -> None:
-        """Waits for further text. ``is_pause``: there was no more a moment ago."""
+        """Waits for more data. ``is_pause`` delays a remote poll after reaching the tail."""
         request = msgspec.structs.replace(self._request, at=self._at)
         self._cancel = self._access.follow(request, self._take)
         if self._cancel is None:
@@ -129,12 +130,12 @@ class EventReader:
             self._cancel = self._loop.call_later(pause, self._request_next).cancel
 
     def _request_next(self) -> None:
-        """Asks the leader on another node for the next text."""
+        """Long-polls the partition's leader for more data."""
         wait_ms = limits.STREAM_COMMENT_MS
         request = msgspec.structs.replace(self._request, at=self._at, wait_ms=wait_ms)
         self._cancel = _nothing
         cancel = self._access.submit(request, self._on_response)
-        if self._cancel is _nothing:  # not answered yet
+        if self._cancel is _nothing:  # The callback didn't run synchronously.
             self._cancel = cancel
 
     def _on_response(self, response: StreamResponse | PerdureError) -> None:
@@ -147,7 +148,7 @@ class EventReader:
             self._next(is_pause=response.is_end)
 
     def _arm(self) -> None:
-        """Sets the timer for the next comment, or for the end."""
+        """Sets the timer for the next keep-alive comment or the time limit, whichever is first."""
         due = min(self._sent_at + limits.STREAM_COMMENT_MS / 1000, self._ends_at)
         self._timer = self._loop.call_at(due, self._on_time)
 
@@ -158,12 +159,12 @@ class EventReader:
             return
         if now >= self._sent_at + limits.STREAM_COMMENT_MS / 1000:
             self._sent_at = now
-            if self._cancel is not None:  # the client keeps up
+            if self._cancel is not None:  # Skip the keep-alive while the client is backed up.
                 self._exchange.write(COMMENT)
                 self._cancel()
-                self._next(is_pause=False)  # which extends the stream's lifetime
+                self._next(is_pause=False)  # A new read extends the stream's TTL.
         self._arm()
 
 
 def _nothing() -> None:
-    """Marks a request that is about to be sent."""
+    """A placeholder for the cancel function while a request is being submitted."""

@@ -1,4 +1,4 @@
-"""Text of a stream as server-sent events, and the cursors of live reads. Pure."""
+"""Server-sent event encoding for streams, and cache-busting cursors for live reads."""
 
 import base64
 import re
@@ -11,10 +11,10 @@ from perdure.node.streams.offsets import format_offset
 from perdure.node.streams.requests import StreamResponse
 
 COMMENT = b":\n\n"
-"""Shows a reader that the connection is alive."""
+"""An empty SSE comment, sent as a keep-alive."""
 
 _LINE_ENDS = re.compile(rb"\r\n|\r|\n")
-# The protocol counts intervals from this moment: 9 October 2024, 00:00 UTC.
+# The protocol's epoch for cursor intervals is 9 October 2024, 00:00 UTC.
 _CURSOR_EPOCH_MS = 1_728_432_000_000
 _CURSOR_INTERVAL_MS = 20_000
 _CURSOR_STEPS_MAX = 180  # an hour
@@ -32,15 +32,15 @@ _ENCODE = msgspec.json.Encoder().encode
 
 
 def is_text(content_type: str) -> bool:
-    """Returns whether events can have the text as it is. Other content is in base64."""
+    """Returns whether content of this type is sent verbatim in events, rather than as base64."""
     kind = media_type(content_type)
     return kind == JSON or kind.startswith("text/")
 
 
 def to_events(response: StreamResponse, cursor: str) -> bytes:
-    """Returns the events for what a reader gets next.
+    """Encodes the result of a read as server-sent events.
 
-    Each has the offset after it as its id, so that an ``EventSource`` continues there.
+    Each event's id is the offset that follows it, so that an ``EventSource`` resumes from there.
     """
     offset, rewind, data = format_offset(response.at), b"", b""
     if response.rewound >= 0:
@@ -60,7 +60,7 @@ def to_events(response: StreamResponse, cursor: str) -> bytes:
 
 
 def _data_lines(response: StreamResponse) -> bytes:
-    """Returns the text as lines of an event. A line end in it can't end the event."""
+    """Encodes the payload as ``data:`` lines, so that its line breaks can't terminate the event."""
     text = response.payload
     if response.content_type == JSON:
         text = b"[" + text + b"]"
@@ -69,14 +69,15 @@ def _data_lines(response: StreamResponse) -> bytes:
     if b"\n" not in text and b"\r" not in text and text[:1] != b" ":
         return b"data:" + text
     lines = _LINE_ENDS.split(text)
-    # Readers remove one blank after the colon.
+    # Clients strip one space after the colon, so double a leading space.
     return b"\n".join([b"data: " + each if each[:1] == b" " else b"data:" + each for each in lines])
 
 
 def next_cursor(now_ms: int, known: str, entropy: Entropy) -> str:
-    """Returns the cursor of a live response: the number of the present interval.
+    """Returns the cursor for a live response, normally the number of the current interval.
 
-    It is always greater than the client's. So no cache can answer a client with its own request.
+    The result is always greater than the client's cursor, ``known``. The client's next request
+    therefore has a new URL, and a cache can't serve it the same response again.
     """
     interval = (now_ms - _CURSOR_EPOCH_MS) // _CURSOR_INTERVAL_MS
     if known.isdigit() and len(known) < 16 and int(known) >= interval:

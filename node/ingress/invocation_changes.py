@@ -1,4 +1,4 @@
-"""``/perdure/invocations/{id}/…``: cancels what runs, and sends signals to it.
+"""The ingress routes that cancel an invocation or send it a signal.
 
 POST /perdure/invocations/{id}/cancel
 POST /perdure/invocations/{id}/signals/{name}/resolve|reject
@@ -28,7 +28,7 @@ Propose = Callable[[Command, InvocationId, Pending, Callable[[Outcome], None]], 
 
 
 class Change(msgspec.Struct, frozen=True):
-    """A command for an invocation, and the right that its caller needs."""
+    """A command for an invocation, and the permission that it requires."""
 
     id: InvocationId
     command: Cancel | Signal
@@ -36,7 +36,11 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class InvocationChanges:
-    """Takes the requests. ``begin`` and ``propose`` are those of the ingress."""
+    """Handles cancel and signal requests.
+
+    The ingress supplies ``begin``, which tracks a pending request, and ``propose``, which submits a
+    command.
+    """
 
     def __init__(
         self,
@@ -53,10 +57,10 @@ class InvocationChanges:
         self._propose = propose
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Handles a complete request below ``INVOCATIONS``.
+        """Handles a complete request under ``INVOCATIONS``.
 
         Raises:
-            PerdureError: the request is refused.
+            PerdureError: the request is rejected.
         """
         check_method(exchange.method, "POST")
         change = parse_change(exchange)
@@ -70,17 +74,14 @@ class InvocationChanges:
                 return
             if isinstance(change.command, Cancel):
                 self._note_cancel(exchange, change.id)
-            pending.id = change.id  # from now on, an error says that the outcome is unknown
+            # An error that carries the ID means that the outcome is unknown.
+            pending.id = change.id
             self._propose(change.command, change.id, pending, pending.on_applied)
 
         self._gateway.look_up(change.id, on_found)
 
     def _check_caller(self, caller: Caller, permission: Permission) -> None:
-        """Checks whether the caller may change any invocation in this way.
-
-        Raises:
-            RightMissing: it may not.
-        """
+        """Raises RightMissing unless the caller has the permission for at least one target."""
         is_exposed = not (self._gate.is_local or self._gate.is_closed)
         if caller is ANONYMOUS and is_exposed and permission is Permission.ACT:
             raise RightMissing(
@@ -102,10 +103,10 @@ class InvocationChanges:
 
 
 def parse_change(exchange: Exchange) -> Change:
-    """Returns the change that a request asks for.
+    """Parses a cancel or signal request.
 
     Raises:
-        BadRequest: there is no such path, or the id or the value is malformed.
+        BadRequest: the path is unknown, or the id or value is malformed.
     """
     path = exchange.target.partition("?")[0].removeprefix(INVOCATIONS).rstrip("/")
     match path.split("/"):
@@ -133,4 +134,5 @@ def find_rejection(
         target = invocation.target
         if caller.may(change.permission, target.service, target.handler, target.key):
             return Conflict(f"{id_text} has completed") if invocation.result is not None else None
+    # Unauthorized callers get the same error, so they can't learn that the invocation exists.
     return NotFound(f"there is no invocation {id_text}, or its result has expired")

@@ -1,7 +1,7 @@
-"""Parses the body of ``/restate/attach``, ``/output`` and ``/lookup``, which names an invocation.
+"""Parses the request bodies of ``/restate/attach``, ``/output`` and ``/lookup``.
 
-Ids are derived from keys. So a workflow's key or an idempotency key names an invocation as well as
-its id. The invocation that has a unique key must be looked up instead.
+Each body identifies an invocation. The ID can be computed directly from a workflow key or an
+idempotency key, whereas a unique key requires a lookup.
 """
 
 from codecs import BOM_UTF8
@@ -36,11 +36,12 @@ class _ByIdempotencyKey(
 
 
 class ByUniqueKey(msgspec.Struct, tag_field="target", tag="uniqueInvocation", rename="camel"):
-    """The unfinished invocation that has a unique key. ``key`` is that of its object."""
+    """Identifies an unfinished invocation by its unique key."""
 
     service: str
     handler: str
     unique_key: str
+    # The object key, if the service has keys.
     key: str | None = None
     scope: str | None = None
     host: str | None = None
@@ -50,12 +51,12 @@ _DECODER = msgspec.json.Decoder(_ById | _ByWorkflow | _ByIdempotencyKey | ByUniq
 
 
 def is_workflow_key(body: bytes) -> bool:
-    """Returns whether a body that ``parse_target`` has accepted gives the key of a workflow."""
+    """Returns whether a body that ``parse_target`` has accepted specifies a workflow key."""
     return isinstance(_DECODER.decode(body.removeprefix(BOM_UTF8)), _ByWorkflow)
 
 
 def parse_target(body: bytes) -> InvocationId | ByUniqueKey:
-    """Returns the id or unique key of the invocation that a body names, which may not exist.
+    """Returns the ID or unique key in a request body. The invocation may not exist.
 
     Raises:
         BadRequest: the body or its scope is malformed.

@@ -65,7 +65,7 @@ _NO_QUERY: dict[str, str] = {}
 
 
 class HttpRequest(Protocol):
-    """An HTTP request: raw path and query, headers with lower-case names."""
+    """An HTTP request, with a raw path and query and lowercase header names."""
 
     @property
     def method(self) -> str: ...
@@ -150,7 +150,7 @@ def _check_coalesced(call: Call, rule: CoalescingRule, key: str | None, is_delay
 
 
 def _drop_automatic_key(key: str | None) -> str | None:
-    """Lets clients that still take a workflow for reusable start it."""
+    """Drops a client-generated key, in case the client still thinks the workflow is reusable."""
     return None if key is not None and is_automatic(key) else key
 
 

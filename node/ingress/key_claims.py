@@ -18,7 +18,7 @@ Propose = Callable[[Command, InvocationId, Pending, Callable[[Outcome], None]], 
 
 
 def claim_and_invoke(call: Invoke, pending: PendingCall | PendingSend, propose: Propose) -> None:
-    """Submits the call, or responds with the invocation that its idempotency key has led to."""
+    """Submits the call, or responds with the existing invocation for its idempotency key."""
     assert call.idempotency_key is not None
     target = call.target
     key = idempotent_invocation_id(target.service, None, target.handler, call.idempotency_key)

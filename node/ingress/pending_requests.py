@@ -1,8 +1,8 @@
-"""Requests that wait for the log or for the end of an invocation.
+"""In-flight requests, which are waiting for a command to be applied or an invocation to finish.
 
-A pending request gets one response: an outcome, a result, an error, or the refusal of
-``IngressApplication.drain``. If its client disconnects, it gets none, and the invocation is not
-affected.
+A pending request gets at most one response: an outcome, a result, an error, or a rejection from
+``IngressApplication.drain``. If the client disconnects, no response is sent and the invocation
+continues.
 """
 
 from collections.abc import Callable
@@ -25,21 +25,21 @@ from perdure.web.exchange import Exchange
 
 
 class RequestOwner(Protocol):
-    """The ingress, as pending requests use it."""
+    """The interface that pending requests need from the ingress."""
 
     def wait(
         self, invocation: InvocationId, callback: Callable[[Result | PerdureError], None]
     ) -> Callable[[], None]:
-        """Calls back when the invocation ends; returns a function that cancels this."""
+        """Registers a callback for the invocation's result, and returns a cancel function."""
         ...
 
     def on_closed(self, pending: "Pending", response: Response | None, is_invocation: bool) -> None:
-        """Ends a request; ``response`` is None if its client has disconnected."""
+        """Completes a request. ``response`` is None if the client has disconnected."""
         ...
 
 
 class Pending:
-    """A request without a response. ``service`` is "" if it names none."""
+    """The base class for requests that are awaiting a response."""
 
     __slots__ = (
         "_application",
@@ -63,27 +63,29 @@ class Pending:
         self._stop_waiting: Callable[[], None] | None = None
         self.exchange = exchange
         self.started = started
+        # Empty if the request doesn't identify a service.
         self.service = service
         self.kind = kind
         self.id: InvocationId | None = None
         self.is_closed = False
-        self.is_new = False  # whether it started the invocation
-        self.has_options = False  # labels, a deadline or a unique key, which the response confirms
+        self.is_new = False  # True if this request started the invocation.
+        # True if the call has labels, a deadline or a unique key, which the response confirms.
+        self.has_options = False
         self.has_automatic_key = False
-        self.advice = b""  # the buckets for the client's next idempotency keys
+        self.advice = b""  # The buckets that the client's next idempotency keys should hash to.
         exchange.on_disconnect = self.on_disconnect
 
     def respond(self, response: Response, is_invocation: bool = False) -> None:
-        """Sends the response, unless one was sent before."""
+        """Sends the response, unless one has already been sent."""
         self._close(response, is_invocation)
 
     def reject(self, error: PerdureError) -> None:
-        """Responds with an error of the ingress."""
+        """Responds with an ingress error."""
         id_text = format_invocation_id(self.id) if self.id is not None else None
         self._close(responses.rejection(error, id_text), False)
 
     def reject_to_queue(self, outcome: Rejected) -> None:
-        """Responds that too many calls wait already. The invocation doesn't exist."""
+        """Responds that the queue is full, so no invocation was created."""
         self.id = None
         self.reject(
             QueueFull(
@@ -133,12 +135,12 @@ class Pending:
 
 
 class PendingCall(Pending):
-    """A call: its command is proposed, then it waits for the result."""
+    """A call, which waits for its command to be applied and then for the result."""
 
     __slots__ = ("_handler_kind", "_rules")
 
     def expect(self, invocation: InvocationId, handler_kind: int, rules: OutputRules) -> None:
-        """Sets the invocation that is to be proposed."""
+        """Records which invocation is about to be proposed."""
         self.id = invocation
         self._handler_kind = handler_kind
         self._rules = rules
@@ -167,7 +169,7 @@ class PendingCall(Pending):
         self._wait(self.on_result)
 
     def on_result(self, result: Result | PerdureError) -> None:
-        """Responds with the result, or with an error if this node can't learn it."""
+        """Responds with the result, or with an error if this node can't obtain it."""
         self._stop_waiting = None
         if isinstance(result, PerdureError):
             self.reject(result)
@@ -176,12 +178,12 @@ class PendingCall(Pending):
 
 
 class PendingSend(Pending):
-    """A send: it waits until its command is applied."""
+    """A send, which waits only for its command to be applied."""
 
     __slots__ = ()
 
     def on_applied(self, outcome: Outcome) -> None:
-        """Responds that the send is accepted, now or earlier."""
+        """Responds with ``Accepted``, ``PreviouslyAccepted`` or the reason for rejection."""
         if isinstance(outcome, Rejected):
             self.reject_to_queue(outcome)
             return
@@ -209,17 +211,17 @@ class PendingSend(Pending):
 
 
 class PendingSignal(Pending):
-    """The completion of an awakeable: it waits until its command is applied."""
+    """An awakeable completion, signal or cancellation that waits for its command to be applied."""
 
     __slots__ = ()
 
     def on_applied(self, outcome: Outcome) -> None:
-        """Responds with success, even if no invocation waits for the awakeable."""
+        """Responds with success, even if no invocation is waiting for the awakeable."""
         self.respond(responses.accepted())
 
 
 class PendingFetch(Pending):
-    """An attach or output: it waits for the result of an invocation."""
+    """An attach, output, status or lookup request for an existing invocation."""
 
     __slots__ = ("_rules_of_target",)
 
@@ -229,7 +231,7 @@ class PendingFetch(Pending):
         self._rules_of_target = rules_of_target
 
     def wait(self) -> None:
-        """Waits for the end of the invocation."""
+        """Waits for the invocation to finish."""
         self._wait(self.on_result)
 
     def respond_not_found(self, invocation: InvocationId, verb: Verb) -> None:
@@ -250,7 +252,7 @@ class PendingFetch(Pending):
         self._respond_result(rules, result, expires_at_ms)
 
     def on_result(self, result: Result | PerdureError) -> None:
-        """Responds with the result, or with an error if this node can't learn it."""
+        """Responds with the result, or with an error if this node can't obtain it."""
         self._stop_waiting = None
         if isinstance(result, PerdureError):
             self.reject(result)

@@ -1,4 +1,4 @@
-"""Requests that need no API key at a closed port: something else decides about them. Pure."""
+"""Routes that are exempt from API keys, because they are public or authorized in another way."""
 
 from perdure.node.ingress.routes import HEALTH_PATHS, normalize
 from perdure.node.ingress.stream_requests import has_token, is_for_worker
@@ -10,10 +10,10 @@ READ = ("GET", "HEAD")
 
 
 def is_free(exchange: Exchange) -> bool:
-    """Returns whether callers without credentials may send a request to a closed port."""
+    """Returns whether a request may omit credentials on a port that requires authentication."""
     if has_token(exchange.target) or is_for_worker(exchange.target):
-        return True  # an invocation or a subscription checks the token
+        return True  # The invocation or subscription verifies the token.
     if exchange.target.startswith((WEBHOOKS, CONNECT)):
-        return True  # the signature is checked instead; the endpoint refuses strangers itself
+        return True  # Webhooks are signed, and the connect endpoint does its own check.
     is_health = normalize(exchange.target).partition("?")[0] in HEALTH_PATHS
     return exchange.method == "OPTIONS" or (is_health and exchange.method in READ)

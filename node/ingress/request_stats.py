@@ -1,4 +1,4 @@
-"""Statistics of ingress requests by service, for metrics."""
+"""Per-service request counts and latencies for the ingress's metrics."""
 
 from enum import StrEnum
 
@@ -9,7 +9,7 @@ from perdure.node.streams.stream_access import StreamStatistics
 
 
 class Status(StrEnum):
-    """The ways in which a request can end. ADMITTED is counted at its start."""
+    """A request's outcome, except for ADMITTED, which is counted when the request starts."""
 
     ADMITTED = "admitted"
     COMPLETED = "completed"
@@ -20,9 +20,9 @@ class Status(StrEnum):
 
 
 def status_of(code: int, is_invocation: bool) -> Status:
-    """Returns the status for an HTTP status code.
+    """Classifies a response by its HTTP status code.
 
-    ``is_invocation``: the response is the terminal error of an invocation.
+    ``is_invocation`` is true if the response carries an invocation's terminal error.
     """
     if is_invocation:
         return Status.INVOCATION_ERROR
@@ -32,16 +32,17 @@ def status_of(code: int, is_invocation: bool) -> Status:
 
 
 class RequestCount(msgspec.Struct, frozen=True):
-    """The number of requests with one status. ``service`` is "" if none was recognized."""
+    """The number of requests with a given status, service and kind."""
 
     status: Status
+    # Empty if the request didn't identify a known service.
     service: str
     kind: str
     count: int
 
 
 class LatencyStatistics(msgspec.Struct, frozen=True):
-    """The latencies of requests that got a response."""
+    """A latency summary for completed requests of one service and kind."""
 
     service: str
     kind: str
@@ -49,19 +50,18 @@ class LatencyStatistics(msgspec.Struct, frozen=True):
 
 
 class RequestStats:
-    """Counters of requests; their number grows with the services only."""
+    """Request counters, whose cardinality is bounded by the number of services."""
 
     def __init__(self) -> None:
         self._counts: dict[tuple[Status, str, str], int] = {}
         self._latencies: dict[tuple[str, str], Summary] = {}
 
     def count(self, status: Status, service: str = "", kind: str = "") -> None:
-        """Counts a request with this status."""
         key = (status, service, kind)
         self._counts[key] = self._counts.get(key, 0) + 1
 
     def answered(self, status: Status, service: str, kind: str, seconds: float) -> None:
-        """Counts a response that was sent after ``seconds``."""
+        """Counts a response and records its latency."""
         self.count(status, service, kind)
         latency = self._latencies.get((service, kind))
         if latency is None:
@@ -79,7 +79,7 @@ class RequestStats:
 
 
 class IngressStatistics(msgspec.Struct, frozen=True):
-    """Requests that wait for a response, and counters of the others."""
+    """A snapshot of the ingress's pending requests, counters and latencies."""
 
     pending: int
     is_draining: bool

@@ -1,9 +1,9 @@
-"""Builds responses: status, headers and body; one format for all errors.
+"""Builds the ingress's HTTP responses.
 
-The body of an error is ``{"code", "message", "source"}``. ``source``, also sent as a header, is
-``ingress`` for a refused request and ``invocation`` for a failed invocation. Clients need to know
-this before they retry. Errors of the ingress also have their stable code as ``restate_code``, like
-those of the admin API.
+All errors have the body ``{"code", "message", "source"}``. The source, which is also sent as a
+header, is ``ingress`` for a rejected request and ``invocation`` for a terminal error. Clients use
+it to decide whether to retry. Like admin API errors, ingress errors also include a stable
+``restate_code``.
 """
 
 from collections.abc import Iterable
@@ -28,21 +28,21 @@ _VARY = (
     b"origin, access-control-request-method, access-control-request-headers",
 )
 _CREDENTIALS = (b"access-control-allow-credentials", b"true")
-# Pages may read only some general headers, unless others are listed.
+# Cross-origin scripts can read only safelisted headers, unless others are explicitly exposed.
 _EXPOSED = b"x-restate-id, x-restate-error-source, idempotency-expires"
 _MIRRORED = (
     ("access-control-request-method", b"access-control-allow-methods"),
     ("access-control-request-headers", b"access-control-allow-headers"),
 )
-# Statuses without a body.
+# Status codes that don't allow a response body.
 _BODILESS = frozenset({204, 205, 304})
-# The latest possible date; the longest retentions exceed it.
+# The latest time that ``datetime`` can represent. Very long retention periods exceed it.
 _TIME_MS_MAX = 253_402_300_799_999
 _ENCODE = msgspec.json.Encoder().encode
 
 
 class Response(msgspec.Struct, frozen=True):
-    """An HTTP response; headers for length, date and CORS are added later."""
+    """An HTTP response. The content length, date and CORS headers are added later."""
 
     status: int
     headers: Headers
@@ -90,9 +90,9 @@ def output(content_type: str, id_text: str, expires_at_ms: int, value: bytes) ->
 
 
 def failure(result: Failure, id_text: str, expires_at_ms: int) -> Response:
-    """Returns the terminal error of an invocation.
+    """Returns the response for an invocation's terminal error.
 
-    Its code is the HTTP status if it is a valid one, else the status is 500.
+    The error code is used as the HTTP status if possible. Otherwise, the status is 500.
     """
     code = result.code
     status = code if 200 <= code <= 599 and code not in _BODILESS else 500
@@ -103,10 +103,7 @@ def failure(result: Failure, id_text: str, expires_at_ms: int) -> Response:
 
 
 def rejection(error: PerdureError, id_text: str | None = None) -> Response:
-    """Returns an error of the ingress itself.
-
-    ``id_text``: the id of the invocation that the request is about, if it is known.
-    """
+    """Returns the response for an ingress error, with the invocation ID if it is known."""
     headers = _headers_for(id_text, 0) if id_text is not None else []
     headers += (_SOURCE_INGRESS, _JSON)
     if isinstance(error, MethodNotAllowed):
@@ -119,8 +116,8 @@ def rejection(error: PerdureError, id_text: str | None = None) -> Response:
 def sent(id_text: str, execute_at_ms: int, is_new: bool) -> Response:
     """Returns the response to an accepted send.
 
-    ``execute_at_ms`` is 0 unless it is delayed. ``is_new``: False if an earlier request started the
-    invocation.
+    ``execute_at_ms`` is 0 unless the send is delayed. ``is_new`` is false if an earlier request
+    started the invocation.
     """
     time = ""
     if execute_at_ms:
@@ -136,7 +133,7 @@ def found(id_text: str) -> Response:
 
 
 def status(id_text: str, is_started: bool, result: Result | None) -> Response:
-    """Returns how far an invocation is. ``result`` is None until it has ended."""
+    """Returns an invocation's status. ``result`` is None until the invocation has completed."""
     stage, error = "started" if is_started else "created", None
     if result is not None:
         stage = "completed"
@@ -147,7 +144,7 @@ def status(id_text: str, is_started: bool, result: Result | None) -> Response:
 
 
 def health(services: Iterable[str], caller: Caller, halted: list[PartitionId]) -> Response:
-    """Returns the services that the caller may know, and the partitions that are halted."""
+    """Returns a health response with the services visible to the caller and halted partitions."""
     known = sorted(each for each in services if caller.has_partial_access(Permission.CALL, each))
     return Response(200, [_JSON], _ENCODE(_Health(known, halted)))
 
@@ -159,12 +156,12 @@ def readiness(waits_for: str) -> Response:
 
 
 def accepted() -> Response:
-    """Returns the response to the completion of an awakeable."""
+    """Returns an empty 202 response."""
     return Response(202, [])
 
 
 def preflight(request_headers: Headers) -> Response:
-    """Returns a CORS preflight response that allows all that the browser asks for."""
+    """Returns a CORS preflight response that allows the requested method and headers."""
     requested = combine(request_headers)
     headers = [
         (allow, requested[request].encode())
@@ -175,10 +172,7 @@ def preflight(request_headers: Headers) -> Response:
 
 
 def cors_headers(origin: bytes | None, exposed: bytes = _EXPOSED) -> Headers:
-    """Returns the CORS headers for a response to a page of ``origin``.
-
-    ``exposed``: the headers that the page may read.
-    """
+    """Returns CORS headers that let ``origin`` read the response and its ``exposed`` headers."""
     fields = [_VARY, _CREDENTIALS, (b"access-control-expose-headers", exposed)]
     if origin is None or not is_visible(origin.decode("latin-1")):
         return fields
@@ -186,7 +180,7 @@ def cors_headers(origin: bytes | None, exposed: bytes = _EXPOSED) -> Headers:
 
 
 def is_visible(text: str) -> bool:
-    """Returns whether a header value is visible ASCII; blanks and tabs are allowed."""
+    """Returns whether a header value contains only visible ASCII characters, spaces and tabs."""
     if text.isascii() and text.isprintable():
         return True
     return text.isascii() and text.replace("\t", " ").isprintable()

@@ -1,4 +1,4 @@
-"""Reads requests of the Durable Streams protocol (version 1.0)."""
+"""Request parsing for version 1.0 of the Durable Streams protocol."""
 
 import re
 from datetime import datetime
@@ -24,12 +24,12 @@ from perdure.web.header_fields import combine
 
 PREFIX = "/perdure/streams/"
 STREAMS = "perdure.Streams"
-"""The service that grants name for free-standing streams. The key is the stream's name."""
+"""The service name that grants use for standalone streams, with the stream name as the key."""
 
 _RESERVED = "__ds"
 _FOR_WORKERS = re.compile(r"/__ds/(jwks\.json|subscriptions/[^/]+/(callback|ack|release))$")
 _NUMBER = re.compile(r"0|[1-9][0-9]{0,15}")
-_NUMBER_MAX = (1 << 53) - 1  # the largest that JavaScript counts exactly
+_NUMBER_MAX = (1 << 53) - 1  # JavaScript's Number.MAX_SAFE_INTEGER
 _MESSAGES = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _MESSAGE = msgspec.json.Decoder(msgspec.Raw).decode
 _TRUE = "true"
@@ -37,7 +37,7 @@ _DEFAULT_TYPE = "application/octet-stream"
 
 
 class Live(Enum):
-    """Modes in which a reader waits for more."""
+    """The ``live`` parameter, which selects how a reader waits for new data."""
 
     NO = ""
     LONG_POLL = "long-poll"
@@ -45,13 +45,14 @@ class Live(Enum):
 
 
 class ReadRequest(msgspec.Struct, frozen=True):
-    """A read from an offset on. ``at`` None: from the end. ``is_browser``: an ``EventSource`` that
-    continues by itself."""
+    """A parsed request to read a stream."""
 
+    # The offset to read from, or None to start at the tail.
     at: StreamRewrite | None
     live: Live
     cursor: str
     rewinds: bool
+    # True if the client is an ``EventSource`` that has reconnected automatically.
     is_browser: bool = False
 
 
@@ -74,14 +75,15 @@ def parse_name(target: str) -> str:
 
 
 class ControlPath(msgspec.Struct, frozen=True):
-    """A path that names no stream. ``root``: what stands before the names of streams there."""
+    """The path of a control route, split at the reserved ``__ds`` segment."""
 
+    # The prefix that stream names in the request are relative to.
     root: str
     parts: list[str]
 
 
 def split_control(name: str) -> ControlPath | None:
-    """Returns the parts of a name with the reserved segment ``__ds``, or None."""
+    """Splits a name at the reserved ``__ds`` segment, or returns None if it has none."""
     if _RESERVED not in name:
         return None
     segments = name.split("/")
@@ -92,15 +94,14 @@ def split_control(name: str) -> ControlPath | None:
 
 
 def is_for_worker(target: str) -> bool:
-    """Returns whether a request target is for workers of subscriptions, which have a token, or for
-    the public key of webhooks."""
+    """Returns whether a target is a stream consumer's token-authenticated route or the JWKS."""
     return target.startswith(PREFIX) and _FOR_WORKERS.search(target.partition("?")[0]) is not None
 
 
 def split_token(name: str) -> tuple[str, str]:
-    """Returns a stream's name, and the token of the attempt that may write it, or nothing.
+    """Splits a name into the stream name and the attempt's write token, which may be empty.
 
-    The address of an attempt is ``inv_1…~token``, with ``/name`` after it for further streams.
+    An attempt writes to ``inv_1…~token``, or to ``inv_1…~token/name`` for additional streams.
     """
     owner, mark, rest = name.partition("~")
     if not mark or split_stream_name(owner) is None or "/" in owner:
@@ -110,7 +111,7 @@ def split_token(name: str) -> tuple[str, str]:
 
 
 def has_token(target: str) -> bool:
-    """Returns whether a request target is the address of an attempt."""
+    """Returns whether a request target contains an attempt's write token."""
     raw = target.partition("?")[0]
     if not raw.startswith(f"{PREFIX}inv_"):
         return False
@@ -118,7 +119,7 @@ def has_token(target: str) -> bool:
 
 
 def parse_read(target: str, headers: Headers) -> ReadRequest:
-    """Returns the read that a client asks for: where it begins, and how it waits.
+    """Parses a read request's offset and live mode.
 
     Raises:
         BadRequest: a parameter is malformed, or a live read has no offset.
@@ -132,6 +133,7 @@ def parse_read(target: str, headers: Headers) -> ReadRequest:
         raise BadRequest(f"live={mode}: choose long-poll or sse")
     offsets = query.get("offset")
     last = fields.get(b"last-event-id", b"").decode("latin-1")
+    # An EventSource reconnects to its original URL, so Last-Event-ID overrides the offset.
     if last:
         return ReadRequest(parse_offset(last), Live.EVENTS, cursor, rewinds, True)
     is_browser = b"text/event-stream" in fields.get(b"accept", b"")
@@ -147,11 +149,11 @@ def parse_read(target: str, headers: Headers) -> ReadRequest:
 
 
 def parse_create(name: str, headers: Headers, body: bytes) -> Create:
-    """Returns the request that makes a stream.
+    """Parses a request to create a stream.
 
     Raises:
         BadRequest: a header or the body is malformed.
-        BodyTooLarge: the body exceeds the limit.
+        BodyTooLarge: the body exceeds the size limit.
     """
     fields = combine(headers)
     origin = _parse_origin(fields)
@@ -170,7 +172,7 @@ def parse_create(name: str, headers: Headers, body: bytes) -> Create:
     return Create(
         name,
         content_type,
-        # With 0 seconds a stream would have no limit. It ends as soon as it can.
+        # Internally, 0 means no TTL, so an explicit TTL of 0 becomes 1 ms.
         seconds * 1000 if seconds else int("stream-ttl" in fields),
         _moment(fields["stream-expires-at"]) if "stream-expires-at" in fields else 0,
         payload,
@@ -181,11 +183,11 @@ def parse_create(name: str, headers: Headers, body: bytes) -> Create:
 
 
 def parse_write(name: str, headers: Headers, body: bytes) -> Write:
-    """Returns the request that appends to a stream or closes it.
+    """Parses a request to append to a stream or close it.
 
     Raises:
         BadRequest: a header or the body is malformed.
-        BodyTooLarge: the body exceeds the limit.
+        BodyTooLarge: the body exceeds the size limit.
     """
     fields = combine(headers)
     closes = _is_closing(fields)
@@ -204,10 +206,10 @@ def parse_write(name: str, headers: Headers, body: bytes) -> Write:
 
 
 def parse_type(text: str) -> str:
-    """Returns a content type in one spelling. JSON has no parameters.
+    """Normalizes a content type, dropping any parameters from JSON.
 
     Raises:
-        BadRequest: it is malformed.
+        BadRequest: the content type is malformed.
     """
     if not text:
         return ""
@@ -219,13 +221,13 @@ def parse_type(text: str) -> str:
 
 
 def read_items(content_type: str, body: bytes, *, is_create: bool = False) -> tuple[bytes, int]:
-    """Returns a body as the stream stores it, and how many messages or bytes it has.
+    """Returns a body in its stored form, with its length in messages (for JSON) or bytes.
 
-    An array of JSON is one message for each element. Messages keep their spelling.
+    Each element of a JSON array becomes one message. Messages are stored verbatim.
 
     Raises:
-        BadRequest: the body is not JSON, or an empty array is appended.
-        BodyTooLarge: the body exceeds the limit.
+        BadRequest: the body is invalid JSON, or an append contains an empty array.
+        BodyTooLarge: the body exceeds the size limit.
     """
     if len(body) > STREAM_REQUEST_BYTES_MAX:
         raise BodyTooLarge(
@@ -248,9 +250,9 @@ def read_items(content_type: str, body: bytes, *, is_create: bool = False) -> tu
 
 
 def _parse_chunk(text: str) -> tuple[str, int, str]:
-    """Returns the piece that an append belongs to, the try, and the edition.
+    """Parses ``x-perdure-piece`` into the chunk's name, attempt number and edition id.
 
-    Such as ``answer; try=2; id=9f``. Only the name is necessary.
+    An example is ``answer; try=2; id=9f``. Only the name is required.
     """
     chunk, *parameters = map(str.strip, text.split(";"))
     fields = dict(each.partition("=")[::2] for each in parameters)

@@ -23,7 +23,7 @@ EXPOSED = (
     b"producer-expected-seq, producer-received-seq, etag, location, x-perdure-rewind, "
     b"x-perdure-status"
 )
-"""Headers that scripts of other origins may read."""
+"""The response headers that cross-origin scripts may read."""
 
 _BROWSER = [
     (b"x-content-type-options", b"nosniff"),
@@ -61,12 +61,12 @@ _REJECTIONS: dict[StreamResult, PerdureError] = {
 
 
 def add_browser_headers(response: Response) -> Response:
-    """Returns a response that browsers don't take for anything else."""
+    """Adds headers that disable MIME sniffing and allow cross-origin loading."""
     return Response(response.status, [*response.headers, *_BROWSER], response.body)
 
 
 def rejected(reply: StreamResponse) -> Response:
-    """Returns the response to a request that the stream refuses."""
+    """Returns the error response for a rejected stream request."""
     result = StreamResult(reply.result)
     response = rejection(_REJECTIONS[result])
     headers = response.headers
@@ -80,9 +80,9 @@ def rejected(reply: StreamResponse) -> Response:
 
 
 def created(response: StreamResponse, location: str) -> Response:
-    """Returns the response to a request that makes a stream."""
+    """Returns the response to a request to create a stream."""
     result = StreamResult(response.result)
-    if result is StreamResult.DELETED:  # the source of a fork
+    if result is StreamResult.DELETED:  # The fork's source was deleted.
         return rejection(
             Conflict("the source was deleted, and is retained only for its other forks")
         )
@@ -146,9 +146,10 @@ def described(response: StreamResponse) -> Response:
 def read(
     response: StreamResponse, name: str, known_tags: bytes, *, is_public: bool, is_tail: bool
 ) -> Response:
-    """Returns the response to a read that doesn't wait.
+    """Returns the response to a catch-up read, which doesn't wait for new data.
 
-    ``known_tags``: the header ``if-none-match``. ``is_tail``: the client asked for the end.
+    ``known_tags`` is the ``If-None-Match`` header. ``is_tail`` is true if the client asked for the
+    current tail, which must not be cached.
     """
     if not response.is_done:
         return rejected(response)
@@ -177,7 +178,8 @@ def polled(response: StreamResponse, name: str, cursor: str, *, is_public: bool)
 
 
 def _caching(response: StreamResponse, name: str, *, is_public: bool) -> tuple[bytes, bytes]:
-    """Returns how long caches may keep text. That of an invocation can still be taken back."""
+    """Returns the ``Cache-Control`` header for stream data."""
+    # An invocation's stream can be rewound until it is closed.
     if split_stream_name(name) is not None and not response.is_closed:
         return _NO_CACHE
     scope = b"public" if is_public else b"private"
@@ -198,7 +200,7 @@ def read_headers(response: StreamResponse) -> Headers:
 
 
 def event_headers(*, is_text: bool) -> Headers:
-    """Returns the headers of a response with events."""
+    """Returns the headers for a server-sent events response."""
     headers = [(b"content-type", b"text/event-stream"), _NO_CACHE, *_BROWSER]
     return headers if is_text else [*headers, (b"stream-sse-data-encoding", b"base64")]
 

@@ -1,4 +1,4 @@
-"""Streams over HTTP: the Durable Streams protocol, version 1.0, below ``/perdure/streams/``."""
+"""The HTTP endpoint for version 1.0 of the Durable Streams protocol, at ``/perdure/streams/``."""
 
 from collections.abc import Callable
 from functools import partial
@@ -51,22 +51,23 @@ _METHODS = "GET, HEAD, PUT, POST, DELETE"
 
 
 class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """``may_create``: callers may make streams; None: only on loopback and at a closed port.
+    """The stream endpoint's configuration."""
 
-    ``is_public``: shared caches may keep the text of free-standing streams. ``address``: the URL of
-    the ingress for callers elsewhere, if it is set. ``subscriptions``: None if there are none.
-    """
-
+    # Whether callers may create streams. None allows it only if the port is bound to loopback or
+    # requires authentication.
     may_create: bool | None = None
+    # Whether shared caches may store stream data.
     is_public: bool = False
+    # The ingress's advertised URL, or empty if none is configured.
     address: str = ""
+    # None if this node doesn't serve stream subscriptions.
     subscriptions: SubscriptionService | None = None
 
 
 class StreamEndpoint:
-    """Answers the requests of writers and readers.
+    """Handles requests from stream writers and readers.
 
-    ``respond`` sends a whole response, ``begin`` the head of one with events.
+    ``respond`` sends a complete response, and ``begin`` sends the headers of an event stream.
     """
 
     def __init__(
@@ -101,30 +102,30 @@ class StreamEndpoint:
 
     @property
     def subscriptions(self) -> SubscriptionService:
-        """The subscriptions to streams.
+        """The stream subscription service.
 
         Raises:
-            NotImplementedHere: this node serves none.
+            NotImplementedHere: this node doesn't serve subscriptions.
         """
         if self._options.subscriptions is None:
             raise NotImplementedHere("this node doesn't serve stream subscriptions")
         return self._options.subscriptions
 
     def _check_subscribe(self) -> None:
-        """Checks whether callers may make subscriptions.
+        """Checks that callers may create subscriptions.
 
         Raises:
-            NotImplementedHere: some nodes don't know them yet.
-            RightMissing: as ``_check_create``.
+            NotImplementedHere: some nodes don't support subscriptions yet.
+            RightMissing: callers aren't allowed to create streams.
         """
         self._gateway.check_version(STREAM_SUBSCRIPTIONS, "subscriptions to streams")
         self._check_create()
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Handles a request below ``PREFIX``.
+        """Handles a request under ``PREFIX``.
 
         Raises:
-            PerdureError: the request is refused.
+            PerdureError: the request is rejected.
         """
         name, token = split_token(parse_name(exchange.target))
         control = split_control(name)
@@ -149,7 +150,7 @@ class StreamEndpoint:
         self._handle(exchange, name)
 
     def _check_invocation(self, exchange: Exchange, name: str) -> None:
-        """Continues if the caller may fetch the result of the invocation that has the stream."""
+        """Handles the request if the caller may fetch the owning invocation's result."""
         caller: Caller = exchange.caller
         require_any_target(caller, Permission.CALL)
         owner = split_stream_name(name)
@@ -171,7 +172,7 @@ class StreamEndpoint:
         self._gateway.look_up(owner[0], on_found)
 
     def _write_attempt(self, exchange: Exchange, name: str, token: str) -> None:
-        """Handles a request at the address of an attempt. The leader checks its token."""
+        """Handles a request that carries an attempt's write token, which the leader verifies."""
         headers, body = exchange.headers, exchange.body
         if exchange.method == "HEAD":
             self._request(exchange, Describe(name, token), responses.described)
@@ -226,11 +227,7 @@ class StreamEndpoint:
         self._request(exchange, request, lambda response: responses.created(response, location))
 
     def _check_create(self) -> None:
-        """Checks whether callers may make streams.
-
-        Raises:
-            RightMissing: they may not.
-        """
+        """Checks that callers may create streams."""
         may_create = self._options.may_create
         if may_create is None:
             may_create = self._gate.is_local or self._gate.is_closed
@@ -255,7 +252,7 @@ class StreamEndpoint:
         request: NamedRequest,
         to_response: Callable[[StreamResponse], Response],
     ) -> None:
-        """Responds with what the leader answers."""
+        """Submits a request to the partition's leader, and sends the response to the client."""
         exchange.body = b""
         release = self._count(exchange)
 
@@ -278,7 +275,7 @@ class StreamEndpoint:
             exchange.on_disconnect = on_disconnect
 
     def _count(self, exchange: Exchange) -> Callable[[], None]:
-        """Counts an open request of a caller. The result ends it, once."""
+        """Counts a request towards its caller's limit. Returns an idempotent release function."""
         self._gate.throttle.begin(exchange.caller)
         is_open = True
 
@@ -333,7 +330,7 @@ class StreamEndpoint:
             if isinstance(response, StreamResponse) and response.is_done:
                 if parsed.is_browser and response.is_closed and not response.payload:
                     release()
-                    self._respond(exchange, Response(204, []))  # ends an EventSource
+                    self._respond(exchange, Response(204, []))  # Stops EventSource reconnecting.
                     return
                 headers = responses.event_headers(is_text=is_text(response.content_type))
                 self.begin(exchange, Response(200, headers))
@@ -366,7 +363,7 @@ class StreamEndpoint:
         self._respond(exchange, responses.add_browser_headers(response))
 
     def drain(self) -> None:
-        """Ends all responses that wait, so that readers continue at another node."""
+        """Ends all live reads, so that clients reconnect to another node."""
         self._is_draining = True
         for reader in list(self._readers):
             if isinstance(reader, EventReader):
@@ -376,5 +373,5 @@ class StreamEndpoint:
 
     @property
     def reader_count(self) -> int:
-        """Number of readers that wait for text."""
+        """The number of readers that are waiting for data."""
         return len(self._readers)

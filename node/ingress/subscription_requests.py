@@ -1,4 +1,4 @@
-"""Reads subscriptions to streams as clients describe them. Pure."""
+"""Parsing and validation of requests to create stream subscriptions."""
 
 from collections.abc import Callable, Iterable
 from typing import Literal
@@ -19,7 +19,7 @@ from perdure.node.streams.subscription_state import PULL_WAKE, WEBHOOK, Subscrip
 INVALID = "INVALID_REQUEST"
 
 Check = Callable[[str, str], None]
-"""Raises an error if the caller may not ``read`` or ``write`` the stream with a name."""
+"""Takes ``read`` or ``write`` and a stream name, and raises if the caller lacks that access."""
 
 
 class WebhookBody(msgspec.Struct):
@@ -27,7 +27,7 @@ class WebhookBody(msgspec.Struct):
 
 
 class SubscriptionBody(msgspec.Struct):
-    """A subscription as clients describe it."""
+    """The request body that defines a stream subscription."""
 
     type: Literal["webhook", "pull-wake"]
     pattern: str | None = None
@@ -39,7 +39,7 @@ class SubscriptionBody(msgspec.Struct):
 
 
 class Rejection(Exception):
-    """A request that the protocol refuses with a code."""
+    """Rejects a request with one of the protocol's error codes."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)
@@ -49,13 +49,14 @@ class Rejection(Exception):
 def read_spec(
     given: SubscriptionBody, root: str, find_problem: Callable[[str], str | None], check: Check
 ) -> SubscriptionSpec:
-    """Returns the subscription that a client wants. ``root``: stands before the names of streams.
+    """Validates a request body and returns the subscription that it defines.
 
-    ``find_problem``: returns why a URL can't be called.
+    Stream names are relative to ``root``. ``find_problem`` returns the reason why a webhook URL
+    isn't allowed, or None.
 
     Raises:
-        Rejection: the protocol doesn't allow it.
-        PerdureError: the caller lacks a right.
+        Rejection: the request is invalid.
+        PerdureError: the caller lacks a required permission.
     """
     pattern = (given.pattern or "").strip("/")
     if not pattern and not given.streams:
@@ -94,11 +95,11 @@ def read_spec(
 
 
 def check_paths(root: str, paths: Iterable[str], check: Check) -> list[str]:
-    """Returns names below a root, if the caller may read the streams.
+    """Normalizes stream names relative to ``root``, and checks that the caller may read them.
 
     Raises:
-        Rejection: one is not a valid stream name.
-        PerdureError: the caller lacks a right.
+        Rejection: a stream name is invalid.
+        PerdureError: the caller lacks permission to read a stream.
     """
     checked = [check_path(root, path) for path in paths]
     for path in checked:
@@ -107,10 +108,10 @@ def check_paths(root: str, paths: Iterable[str], check: Check) -> list[str]:
 
 
 def check_path(root: str, path: str) -> str:
-    """Returns a name below a root without slashes around it.
+    """Validates a stream name relative to ``root``, and strips surrounding slashes.
 
     Raises:
-        Rejection: it is not a valid stream name.
+        Rejection: the stream name is invalid.
     """
     path = path.strip("/")
     name = root + path

@@ -1,4 +1,4 @@
-"""Subscriptions to streams over HTTP: the routes below ``__ds`` of the Durable Streams protocol."""
+"""The HTTP endpoint for stream subscriptions: the Durable Streams routes under ``__ds``."""
 
 from collections.abc import Callable
 from functools import partial
@@ -43,10 +43,11 @@ _BEARER = "bearer "
 
 
 class AckedOffset(msgspec.Struct):
-    """An offset that a worker has processed. Some clients name the stream ``path``."""
+    """An offset that a stream consumer has processed."""
 
     offset: str
     stream: str = ""
+    # Some clients send this instead of ``stream``.
     path: str = ""
 
 
@@ -58,9 +59,10 @@ class AckBody(msgspec.Struct):
 
 
 class SubscriptionEndpoint:
-    """Answers requests for subscriptions. ``respond`` sends a response, ``fail`` an error.
+    """Translates subscription requests into calls to the built-in subscription service.
 
-    ``check_create`` raises an error if callers may not make anything here.
+    ``respond`` sends a response, and ``fail`` sends an error. ``check_create`` raises if callers
+    aren't allowed to create subscriptions.
     """
 
     def __init__(
@@ -77,10 +79,10 @@ class SubscriptionEndpoint:
         self._tasks = TaskSet()
 
     def on_exchange(self, exchange: Exchange, path: ControlPath, address: str) -> None:
-        """Handles a request. ``address``: its absolute URL.
+        """Handles a request whose absolute URL is ``address``.
 
         Raises:
-            PerdureError: the request is refused.
+            PerdureError: the request is rejected.
         """
         if path.parts == ["jwks.json"]:
             _check_method(exchange, "GET")
@@ -127,7 +129,7 @@ class SubscriptionEndpoint:
     def _read(
         self, exchange: Exchange, path: ControlPath, key: str, address: str
     ) -> tuple[str, msgspec.Struct | None]:
-        """Returns the handler and the input for a request."""
+        """Routes a request, returning the name of the handler to call and its input."""
         check = partial(_check_permission, exchange)
         match path.parts[2:]:
             case ["callback" | "ack" | "release" as verb]:

@@ -18,7 +18,7 @@ from perdure.node.partition.gateway import Gateway
 from perdure.node.registry.catalogue import Catalogue
 from perdure.node.registry.unique import locate_key
 
-_SHOWN_CHARACTERS = 100  # of a key, which may have a megabyte
+_SHOWN_CHARACTERS = 100  # Keys can be a megabyte long, so error messages truncate them.
 
 
 def check_lookup(
@@ -49,7 +49,10 @@ def look_up(
     pending: PendingFetch,
     fetch: Callable[[InvocationId], None],
 ) -> None:
-    """Responds to a lookup or with an error, and otherwise passes the invocation to ``fetch``."""
+    """Resolves a unique key and passes the invocation's ID to ``fetch``.
+
+    Errors and plain lookups are answered directly instead.
+    """
 
     def on_found(holder: InvocationId | PerdureError | None) -> None:
         if holder is None:
@@ -66,7 +69,7 @@ def look_up(
         target.service, target.handler, target.key, target.scope or "", (target.unique_key,), host
     )
     workflow = None
-    if target.key is not None:  # for an object, this id refers to nothing
+    if target.key is not None:  # If the service is an object, this ID simply won't match anything.
         workflow = workflow_invocation_id(target.service, target.key, target.scope or None)
     gateway.look_up_holder(partition_key, digest, on_found, workflow)
 

@@ -1,7 +1,7 @@
-"""The event in the request of a webhook, and whether its handler can read it. Pure.
+"""Extracts the event from a webhook request, and checks that the handler can read it.
 
-A sender doesn't repeat what was accepted. So an event that the handler can't read is refused with
-the reason, and the sender shows that.
+Senders don't redeliver an event once it has been accepted. An unreadable event is therefore
+rejected up front, with a reason that the sender can display.
 """
 
 from urllib.parse import parse_qsl
@@ -18,10 +18,10 @@ _PAYLOAD = "payload"
 
 
 def read_event(fields: dict[str, str], body: bytes) -> tuple[dict[str, str], bytes]:
-    """Returns headers and body of the event in a request.
+    """Returns the event's headers and body, unwrapping form-encoded JSON.
 
-    Some senders put the JSON into the only field of a form. GitHub does so unless it is set up for
-    ``application/json``.
+    Some senders put the JSON in a single form field named ``payload``. GitHub does this unless it
+    is configured to use ``application/json``.
     """
     if not matches(fields.get(_TYPE, ""), _FORM):
         return fields, body
@@ -38,12 +38,12 @@ def read_event(fields: dict[str, str], body: bytes) -> tuple[dict[str, str], byt
 def check_readable(
     webhook: Webhook, handler: Handler | None, fields: dict[str, str], body: bytes
 ) -> None:
-    """Checks that the templates of a webhook and its handler can read an event.
+    """Checks that a webhook's templates and handler can read an event.
 
-    ``handler``: None if an awakeable gets the event.
+    ``handler`` is None if the event completes an awakeable.
 
     Raises:
-        BadRequest: they can't.
+        BadRequest: the event is too large or in the wrong format.
     """
     if "{input:" in webhook.key + webhook.to:
         if len(body) > TEMPLATE_INPUT_BYTES_MAX:
@@ -67,7 +67,7 @@ def check_readable(
 
 
 def _why_no_json(fields: dict[str, str], body: bytes) -> str:
-    """Says what a body is instead of JSON, and what to do at the sender."""
+    """Explains why a body isn't valid JSON, and how to fix the sender's configuration."""
     content_type, encoding = fields.get(_TYPE, ""), fields.get("content-encoding", "identity")
     if not body:
         return "the body is empty"
@@ -84,7 +84,7 @@ def _why_no_json(fields: dict[str, str], body: bytes) -> str:
 
 
 def _has_json(body: bytes) -> bool:
-    """Returns whether a body is JSON, as far as that can be checked in a short time."""
+    """Returns whether a body is JSON. Bodies too large to check quickly are assumed to be."""
     if len(body) > TEMPLATE_INPUT_BYTES_MAX:
         return True
     try:
@@ -92,5 +92,5 @@ def _has_json(body: bytes) -> bool:
     except ValueError:
         return False
     except RecursionError:
-        pass  # another parser may read it
+        pass  # Too deeply nested for this parser, but possibly valid.
     return True

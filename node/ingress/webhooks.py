@@ -1,7 +1,7 @@
-"""Webhooks on the ingress: verifies the request of a sender, and makes the command for it.
+"""Incoming webhooks: verifies each request's signature and builds its command.
 
-Nothing of a request that isn't signed as agreed is stored. A signature stands for an API key, so
-senders need none at a closed port.
+A request with an invalid signature is never stored. The signature takes the place of an API key, so
+senders don't need one even if the port requires authentication.
 """
 
 from collections import Counter
@@ -41,8 +41,8 @@ from perdure.web.header_fields import combine
 
 log = logger("webhook")
 
-# A refused webhook is reported for so long. Many senders repeat it meanwhile. A stranger that knows
-# the URL doesn't raise an alarm for good.
+# How long a rejected request is reported as a problem. Many senders redeliver within this time, and
+# a stray request from someone who knows the URL shouldn't raise a permanent alarm.
 WEBHOOK_REJECTION_SHOWN_MS = 24 * 3600 * 1000
 
 
@@ -53,7 +53,7 @@ _SOURCE = Source(SourceKind.INGRESS)
 
 
 class _Rejection(NamedTuple):
-    """The last request of a webhook, which was refused. Other settings make it obsolete."""
+    """The rejection of a webhook's latest request. Reconfiguring the webhook invalidates it."""
 
     webhook: Webhook
     reason: str
@@ -61,7 +61,7 @@ class _Rejection(NamedTuple):
 
 
 class WebhookReceiver:
-    """Verifies webhooks. ``outcomes`` counts requests by webhook and outcome."""
+    """Verifies incoming webhook requests and converts them to commands."""
 
     def __init__(
         self,
@@ -74,11 +74,12 @@ class WebhookReceiver:
         self._catalogue = catalogue
         self._clock = clock
         self._entropy = entropy
+        # Request counts, keyed by webhook name and outcome.
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self._last_rejections: dict[str, _Rejection] = {}
 
     def failing(self) -> dict[str, str]:
-        """Returns the webhooks that have refused their last request within a day, and why."""
+        """Returns the reason for each webhook whose latest request was rejected in the past day."""
         webhooks = self._ruleset().webhooks
         begin_ms = self._clock.now_ms() - WEBHOOK_REJECTION_SHOWN_MS
         current = self._last_rejections = {
@@ -89,13 +90,13 @@ class WebhookReceiver:
         return {name: each.reason for name, each in current.items()}
 
     def receive(self, exchange: Exchange, recorded: RecordedHeaders) -> Invoke | Signal:
-        """Returns the command for a request: a call, or the completion of an awakeable.
+        """Returns the command that invokes the webhook's handler or completes its awakeable.
 
         Raises:
-            NotFound: there is no such webhook, or its handler is no longer registered.
-            WebhookRefused, RightMissing: the sender isn't the agreed one.
+            NotFound: the webhook doesn't exist, or its handler is no longer registered.
+            WebhookRefused, RightMissing: the signature is invalid, or the sender isn't authorized.
             BadRequest: the request has no valid key or id, or the handler can't read the event.
-            WebhookSecretUnusable: this node lacks the secret, or it is malformed.
+            WebhookSecretUnusable: the secret is missing on this node, or is malformed.
         """
         name = unquote(exchange.target.removeprefix(WEBHOOKS).partition("?")[0])
         webhook = self._ruleset().webhooks.get(name)
@@ -148,7 +149,7 @@ class WebhookReceiver:
     def _verify(
         self, name: str, webhook: Webhook, fields: dict[str, str], body: bytes
     ) -> str | None:
-        """Returns the sender's id of the delivery, if it has one."""
+        """Verifies the signature, and returns the sender's delivery ID if there is one."""
         now_ms = self._clock.now_ms()
         try:
             secrets = [read_secret(reference).reveal() for reference in webhook.secrets]
