@@ -1,4 +1,4 @@
-"""A handler in TypeScript waits for a shared pool with the line that docs/limits.md has for it."""
+"""A handler in TypeScript waits for a shared pool with the line from docs/compatibility.md."""
 
 import re
 from pathlib import Path
@@ -25,7 +25,7 @@ restate.serve({ services: [asker], port: %d });
 @pytest.mark.differs("shared-pools")
 @pytest.mark.skipif("typescript" not in LANGUAGES, reason="other languages are tested")
 def test_line_of_the_page_waits_for_a_place(server: Server, tmp_path: Path) -> None:
-    page = (ROOT / "docs" / "limits.md").read_text()
+    page = (ROOT / "docs" / "compatibility.md").read_text()
     line = re.search(r"\| TypeScript \| `(.*?)` \|", page)
     assert line is not None
     port = free_port()
