@@ -7,7 +7,8 @@ from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seco
 
 TRIES_OF_MISTAKES = 3
 """Attempts before a non-retryable error pauses. A truncated response can look like a bug."""
-_HEALING = (TimeoutError, RetryLater, PauseForPeople)
+_LONGEST_S_DEFAULT = 60.0
+_ALWAYS_RETRIED = (TimeoutError, RetryLater, PauseForPeople)
 
 
 class Retry(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,7 +31,8 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
         tries: The maximum number of attempts, including the first. Unlimited by default.
         first: The delay before the first retry. Defaults to 0.5 seconds.
         factor: The multiplier applied to the delay after each retry. Defaults to 2.
-        longest: The maximum delay between attempts. Defaults to 60 seconds.
+        longest: The maximum delay between attempts. Defaults to 60 seconds, or to ``first`` if that
+            is longer.
         total: The time after which a failed attempt is no longer retried. For a step, it is
             measured from when the handler called the step; for a handler, from its last journal
             entry. Unlimited by default.
@@ -42,7 +44,7 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
     tries: int | None = None
     first: Duration = 0.5
     factor: float = 2.0
-    longest: Duration = 60.0
+    longest: Duration = _LONGEST_S_DEFAULT
     total: Duration | None = None
     jitter: float | None = None
 
@@ -53,6 +55,8 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
         to_exceptions("on", self.on)
         check_duration("first", self.first)
         check_duration("longest", self.longest)
+        if self.longest == _LONGEST_S_DEFAULT < to_seconds("first", self.first):
+            msgspec.structs.force_setattr(self, "longest", self.first)
         if self.total is not None and to_seconds("total", self.total) <= 0:
             raise ValueError(f"total must be a positive duration, not {self.total!r}")
         if self.jitter is not None and not 0 <= self.jitter <= 1:
@@ -60,7 +64,9 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
 
     def is_mistake(self, error: BaseException) -> bool:
         """Returns whether ``on`` makes an error non-retryable. Timeouts are always retryable."""
-        return self.on != () and not isinstance(error, (*to_exceptions("on", self.on), *_HEALING))
+        return self.on != () and not isinstance(
+            error, (*to_exceptions("on", self.on), *_ALWAYS_RETRIED)
+        )
 
     def delay(self, tries: int) -> float:
         """Returns the delay in seconds after the given number of failed attempts."""

@@ -38,8 +38,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
         metadata: Strings to register with the service or handler, by name. Empty by default.
         retry: The ``Retry`` policy for errors in the handler itself; steps have their own. By
             default, the server pauses the invocation after 70 attempts.
-        give_up: If True, the invocation is killed rather than paused when ``retry`` runs out of
-            attempts. It only applies together with ``retry``. Defaults to False.
+        give_up: If True, the invocation is killed rather than paused when it runs out of attempts.
+            Defaults to False.
         lazy_state: If True, the worker fetches state from the server instead of receiving all of it
             with each attempt. Off by default.
     """

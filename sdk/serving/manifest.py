@@ -128,13 +128,12 @@ def _declared(handler: Handler[..., Any]) -> dict[str, str]:
     return found
 
 
-def _retry(retry: Retry, give_up: bool) -> dict[str, Any]:
+def _retry(retry: Retry) -> dict[str, Any]:
     return {
         "retryPolicyInitialInterval": round(to_seconds("first", retry.first) * 1000),
         "retryPolicyMaxInterval": round(to_seconds("longest", retry.longest) * 1000),
         "retryPolicyExponentiationFactor": retry.factor,
         "retryPolicyMaxAttempts": retry.tries if retry.tries is not None else _UNLIMITED,
-        "retryPolicyOnMaxAttempts": "KILL" if give_up else "PAUSE",
     }
 
 
@@ -165,5 +164,7 @@ def _options(options: Options, documentation: str, version: int) -> dict[str, An
         if options.lazy_state is not None:
             found["enableLazyState"] = options.lazy_state
     if version >= 4 and options.retry is not None:
-        found |= _retry(options.retry, options.give_up)
+        found |= _retry(options.retry)
+    if version >= 4 and (options.retry is not None or options.give_up):
+        found["retryPolicyOnMaxAttempts"] = "KILL" if options.give_up else "PAUSE"
     return found

@@ -71,6 +71,16 @@ async def give_up_handler() -> None:
     raise OSError("down")
 
 
+@search.handler(give_up=True)
+async def give_up_by_default_policy() -> None:
+    raise OSError("down")
+
+
+@search.handler
+async def retry_hourly() -> None:
+    await flaky.using(retry=Retry(first=3600))()
+
+
 @pytest.fixture(autouse=True)
 def served(durable: Durable, monkeypatch: pytest.MonkeyPatch) -> None:
     # As in production, a long delay ends the attempt. The fixture would wait within it.
@@ -125,6 +135,18 @@ def test_total_time_of_a_handler_counts_from_its_last_progress(durable: Durable)
     assert not run.has_ended
     durable.advance(seconds=20)
     assert isinstance(run.outcome, TerminalError)
+
+
+def test_give_up_applies_to_the_default_policy(durable: Durable) -> None:
+    run = durable.start(give_up_by_default_policy)
+    durable.advance(hours=2)
+    assert isinstance(run.outcome, TerminalError)
+
+
+def test_default_maximum_delay_does_not_shorten_the_first(durable: Durable) -> None:
+    durable.start(retry_hourly)
+    durable.advance(hours=2, minutes=30)
+    assert attempts["flaky"] == 3
 
 
 def test_step_gets_one_attempt_after_an_outage_beyond_its_total_time(durable: Durable) -> None:
