@@ -39,7 +39,7 @@ def rehearse(messages: list[ModelMessage], info: AgentInfo) -> ModelResponse:
     if order:
         return ModelResponse(parts=[ToolCallPart("refund", {"order": order[0], "cents": 990})])
     said = sum(isinstance(part, UserPromptPart) for each in messages for part in each.parts)
-    return ModelResponse(parts=[TextPart(f"Hello! You have written {said} times.")])
+    return ModelResponse(parts=[TextPart(f"Hello! That was message {said}.")])
 
 
 agent = Agent(

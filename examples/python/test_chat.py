@@ -13,9 +13,9 @@ def without_a_key() -> None:
 
 
 def test_customer_is_remembered(durable: Durable) -> None:
-    assert durable.run(Chat("ada").say, "Hello").result == "Hello! You have written 1 times."
-    assert durable.run(Chat("ada").say, "Hello").result == "Hello! You have written 2 times."
-    assert durable.run(Chat("bob").say, "Hello").result == "Hello! You have written 1 times."
+    assert durable.run(Chat("ada").say, "Hello").result == "Hello! That was message 1."
+    assert durable.run(Chat("ada").say, "Hello").result == "Hello! That was message 2."
+    assert durable.run(Chat("bob").say, "Hello").result == "Hello! That was message 1."
 
 
 @pytest.mark.parametrize(("decision", "outcome"), [(True, "paid"), (False, "refused")])

@@ -582,7 +582,7 @@ class StepExecution:
         return delay_s, wait_s, is_late or (retry.tries is not None and tries >= retry.tries)
 
     def _give_up(self, tries: int, reason: str, cause: BaseException | None = None) -> Failure:
-        error = StepFailed(f"step {self.name} failed {tries} times: {reason}")
+        error = StepFailed(f"{self._describe_failures(tries)}: {reason}")
         error.__cause__ = cause
         return encode_step_error(error, self._invocation.payloads)
 
@@ -644,10 +644,13 @@ class StepExecution:
             self._failure_at_ms = now_ms
             self._invocation.report_steps()
 
+    def _describe_failures(self, tries: int) -> str:
+        return f"step {self.name} failed {'once' if tries == 1 else f'{tries} times'}"
+
     def _ask_for_correction(self, error: BaseException, tries: int) -> NeedsCorrection:
         """Returns the error that pauses the invocation after a non-retryable exception."""
         made = NeedsCorrection(
-            f"step {self.name} failed {tries} times: {describe_error(error)}. This error isn't "
+            f"{self._describe_failures(tries)}: {describe_error(error)}. This error isn't "
             "listed in Retry(on=...), so it is treated as a bug. Fix the code, then resume the "
             "invocation"
         )

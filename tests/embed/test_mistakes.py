@@ -90,7 +90,7 @@ def test_mistake_pauses_with_its_line(durable: Durable) -> None:
 def test_mistake_in_the_only_try_pauses_too(durable: Durable) -> None:
     durable.stub(charge_once, fails=repeat(KeyError("x")))
     run = durable.run(buy_once)
-    with pytest.raises(Stuck, match="step charge_once failed 1 times"):
+    with pytest.raises(Stuck, match="step charge_once failed once"):
         run.result  # noqa: B018
     assert run.tries("charge_once") == 1
 

@@ -293,7 +293,7 @@ def test_last_try_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     def give_up() -> None:
         raise KeyError("custmer")
 
-    assert "failed 1 times: KeyError" in run(make(lambda: give_up())).failure.message
+    assert "failed once: KeyError" in run(make(lambda: give_up())).failure.message
     (record,) = caplog.records
     assert record.levelname == "ERROR" and record.exc_info
     assert "failed and won't be retried: KeyError: 'custmer'" in record.getMessage()
