@@ -1,1 +1,1 @@
-"""Access to the ports of a node: doors, API keys, rights and roles."""
+"""Authentication and authorization for a node's ports, and the audit log."""

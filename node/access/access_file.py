@@ -1,6 +1,7 @@
-"""Reads ``access.toml``: doors and API keys that are kept in a file.
+"""The access file, ``access.toml``: authentication modes, API keys and identity rules.
 
-The file has digests, never keys. Its entries win over those of the register.
+The file contains digests of API keys, never the keys themselves. Its entries take precedence over
+the ``access`` register.
 """
 
 import tomllib
@@ -27,8 +28,9 @@ class _AuthModes(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class _Key(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A key as the file has it. ``digest``: one, or several while the key is rolled."""
+    """A ``[keys.NAME]`` table."""
 
+    # A key has several digests while it is being rotated.
     digest: str | list[str]
     role: str | None = None
     rights: list[str] = []
@@ -43,7 +45,7 @@ class _Key(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 class _Issuer(
     msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, rename="kebab"
 ):
-    """An issuer of tokens as the file has it."""
+    """An ``[issuers.NAME]`` table."""
 
     url: str
     audience: str
@@ -76,19 +78,18 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AccessFile:
-    """An access file that is read again when it has changed.
-
-    ``content`` is its last valid text. ``is_empty`` is true if that text sets nothing.
-    """
+    """Reads an access file and detects changes to it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        # The most recent valid content.
         self.content = b""
+        # True if that content configures nothing.
         self.is_empty = False
         self._stamp: object = None
 
     def read_if_changed(self) -> Access | None:
-        """Returns the content if the file has changed since the last call, or else None.
+        """Returns the parsed file, or None if it is unchanged since the last successful read.
 
         Raises:
             UnreadableConfiguration, InvalidConfiguration: the file can't be read or has an error.
@@ -103,6 +104,7 @@ class AccessFile:
             raise UnreadableConfiguration(
                 f"auth.access-file {self.path} {explain_unreadable(error)}"
             ) from error
+        # Parse before storing the stamp, so that an invalid file raises on every call.
         access = parse_access(text, str(self.path))
         self._stamp, self.content = stamp, text.encode()
         self.is_empty = access == Access() and not tomllib.loads(text).get("doors")
@@ -111,7 +113,7 @@ class AccessFile:
 
 @contextmanager
 def _errors_of(part: str) -> Iterator[None]:
-    """Names the part of a file in errors about its values."""
+    """Converts ``ValueError`` to ``InvalidConfiguration``, prefixing the message with ``part``."""
     try:
         yield
     except ValueError as error:
@@ -119,10 +121,10 @@ def _errors_of(part: str) -> Iterator[None]:
 
 
 def parse_access(text: str, name: str) -> Access:
-    """Returns the doors and keys of a file. ``name`` is for errors.
+    """Parses an access file. ``name`` identifies the file in error messages.
 
     Raises:
-        InvalidConfiguration: the text is not TOML, or doesn't describe doors and keys.
+        InvalidConfiguration: the text is not valid TOML, or contains an invalid entry.
     """
     try:
         file = msgspec.convert(tomllib.loads(text), _File)
@@ -198,7 +200,7 @@ def _read_key(name: str, entry: _Key) -> ApiKey:
 
 
 def _time_ms(moment: datetime) -> int:
-    """Returns the milliseconds since the epoch. A time without a zone is UTC."""
+    """Converts a datetime to Unix milliseconds, treating a naive datetime as UTC."""
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     return round(moment.timestamp() * 1000)

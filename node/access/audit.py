@@ -1,7 +1,8 @@
-"""Lines of the audit log, their chain, and the check of it. Pure.
+"""The audit log's line format, hash chain and verification.
 
-Each line is a JSON object. ``chain`` is the SHA-256 of the line before, so a line can't be changed,
-removed or added without a trace in the next one. The end of the chain is published elsewhere.
+Each line is a JSON object whose ``chain`` field is the SHA-256 digest of the previous line, so
+changing, removing or inserting a line breaks the chain. No line protects the last one, so the head
+of the chain is also published outside the log.
 """
 
 import re
@@ -15,49 +16,48 @@ _TEXT_MAX = 1024
 _BEFORE_KEY = re.compile(r"^[^\s/]+/|key=")
 _LABELS = re.compile(r"label=(\S*)")
 _AFTER_VALUE = re.compile(r"[\s/,]|$")
-# Lines that record the deletion of old ones. Their subject is the number of the last deleted line.
+# The operation that records the deletion of old lines. Its subject is the sequence number of the
+# last deleted line.
 DELETED = "delete_audit_lines"
-# Lines that record a redaction. Their subject is the digest of the redacted line.
+# The operation that records a redaction. Its subject is the digest of the redacted line.
 REDACTED = "redact_audit_line"
 ERASED_TEXT = "(erased)"
 SHOWN_VALUE_MAX = 200
-"""Longer values of a request's fields are cut off in the subject."""
+"""Request fields are truncated to this length in a subject."""
 PENDING_FILE = "pending-audit"
-"""In the data directory: an ``AuditedRequest`` that is recorded at the node's next start."""
+"""A file in the data directory that holds an ``AuditedRequest`` to record at the next startup."""
 REJECTED = "refused"
-"""Stands for the operation of a refused request, whose subject is the code of the error."""
+"""The operation recorded for a rejected request. Its subject is the error code."""
 
 
 class AuditedRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """A caller's name and address, what it asks for, and the subject of that.
-
-    ``operation``: its id in the admin API.
-    """
+    """Describes who requested an operation, and on what."""
 
     caller: str
+    # The client's address.
     source: str
+    # The operation ID in the admin API.
     operation: str
     subject: str = ""
 
 
 class Event(msgspec.Struct, frozen=True, kw_only=True):
-    """A moment that has a line of its own.
-
-    ``outcome``: the HTTP status, once it is known. ``of``: the line that recorded the start.
-    ``times``: how many events the line stands for.
-    """
+    """An event to be written as one line of the audit log."""
 
     at_ms: int
     audited: AuditedRequest
+    # The HTTP status, once it is known.
     outcome: int | None = None
+    # The sequence number of the line that recorded the start of the operation.
     of: int | None = None
+    # The number of repeated events that were coalesced into this one.
     times: int = 1
 
 
 class Line(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, rename={"source": "from"}
 ):
-    """A line of the log, as it is written. `was`: its digest before it was redacted."""
+    """A line of the audit log, as stored on disk."""
 
     at: str
     node: str
@@ -70,25 +70,26 @@ class Line(
     of: int | None = None
     times: int = 1
     chain: str
+    # The line's original digest, if it has been redacted.
     was: str = ""
 
 
 class Head(msgspec.Struct, frozen=True, kw_only=True):
-    """The end of a log: the number of its last line, and that line's digest."""
+    """The head of a hash chain: the sequence number and digest of the last line."""
 
     seq: int = 0
     digest: str = ""
 
 
 class Sealed(msgspec.Struct, frozen=True):
-    """A line, and the head of the log after it."""
+    """An encoded line, and the log's head once the line has been appended."""
 
     line: bytes
     head: Head
 
 
 def seal(event: Event, node: str, head: Head) -> Sealed:
-    """Returns the line that records an event after ``head``."""
+    """Encodes an event as the line that follows ``head`` in the hash chain."""
     moment = datetime.fromtimestamp(event.at_ms / 1000, UTC).replace(tzinfo=None)
     audited = event.audited
     line = Line(
@@ -109,18 +110,18 @@ def seal(event: Event, node: str, head: Head) -> Sealed:
 
 
 def digest_of(line: bytes) -> str:
-    """Returns the digest of a line without its newline."""
+    """Returns the digest of a line, which must not include the trailing newline."""
     return sha256(line).hexdigest()
 
 
 def shown_forms(values: Sequence[str]) -> frozenset[str]:
-    """Returns object keys and label values in all the forms that they can have in a subject."""
+    """Returns the values along with their truncated forms, since a subject may contain either."""
     long = (value for value in values if len(value) > SHOWN_VALUE_MAX)
     return frozenset({*values, *(f"{value[:SHOWN_VALUE_MAX]}…" for value in long)})
 
 
 def redact(data: bytes, erased: frozenset[str]) -> bytes:
-    """Returns a line without erased values. It keeps its original digest for the chain."""
+    """Removes erased values from a line, recording its original digest to preserve the chain."""
     try:
         line = msgspec.json.decode(data, type=Line)
     except msgspec.DecodeError:
@@ -154,17 +155,19 @@ def _shorten(text: str) -> str:
 
 
 class Verifier:
-    """Checks the lines of a log in their order."""
+    """Verifies the hash chain of an audit log, one line at a time."""
 
     def __init__(self, published: Head | None = None) -> None:
-        """``published``: an earlier head of the same log, from another place."""
         self.count = 0
         self.first: int | None = None
         self.head = Head()
         self._faults: list[str] = []
         self._gaps: list[tuple[int, int]] = []
         self._deleted = 0
-        self._redacted: dict[str, int] = {}  # by digest, until a later line confirms them
+        # Maps the digest of each redacted line to its sequence number, until a later line confirms
+        # the redaction.
+        self._redacted: dict[str, int] = {}
+        # A head that the node published earlier. The log must contain the matching line.
         self._published = published
 
     def add(self, data: bytes) -> None:
@@ -200,7 +203,7 @@ class Verifier:
             self._published = None
 
     def finish(self) -> list[str]:
-        """Returns all faults, after the last line."""
+        """Returns all problems found. Call this after adding the last line."""
         if self.first is not None:
             self._gaps.insert(0, (1, self.first - 1))
         if self._published is not None:

@@ -1,4 +1,4 @@
-"""Gathers events of the same kind, so that a line stands for many of them. Pure."""
+"""Coalescing of repeated audit events, so that a busy caller can't flood the log."""
 
 from collections.abc import Hashable
 from typing import Generic, TypeVar
@@ -9,7 +9,7 @@ E = TypeVar("E")
 
 
 class _Kind(msgspec.Struct, Generic[E]):
-    """Events since the last line of this kind: the latest one, and how many."""
+    """The most recent event of one kind, and the number of repeats since it was last logged."""
 
     since_ms: float
     event: E
@@ -17,7 +17,7 @@ class _Kind(msgspec.Struct, Generic[E]):
 
 
 class RepeatedEvents(Generic[E]):
-    """Passes the first event of each kind on, and gathers those of the following interval."""
+    """Lets the first event of each kind through, and counts its repeats for an interval."""
 
     def __init__(self, interval_ms: int, kinds_max: int) -> None:
         self._interval_ms = interval_ms
@@ -25,7 +25,7 @@ class RepeatedEvents(Generic[E]):
         self._kinds: dict[Hashable, _Kind[E]] = {}
 
     def is_first(self, kind: Hashable, event: E, now_ms: int) -> bool:
-        """Returns whether the event needs a line of its own. Otherwise it is counted."""
+        """Returns whether the event should be logged now. Repeats are counted instead."""
         known = self._kinds.get(kind)
         if known is not None:
             known.event = event
@@ -37,7 +37,7 @@ class RepeatedEvents(Generic[E]):
         return True
 
     def take_due(self, now_ms: float) -> list[tuple[E, int]]:
-        """Returns the latest event of each kind whose interval has ended, with their number."""
+        """Takes the latest event and the repeat count of each kind whose interval has elapsed."""
         due = [(key, one) for key, one in self._kinds.items() if self._is_over(one, now_ms)]
         for key, one in due:
             if one.count:

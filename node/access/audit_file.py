@@ -1,10 +1,10 @@
-"""Files of the audit log: appends lines, and syncs them. Blocking, for a thread of its own.
+"""Durable storage and rotation of audit log files.
 
-``<folder>/<number of the first line>.jsonl`` is a file. If there are too many, the oldest one is
-deleted, after a line has recorded that.
+Each file is named ``<sequence number of its first line>.jsonl``. When there are too many files, the
+oldest is deleted, but only after the deletion itself has been logged.
 
-Other programs may move, copy and empty the files at any time, as ``logrotate`` does. So the path is
-followed before each write.
+Tools such as ``logrotate`` may move, copy or truncate the files at any time, so the path is checked
+again before each write. All operations block, and must run on a dedicated thread.
 """
 
 import os
@@ -30,21 +30,21 @@ from perdure.node.access.audit import (
 )
 from perdure.storage.disk import DiskFullError, OsDisk, OsFile, make_durable_folder, sync_path
 
-# Files of a node, and the size at which the next one begins.
+# The number of files that a node retains, and the size at which it starts a new one.
 AUDIT_FILES_MAX = 16
 AUDIT_FILE_BYTES_MAX = 64 * MIB
-# Kept free for changes that an operator makes while the disk is full.
+# Disk space that is reserved so that operators can still make changes when the disk is full.
 AUDIT_RESERVE_BYTES = 64 * KIB
 
 
 _NODE_ITSELF = "node"
 _RESERVE = "reserve"
-_RESERVE_STEP = 8 * KIB  # at least a block of the file system
+_RESERVE_STEP = 8 * KIB  # at least one file system block
 _READ_BYTES = 1 * MIB
 
 
 class AuditFiles:
-    """The files of one node, which only this object writes."""
+    """The only writer of a node's audit files."""
 
     def __init__(
         self,
@@ -55,10 +55,11 @@ class AuditFiles:
         file_bytes_max: int = AUDIT_FILE_BYTES_MAX,
         files_max: int = AUDIT_FILES_MAX,
     ) -> None:
-        """``published``: the last head that another place knows.
+        """Creates the writer without opening any file.
 
-        The chain continues there if the files end before. So later lines show that some were cut
-        off, or that the last one was changed. ``echo`` gets each line, too.
+        ``published`` is the most recently published head. The chain continues from there unless the
+        files extend beyond it, so later lines reveal whether the log was truncated or its last line
+        was changed. ``echo`` is called with every line that is written.
         """
         self.head = published
         self.folder = folder
@@ -88,7 +89,7 @@ class AuditFiles:
             self._sync()
             self._reserve.restore()
         except OSError:
-            self.close()  # the next call reads what the disk has
+            self.close()  # the next call recovers its position from the files
             raise
         return lines
 
@@ -126,10 +127,10 @@ class AuditFiles:
             self._file = None
 
     def _open(self) -> None:
-        """Opens the last file, and continues after its last whole line.
+        """Opens the newest file for appending after its last complete line.
 
-        If that isn't the last line of this log, a new file begins, because the name of a file gives
-        its lines their numbers.
+        If that line is not the log's head, a new file is started instead, because sequence numbers
+        are derived from file names.
         """
         if self._file is not None:
             if self._file.is_at(self._path, self._size):
@@ -146,13 +147,13 @@ class AuditFiles:
             self._create()
 
     def _find_end(self) -> Head:
-        """Returns the head of the files. The last one has ``_path`` and ``_size`` then."""
+        """Returns the head found on disk, and points ``_path`` and ``_size`` at the newest file."""
         paths = list_files(self.folder)
         self._path, self._size = paths[-1] if paths else self.folder, 0
         for path in reversed(paths):
             count, last, size = _measure(path)
             if path == self._path:
-                os.truncate(path, size)  # a power loss may have left a part of a line
+                os.truncate(path, size)  # a power failure may have left a partial line
                 self._size = size
             if count:
                 return Head(seq=int(path.stem) + count - 1, digest=digest_of(last))
@@ -189,7 +190,7 @@ class AuditFiles:
                 self._file.write([data], self._size)
                 break
             except DiskFullError:
-                os.truncate(self._path, self._size)  # a part may have been written
+                os.truncate(self._path, self._size)  # discard any partial write
                 if not self._reserve.shrink():
                     raise
         self._size += len(data)
@@ -203,7 +204,7 @@ class AuditFiles:
 
 
 class _Reserve:
-    """A file whose blocks are given to the log while the disk is full."""
+    """A preallocated file that is shrunk to make space for the log when the disk is full."""
 
     def __init__(self, folder: Path) -> None:
         self._disk = OsDisk(folder)
@@ -221,7 +222,7 @@ class _Reserve:
         return True
 
     def restore(self) -> None:
-        """Reserves all blocks again, if the disk has room."""
+        """Restores the reserve to its full size if there is enough free space."""
         if self._size() == AUDIT_RESERVE_BYTES or self._disk.free_bytes() < 2 * AUDIT_RESERVE_BYTES:
             return
         self._path.unlink(missing_ok=True)
@@ -230,12 +231,12 @@ class _Reserve:
 
 
 def list_files(folder: Path) -> list[Path]:
-    """Returns the files of a log, the oldest one first."""
+    """Returns the log's files, oldest first."""
     return sorted(path for path in folder.glob("*.jsonl") if path.stem.isdecimal())
 
 
 def _measure(path: Path) -> tuple[int, bytes, int]:
-    """Returns the number of whole lines, the last one, and their size."""
+    """Returns the number of complete lines, the last complete line, and their total size."""
     count = size = 0
     last = rest = b""
     with path.open("rb") as file:

@@ -1,8 +1,9 @@
-"""The audit log of a node: records what callers do through the admin API.
+"""A node's audit log, which records what callers do through the admin API.
 
-A change waits until its line is synced. Refusals and reads wait for nothing, and a line may stand
-for many of them. The end of the log is published soon after each line, in a register and as a log
-event. So lines that are cut off while the node is down are missed.
+A change doesn't proceed until its line is synced. Rejections and reads are logged in the
+background, and their repeats are coalesced. Shortly after each write, the head of the hash chain is
+published in a register and as a log event, so that truncating the log can be detected even if it
+happens while the node is down.
 """
 
 import asyncio
@@ -27,34 +28,34 @@ from perdure.node.access.audit_file import AuditFiles
 
 log = logger("audit")
 
-# The end of the log is published so long after a new line, together with those of this time.
+# The delay before the head is published, so that one update covers a burst of lines.
 AUDIT_PUBLISH_MS = 200
-# Lines that stand for many are written at this interval.
+# How often an otherwise idle log checks for coalesced events to write.
 AUDIT_AGGREGATION_MS = 60_000
-# A node that stops waits this long to publish it.
+# The timeout for publishing the head at shutdown.
 AUDIT_CLOSE_MS = 1_000
-# Refusals of a caller for the same reason, and readers of the same service, have a line each time.
+# Repeated rejections and reads are coalesced over these intervals.
 AUDIT_REJECTION_MS = 60_000
 AUDIT_READ_MS = 3_600_000
-# Callers and reasons that have lines of their own.
+# The maximum number of distinct kinds of rejection, or of read, that are tracked at a time.
 AUDIT_KINDS_MAX = 1_000
 
 
 T = TypeVar("T")
 Batch = list[tuple[Event, "asyncio.Future[int] | None"]]
 
-_DISCONNECTED = 499  # as proxies log it: the client did not wait for the response
+_DISCONNECTED = 499  # the status that proxies log when a client disconnects before the response
 
 
 class AuditStatistics(msgspec.Struct, frozen=True):
-    """Lines that were written since the start, and events without a line."""
+    """The numbers of lines written and of events that couldn't be written, since startup."""
 
     lines: int = 0
     failures: int = 0
 
 
 class AuditLog:
-    """Records events in the order of the calls."""
+    """Writes audit events in submission order, with one sync per batch."""
 
     def __init__(
         self,
@@ -63,7 +64,6 @@ class AuditLog:
         clock: Clock,
         register: "HeadRegister",
     ) -> None:
-        """``threads``: one writes, one reads."""
         self._files = files
         self._writer, self._reader = threads
         self._clock = clock
@@ -78,9 +78,9 @@ class AuditLog:
         self._reads = RepeatedEvents[Event](AUDIT_READ_MS, AUDIT_KINDS_MAX)
         self._line_count = self._failure_count = 0
         self.problem = ""
-        """Why the last line could not be written; empty if it was."""
+        """The reason why the last write failed, or an empty string if it succeeded."""
         self.publish_problem = ""
-        """Why the head could not be published the last time; empty if it was."""
+        """The reason why publishing the head last failed, or an empty string after a success."""
 
     @property
     def folder(self) -> Path:
@@ -92,10 +92,10 @@ class AuditLog:
     # --- Recording ------------------------------------------------------------------------------
 
     async def begin(self, audited: AuditedRequest) -> int:
-        """Records that a change begins. Returns the number of the line, once it is synced.
+        """Records the start of a change, waits for the sync, and returns the sequence number.
 
         Raises:
-            AuditUnwritable: it can't be recorded, so it must not be made.
+            AuditUnwritable: the line can't be written, so the change must not be made.
         """
         if self._is_closed:
             raise AuditUnwritable("the node is stopping: retry later, or use another node")
@@ -104,23 +104,23 @@ class AuditLog:
         return await written
 
     def end(self, audited: AuditedRequest, number: int, status: int | None) -> None:
-        """Records how a change ended. ``status`` None: the client did not wait for it."""
+        """Records the outcome of a change. ``status`` is None if the client disconnected."""
         outcome = _DISCONNECTED if status is None else status
         self._append(replace(self._event(audited), of=number, outcome=outcome))
 
     def note(self, audited: AuditedRequest, status: int) -> None:
-        """Records something that has ended and changes nothing, such as a sign-in."""
+        """Records a completed request that changes nothing, such as a sign-in."""
         self._append(replace(self._event(audited), outcome=status))
 
     def reject(self, audited: AuditedRequest, status: int) -> None:
-        """Records a refusal. A caller has a line a minute for each reason, with their number."""
+        """Records a rejection, writing at most one line per minute for each caller and reason."""
         event = replace(self._event(audited), outcome=status)
         kind = (audited.caller, audited.source, audited.subject)
         if self._rejections.is_first(kind, event, event.at_ms):
             self._append(event)
 
     def read(self, audited: AuditedRequest) -> None:
-        """Records a reader of payloads or state. A caller has a line an hour for each subject."""
+        """Records a read of payloads or state. Identical reads share one line per hour."""
         event = self._event(audited)
         if self._reads.is_first(
             (audited.caller, audited.operation, audited.subject), event, event.at_ms
@@ -131,7 +131,7 @@ class AuditLog:
         """Removes object keys and label values from the log. Returns the number of changed lines.
 
         Raises:
-            AuditUnwritable: some lines may still have them.
+            AuditUnwritable: redaction failed, and some lines may still contain the values.
         """
         if not (values := [value for value in values if value]):
             return 0
@@ -145,7 +145,7 @@ class AuditLog:
     # --- Reading --------------------------------------------------------------------------------
 
     async def run_reader(self, job: Callable[[], T]) -> T:
-        """Runs a job that reads files, on a thread that delays no change."""
+        """Runs a job on the reader thread, so that it doesn't delay writes."""
         return await run_in_executor(self._reader, job)
 
     @property
@@ -156,7 +156,7 @@ class AuditLog:
     # --- Publishing and closing -----------------------------------------------------------------
 
     async def run(self) -> None:
-        """Publishes the end of the log once it has grown, and writes the gathered lines."""
+        """Publishes the head and writes coalesced events until the log is closed."""
         while not self._is_closed:
             with suppress(TimeoutError):
                 async with asyncio.timeout(AUDIT_AGGREGATION_MS / 1000):
@@ -165,11 +165,11 @@ class AuditLog:
             self._has_grown.clear()
             self._write_aggregated()
             if self.problem and self._is_idle.is_set():
-                self._write([])  # the cause may be gone
+                self._write([])  # check whether the disk has recovered
             await self._publish_head()
 
     async def aclose(self) -> None:
-        """Writes and publishes what is left."""
+        """Flushes pending events, publishes the head and closes the files."""
         self._write_aggregated(is_last=True)
         self._is_closed = True
         await self._is_idle.wait()
@@ -197,7 +197,7 @@ class AuditLog:
         try:
             if await self._register.write(head):
                 self._published, self.publish_problem = head, ""
-        except (MetadataUnavailable, DiskFull, OSError) as error:  # ``follow`` retries
+        except (MetadataUnavailable, DiskFull, OSError) as error:  # ``run`` retries
             self.publish_problem = str(error)
 
     def _append(self, event: Event, written: "asyncio.Future[int] | None" = None) -> None:
@@ -208,7 +208,7 @@ class AuditLog:
             self._write_waiting()
 
     def _write_waiting(self) -> None:
-        """Writes all events that wait, in one job with one sync."""
+        """Writes all queued events as one batch."""
         batch, self._waiting = self._waiting, []
         if not batch:
             self._is_idle.set()
@@ -251,26 +251,26 @@ class AuditLog:
 
 
 class HeadRegister:
-    """The register with the last published head of a node's log, which only that node writes."""
+    """The register in which a node publishes its audit log's head. No other node writes to it."""
 
     def __init__(self, metadata: MetadataStore, node: str) -> None:
         self._metadata = metadata
         self._key = f"audit/{node}"
 
     async def read(self) -> Head:
-        """Returns the head that was last written.
+        """Returns the most recently published head.
 
         Raises:
-            MetadataUnavailable: it can't be read now.
+            MetadataUnavailable: the register can't be read.
         """
         known = await self._metadata.get(self._key)
         return msgspec.json.decode(known.value, type=Head) if known is not None else Head()
 
     async def write(self, head: Head) -> bool:
-        """Replaces the head. Returns False if that may have failed.
+        """Publishes the head, and returns whether the write is known to have succeeded.
 
         Raises:
-            MetadataUnavailable: it can't be written now.
+            MetadataUnavailable: the register can't be written.
         """
         known = await self._metadata.get(self._key)
         version = known.version if known is not None else None

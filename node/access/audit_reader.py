@@ -1,4 +1,4 @@
-"""Reads the files of an audit log, while the node appends to them. Blocking."""
+"""Blocking reads of audit files, which the node may be appending to concurrently."""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -10,22 +10,23 @@ from perdure.core.errors import BadRequest
 from perdure.core.limits import MIB
 from perdure.node.access.audit_file import list_files
 
-# Size of the lines in one response.
+# The maximum total size of the lines in one response.
 AUDIT_PAGE_BYTES = 1 * MIB
 
 
 class Page(msgspec.Struct, frozen=True):
-    """Lines in their order. ``next``: where the following page begins; None: there is none."""
+    """A page of audit lines, oldest first."""
 
     lines: list[bytes]
+    # The cursor for the next page, or None at the end of the log.
     next: str | None
 
 
 def read_page(folder: Path, start: str, size: int = AUDIT_PAGE_BYTES) -> Page:
-    """Returns the lines from ``start`` on, which is empty or ``next`` of a page.
+    """Returns the page at cursor ``start``, or the first page if ``start`` is empty.
 
     Raises:
-        BadRequest: ``start`` is something else.
+        BadRequest: the cursor is malformed.
     """
     number, colon, position = (start or "0:0").partition(":")
     if not (colon and number.isdecimal() and position.isdecimal()):
@@ -35,18 +36,18 @@ def read_page(folder: Path, start: str, size: int = AUDIT_PAGE_BYTES) -> Page:
         if int(path.stem) < int(number):
             continue
         if int(path.stem) > int(number):
-            offset = 0  # the file of ``start`` is read, or was deleted
+            offset = 0  # the cursor's file is exhausted or was deleted
         with suppress(FileNotFoundError), path.open("rb") as file:
             file.seek(offset)
             data = file.read(size)
-            end = data.rfind(b"\n") + 1  # the rest is being written
+            end = data.rfind(b"\n") + 1  # skip a trailing partial line
             if end:
                 return Page(data[: end - 1].split(b"\n"), f"{int(path.stem)}:{offset + end}")
     return Page([], None)
 
 
 def read_newest(folder: Path, count: int, text: str) -> list[bytes]:
-    """Returns the newest lines that contain ``text``, the newest one first."""
+    """Returns up to ``count`` lines that contain ``text``, newest first."""
     matches = list[bytes]()
     for path in reversed(list_files(folder)):
         for line in _read_backwards(path):

@@ -1,7 +1,9 @@
-"""Identifies the callers of a port: the head of a request becomes a caller, or a refusal. Pure.
+"""Request authentication and permission checks.
 
-An open port serves callers without credentials. An API key is checked at open ports too. Tokens,
-client certificates and proxies identify callers at closed ports, if there are rules for them.
+Authentication needs only the request head, so a request can be rejected before its body is
+buffered. An open port also serves anonymous callers, but still validates API keys, so that keys can
+be tested before they are required. A closed port additionally accepts tokens, client certificates
+and proxied users if there are rules for them.
 """
 
 from collections.abc import Callable
@@ -38,7 +40,7 @@ from perdure.web.exchange import Exchange
 
 KEY_HEADER = b"x-perdure-key"
 CALLER_HEADER = b"x-perdure-caller"
-"""Names the caller to the handler."""
+"""The header that tells a handler who called it."""
 _AUTHORIZATION = b"authorization"
 _COOKIE = b"cookie"
 _OWN_HEADERS = frozenset({_AUTHORIZATION, KEY_HEADER, CALLER_HEADER})
@@ -49,17 +51,16 @@ _TOKEN_DOTS = 2  # in a JSON Web Token
 
 
 class Credentials(NamedTuple):
-    """The credentials of a request. ``other``: describes any that aren't an API key.
-
-    ``token``: a bearer token that isn't an API key. It may belong to the handler.
-    ``has_own_headers``: the client has sent headers that handlers may get only from the node.
-    ``has_cookie``: a browser that has signed in may have sent its cookie.
-    """
+    """The credentials found in a request's headers."""
 
     key: str | None
+    # A bearer token that isn't an API key. It may be intended for the handler.
     token: str | None
+    # A description of any credentials other than an API key, for error messages.
     other: str
+    # True if the client sent reserved headers, which must not be passed on to a handler.
     has_own_headers: bool
+    # True if there is a cookie header, which may contain a session cookie.
     has_cookie: bool
 
 
@@ -70,7 +71,7 @@ OnHead = Callable[[Exchange], None]
 
 
 class Identities(Protocol):
-    """Identifies callers without an API key. Errors are those of ``Authenticator.admit``."""
+    """Identifies callers that have no API key. See ``Authenticator.admit`` for the errors."""
 
     def hold(self, token: str, exchange: Exchange, on_head: OnHead) -> bool: ...
 
@@ -86,13 +87,11 @@ class Identities(Protocol):
 
 
 class KnownKey(msgspec.Struct, frozen=True):
-    """The caller that a secret belongs to, and until when.
-
-    ``newest``: the digest of the key's newest secret.
-    """
+    """The owner and expiry time of one secret of an API key."""
 
     caller: Caller
     expires_at_ms: int | None
+    # The digest of the key's newest secret.
     newest: bytes
 
     def is_valid(self, now_ms: int) -> bool:
@@ -100,14 +99,14 @@ class KnownKey(msgspec.Struct, frozen=True):
 
 
 class AccessTable(msgspec.Struct, frozen=True):
-    """The register and the access file, compiled for quick look-ups by digest."""
+    """The effective access settings, with API keys indexed by digest."""
 
     access: Access = Access()
     by_digest: dict[bytes, KnownKey] = {}
 
 
 def compile_access(access: Access) -> AccessTable:
-    """Returns the table for the present keys."""
+    """Builds the lookup table for the keys in ``access``."""
     known_keys: dict[bytes, KnownKey] = {}
     for name, key in access.keys.items():
         caller = Caller(f"key/{name}", [key.grant], Limits(key.rate, key.at_once))
@@ -117,21 +116,24 @@ def compile_access(access: Access) -> AccessTable:
 
 
 class PortStatistics(msgspec.Struct, frozen=True):
-    """``is_exposed``: as in ``Authenticator``. ``refused``: requests with wrong credentials."""
+    """Authentication statistics for one port."""
 
     port: Port
+    # See ``Authenticator.is_exposed``.
     is_exposed: bool
+    # The number of requests with invalid credentials.
     refused: int
 
 
 class Authenticator:
-    """The door of one port.
+    """Authenticates the requests that arrive on one port.
 
-    ``setting`` is that of the node, and wins over the register unless it is ``AUTO``. ``is_local``:
-    the port listens on loopback. ``table`` returns the present keys and doors. ``sessions``: the
-    signing keys, if browsers can sign in at this port. ``note_use`` is called with the digest of
-    each valid key. ``identities``: None while only API keys are accepted. ``unidentified``: callers
-    without credentials. ``refused``: those with wrong ones.
+    Args:
+        setting: The node's configured mode, which overrides the register unless it is ``AUTO``.
+        table: Returns the current keys and authentication modes.
+        is_local: Whether the port listens on a loopback address.
+        sessions: Returns the cookie signing keys. None if browsers can't sign in on this port.
+        note_use: Called with a key's digest whenever the key is accepted.
     """
 
     def __init__(
@@ -147,6 +149,7 @@ class Authenticator:
     ) -> None:
         self.port = port
         self.is_local = is_local
+        # Recent callers with no credentials and with invalid credentials, respectively.
         self.unidentified = UnidentifiedCallers()
         self.refused = UnidentifiedCallers()
         self._rejected_count = 0
@@ -155,6 +158,7 @@ class Authenticator:
         self._table = table
         self._clock = clock
         self._sessions = sessions
+        # None as long as only API keys are accepted.
         self.identities: Identities | None = None
         self._note_use = note_use
 
@@ -170,7 +174,7 @@ class Authenticator:
 
     @property
     def is_exposed(self) -> bool:
-        """True if other machines need no credentials, and no setting of the node says so."""
+        """True if the port is open to other machines without an explicit setting on this node."""
         return self.setting is AuthMode.AUTO and not self.is_local and not self.is_closed
 
     def has_key(self, name: str) -> bool:
@@ -185,18 +189,18 @@ class Authenticator:
         return PortStatistics(self.port, self.is_exposed, self._rejected_count)
 
     def admit(self, exchange: Exchange, *, needs_key: bool = True) -> Caller:
-        """Identifies the caller of a request, and puts its name in place of its credentials.
+        """Authenticates a request, and replaces its credentials with the caller's name.
 
-        That way, nothing that handles the request can record them or pass them on. If
-        ``needs_key`` is False, closing the port wouldn't affect the request, so it isn't counted
-        as unauthenticated.
+        Stripping the credentials ensures that no later code can record or forward them. Pass
+        ``needs_key=False`` for a request that a closed port would also serve, so that it isn't
+        counted as unauthenticated.
 
         Raises:
-            CredentialsMissing: there are none, and the port is closed.
-            CredentialsRefused: there is an API key or a token, which is not valid.
-            NoRuleFits: the caller is known, but no rule gives it any right.
-            IssuerUnavailable, TooManyRequests: a token can't be checked now.
-            KeyLimitReached: the key sends too many requests.
+            CredentialsMissing: the port is closed, and the request has no credentials.
+            CredentialsRefused: the API key or token is invalid.
+            NoRuleFits: the caller is authenticated, but no rule grants it any permission.
+            IssuerUnavailable, TooManyRequests: the token can't be verified at the moment.
+            KeyLimitReached: the key has exceeded its rate limit.
         """
         credentials = find_credentials(exchange.headers)
         if exchange.caller is None:
@@ -206,7 +210,7 @@ class Authenticator:
                 self._rejected_count += 1
                 self._count(self.refused, exchange)
                 raise
-        else:  # the port knows its callers, as a socket does
+        else:  # already identified by the transport, such as the Unix socket
             caller, is_token = exchange.caller, False
         if self.identities is not None and Permission.SPEAK in caller.permissions:
             caller = self.identities.behind_proxy(caller, exchange)
@@ -233,9 +237,9 @@ class Authenticator:
         return caller
 
     def hold(self, exchange: Exchange, on_head: OnHead) -> bool:
-        """Lets a request wait if the key of its token is being fetched.
+        """Defers a request while the public key for its token is being fetched.
 
-        Returns False if there is nothing to wait for. Otherwise ``on_head`` is called later.
+        Returns whether the request was deferred, in which case ``on_head`` is called later.
         """
         identities = self.identities
         if identities is None:
@@ -245,9 +249,10 @@ class Authenticator:
         return token is not None and identities.hold(token, exchange, on_head)
 
     def sign_in(self, key: str) -> str:
-        """Returns the value of a cookie that stands for an API key: for the newest of its secrets.
+        """Validates an API key and returns a session cookie value for it.
 
-        So a session outlives the overlap of a key that is rolled.
+        The cookie refers to the key's newest secret, so the session stays valid when an older
+        secret expires after a rotation.
 
         Raises:
             CredentialsRefused: the key is not valid.
@@ -257,12 +262,12 @@ class Authenticator:
         return self.sign_in_user(self._table().by_digest[digest_of(key)].newest)
 
     def sign_in_user(self, content: bytes) -> str:
-        """Returns the value of a cookie with the digest of an API key, or with a user."""
+        """Returns a session cookie value for an API key's digest or an encoded user."""
         assert self._sessions is not None
         return sign(content, self._sessions(), self._clock.now_ms() + SESSION_MS)
 
     def _identify(self, credentials: Credentials, exchange: Exchange) -> tuple[Caller, bool]:
-        """Returns the caller; the flag is True if the bearer token has identified it."""
+        """Returns the caller, and whether a token in ``authorization`` identified it."""
         if credentials.key is not None:
             if self.identities is not None and credentials.key.count(".") == _TOKEN_DOTS:
                 caller = self.identities.by_token(credentials.key, exchange)
@@ -286,7 +291,7 @@ class Authenticator:
         raise CredentialsMissing(self._explain(credentials.other))
 
     def _find_session(self, headers: Headers, sessions: Sessions) -> Caller | None:
-        """Returns the caller that has signed in with a browser, if it still has any right."""
+        """Returns the caller for a valid session cookie, or None if there is none."""
         now_ms = self._clock.now_ms()
         for value in find_sessions(headers, sessions, now_ms).values():
             content = read(value, sessions, now_ms)
@@ -306,9 +311,9 @@ class Authenticator:
         return known.caller
 
     def _count(self, callers: UnidentifiedCallers, exchange: Exchange) -> None:
-        """Counts a caller without credentials, or with wrong ones."""
+        """Adds the request to ``callers``, by client address and user agent."""
         address = exchange.get_extra_info("peername")
-        if address:  # a client of this process has none
+        if address:  # in-process clients have no address
             program = exchange.header(b"user-agent") or b""
             callers.count(address[0], program, self._clock.now_ms())
 
@@ -345,9 +350,9 @@ class Authenticator:
 
 
 def find_credentials(headers: Headers) -> Credentials:
-    """Returns the credentials of a request.
+    """Extracts the credentials from request headers.
 
-    ``x-perdure-key`` wins over ``authorization``, which then belongs to the handler.
+    ``x-perdure-key`` takes precedence, which leaves ``authorization`` free for the handler's use.
     """
     fields = dict(headers)
     if _READ_HEADERS.isdisjoint(fields):
@@ -365,7 +370,7 @@ def _has_key(authorization: bytes) -> bool:
 
 
 def _read_authorization(value: str) -> tuple[str | None, str | None, str]:
-    """Returns an API key, another token, and what they are if there is no key."""
+    """Parses an ``authorization`` value into the first three fields of ``Credentials``."""
     scheme, _, token = value.partition(" ")
     if scheme.startswith(PREFIX):
         return value, None, ""
@@ -376,7 +381,7 @@ def _read_authorization(value: str) -> tuple[str | None, str | None, str]:
 
 
 def rejection_headers(error: PerdureError) -> Headers:
-    """Returns the headers from which clients learn how to go on after a refusal."""
+    """Returns the ``retry-after`` or ``www-authenticate`` header for an error, if one applies."""
     if isinstance(error, KeyLimitReached):
         return [(b"retry-after", b"1")]
     if isinstance(error, QueueFull):
@@ -391,11 +396,7 @@ def check_permission(
     handler: str | None = None,
     key: str | None = None,
 ) -> None:
-    """Checks that a caller has a right for a target, as ``Caller.may``.
-
-    Raises:
-        RightMissing: the caller lacks it.
-    """
+    """Raises ``RightMissing`` unless ``Caller.may`` allows access to the target."""
     if caller.may(permission, service, handler, key):
         return
     require_any_target(caller, permission)
@@ -407,11 +408,7 @@ def check_permission(
 
 
 def require_any_target(caller: Caller, permission: Permission) -> None:
-    """Checks that a caller has a right for at least some target.
-
-    Raises:
-        RightMissing: the caller lacks it.
-    """
+    """Raises ``RightMissing`` unless the caller has the permission for at least one target."""
     if permission not in caller.permissions:
         roles = ", ".join(role for role in Role if permission in ROLE_PERMISSIONS[role])
         advice = f": use a key with one of the roles {roles}" if roles else ""

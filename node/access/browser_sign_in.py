@@ -1,7 +1,7 @@
-"""Sign-in of a browser at an issuer: OpenID Connect with a code and PKCE. Pure.
+"""Browser sign-in with the OpenID Connect authorization code flow and PKCE.
 
-Nothing is stored on the node, so that any node of a cluster can end what another one has begun. A
-signed cookie has the state of an attempt, and another one the user, once it has ended.
+The node stores nothing, so any node can complete a sign-in that another node started. One signed
+cookie holds the state of the pending sign-in, and a second one identifies the user afterwards.
 """
 
 from base64 import b64encode, urlsafe_b64encode
@@ -17,7 +17,7 @@ from perdure.core.errors import BadRequest, CredentialsRefused
 from perdure.node.access.rules import Claims, Issuer, Rule, has_claim
 from perdure.web.codec_interface import Headers
 
-# What a cookie keeps of a user. Browsers refuse cookies of more than 4 KiB.
+# The maximum size of the user record in a cookie. Browsers reject cookies larger than 4 KiB.
 SIGNED_IN_BYTES_MAX = 2_500
 
 
@@ -27,22 +27,23 @@ _SECRET_BITS = 256
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """A sign-in that has begun. ``page``: where the browser goes at its end."""
+    """The state of a sign-in in progress."""
 
     issuer: str
     state: str
     nonce: str
     verifier: str
+    # The URL to return to after signing in.
     page: str
 
     @property
     def redirect_uri(self) -> str:
-        """The address at which the issuer sends the browser back."""
+        """The callback URL to which the issuer redirects the browser."""
         return self.page[: self.page.index(_PAGES)] + CALLBACK
 
 
 class SignedIn(msgspec.Struct, frozen=True):
-    """A user after the sign-in, with the claims that rules look at."""
+    """A signed-in user, with the claims that the rules depend on."""
 
     issuer: str
     subject: str
@@ -50,10 +51,10 @@ class SignedIn(msgspec.Struct, frozen=True):
 
 
 def begin(issuer: str, page: str, origin: str, entropy: Entropy) -> Attempt:
-    """Returns a new attempt.
+    """Starts a sign-in with a random state, nonce and PKCE verifier.
 
     Raises:
-        BadRequest: ``page`` isn't one of the web UI at the origin of the request.
+        BadRequest: ``page`` is not a web UI page on the request's origin.
     """
     parts = urlsplit(page)
     if f"{parts.scheme}://{parts.netloc}" != origin or _PAGES not in parts.path:
@@ -63,7 +64,7 @@ def begin(issuer: str, page: str, origin: str, entropy: Entropy) -> Attempt:
 
 
 def authorization_url(endpoint: str, issuer: Issuer, attempt: Attempt) -> str:
-    """Returns the address at which the user signs in."""
+    """Returns the URL of the issuer's sign-in page for this attempt."""
     digest = sha256(attempt.verifier.encode()).digest()
     query = {
         "response_type": "code",
@@ -79,7 +80,7 @@ def authorization_url(endpoint: str, issuer: Issuer, attempt: Attempt) -> str:
 
 
 def redemption(attempt: Attempt, code: str) -> dict[str, str]:
-    """Returns the form that exchanges the code for tokens. ``authenticate`` has the rest."""
+    """Returns the form fields of the token request, apart from the client's credentials."""
     return {
         "grant_type": "authorization_code",
         "code": code,
@@ -91,9 +92,10 @@ def redemption(attempt: Attempt, code: str) -> dict[str, str]:
 def authenticate(
     client_id: str, secret: str | None, methods: object
 ) -> tuple[dict[str, str], Headers]:
-    """Returns the fields and headers with which a client authenticates itself at an issuer.
+    """Returns the form fields and headers that authenticate the client to the issuer.
 
-    ``methods``: those of its discovery document. Without any, the secret comes by HTTP Basic.
+    ``methods`` lists the authentication methods from the issuer's discovery document. The secret is
+    sent with HTTP Basic authentication unless they include ``client_secret_post``.
     """
     if secret is None:
         return {"client_id": client_id}, []
@@ -104,12 +106,13 @@ def authenticate(
 
 
 def remember(issuer: str, rules: Sequence[Rule], claims: Claims) -> bytes:
-    """Returns what the cookie keeps of a user: the claims that rules name.
+    """Encodes a user for the session cookie, including only the claims that the rules use.
 
-    A claim may have hundreds of groups. If a cookie can't have them all, it keeps those in rules.
+    A claim may list hundreds of groups. If they don't all fit in a cookie, only the values that
+    match a rule are included.
 
     Raises:
-        CredentialsRefused: a cookie can't have so much.
+        CredentialsRefused: the claims are still too large for a cookie.
     """
     named = {name: claims[name] for rule in rules for name in rule.when if name in claims}
     for kept in (named, _needed(rules, claims)):

@@ -1,4 +1,4 @@
-"""A caller of a port: its name, and what it may do. Pure."""
+"""A caller's identity, permissions and request limits."""
 
 from collections.abc import Iterable
 
@@ -8,12 +8,11 @@ from perdure.node.access.permissions import Grant, Permission
 
 
 class Limits(msgspec.Struct, frozen=True):
-    """Limits of what a caller may send to one port of a node. None: there is no limit.
+    """A caller's request limits, enforced per node and port. None means unlimited."""
 
-    ``rate``: requests a second. ``at_once``: requests that are open at the same time.
-    """
-
+    # The maximum number of requests per second.
     rate: int | None = None
+    # The maximum number of concurrent requests.
     at_once: int | None = None
 
 
@@ -21,21 +20,19 @@ NO_LIMITS = Limits()
 
 
 class Caller:
-    """A caller whose identity is settled, or one without credentials at an open port.
-
-    ``name``: the kind of its credentials and their name, such as ``key/shop``.
-    """
+    """An authenticated or anonymous client, and the permissions granted to it."""
 
     __slots__ = ("_everywhere", "_limited", "grants", "limits", "name", "permissions")
 
     def __init__(self, name: str, grants: Iterable[Grant], limits: Limits = NO_LIMITS) -> None:
+        # The kind of credentials followed by their name, such as ``key/shop``.
         self.name = name
         self.limits = limits
         self.grants = tuple(grants)
         self._everywhere = _union(each for each in self.grants if not each.is_limited)
         self._limited = [(each.all_permissions(), each) for each in self.grants if each.is_limited]
         self.permissions = _union(self.grants)
-        """Those that the caller has for at least some target."""
+        """The permissions that the caller has for at least one target."""
 
     def may(
         self,
@@ -44,10 +41,10 @@ class Caller:
         handler: str | None = None,
         key: str | None = None,
     ) -> bool:
-        """Returns whether the caller has a right for a target.
+        """Returns whether the caller has a permission for the given target.
 
-        ``service`` None: for all services. ``handler`` None: for all handlers of the service.
-        ``key`` None: for all objects, or for a service without keys.
+        Passing None for ``service``, ``handler`` or ``key`` asks about all services, handlers or
+        objects. ``key`` is also None for an unkeyed service.
         """
         return permission in self._everywhere or any(
             permission in permissions and grant.reaches(service, handler, key)
@@ -55,7 +52,7 @@ class Caller:
         )
 
     def has_partial_access(self, permission: Permission, service: str) -> bool:
-        """Returns whether the caller has a right for some handler and object of a service."""
+        """Returns whether the caller has a permission for at least part of a service."""
         return permission in self._everywhere or any(
             permission in permissions and grant.reaches_part(service)
             for permissions, grant in self._limited
@@ -73,4 +70,4 @@ EVERYTHING = Grant(rights=tuple(sorted(set(Permission) - {Permission.SPEAK})))
 ANONYMOUS = Caller("anonymous", [EVERYTHING])
 """A caller without credentials at an open port."""
 UNAUTHENTICATED = Caller("anonymous", ())
-"""A caller without credentials at a closed port: health checks and preflights are free."""
+"""A caller without credentials on a closed port, limited to health checks and preflights."""

@@ -1,6 +1,7 @@
-"""A caller as one node names it to another, which masks its response by it. Pure.
+"""The wire format of a caller, which lets another node filter its response by permission.
 
-Rights are sent one by one: releases may differ in what they put into roles.
+Roles are expanded into individual permissions, because their definitions may differ between
+releases.
 """
 
 import msgspec
@@ -28,7 +29,7 @@ class CallerMessage(msgspec.Struct, frozen=True):
 
 
 def to_message(caller: Caller) -> CallerMessage:
-    """Returns a caller as it is sent to another node."""
+    """Converts a caller to its wire format."""
     return CallerMessage(
         caller.name,
         tuple(
@@ -41,7 +42,10 @@ def to_message(caller: Caller) -> CallerMessage:
 
 
 def from_message(message: CallerMessage | None) -> Caller:
-    """Returns the caller that another node names. None: the other node asks for itself."""
+    """Rebuilds a caller, ignoring permissions that this release doesn't know.
+
+    None means that the other node is acting on its own behalf, and is not restricted.
+    """
     if message is None:
         return ANONYMOUS
     return Caller(

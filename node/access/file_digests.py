@@ -1,4 +1,4 @@
-"""Compares the access files of a cluster's nodes: a caller must have the same rights on each."""
+"""Detects nodes whose access files differ, which would give callers inconsistent permissions."""
 
 from hashlib import sha256
 
@@ -9,17 +9,17 @@ _NO_FILE = b""
 
 
 class FileDigests:
-    """The digests of the access files by node, each in a register of its own."""
+    """Shares access file digests between nodes, using one register per node."""
 
     def __init__(self, registers: Registers, node: str) -> None:
         self._registers = registers
         self._key = f"{_PREFIX}{node}"
         self._published: bytes | None = None
         self.known: dict[str, bytes] = {}
-        """Empty if this node has no access file."""
+        """The digests by node. Empty if this node has no access file."""
 
     async def exchange(self, content: bytes | None) -> None:
-        """Publishes the digest of this node's file, and reads those of the others.
+        """Publishes the digest of this node's file, and reads the other nodes' digests.
 
         Raises:
             MetadataUnavailable: the registers can't be read or written now.

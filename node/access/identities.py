@@ -1,6 +1,4 @@
-"""Identifies callers without an API key, as rules say: by their token, by their client certificate,
-or by the proxy that speaks for them.
-"""
+"""Rule-based authentication by token, client certificate or trusted proxy."""
 
 import asyncio
 from collections.abc import Callable
@@ -21,10 +19,10 @@ from perdure.node.access.rules import find_grants
 from perdure.web.codec_interface import Headers
 from perdure.web.exchange import Exchange
 
-_NAME_SAFE = "/:|@+=,*~ "  # beside letters, digits and _.-
+_NAME_SAFE = "/:|@+=,*~ "  # in addition to letters, digits and _.-
 _OWN_SITES = (b"same-origin", b"none")
-# The kinds of names in a certificate, by the words of Python's ssl module. The first one found
-# names the caller.
+# Maps the ssl module's certificate name types to claims. The first type that is present provides
+# the caller's name.
 _KINDS = {"DNS": "dns", "URI": "uri", "email": "email", "commonName": "common-name"}
 
 OnHead = Callable[[Exchange], None]
@@ -33,7 +31,7 @@ _WITHOUT_BODY = ("GET", "HEAD", "DELETE")
 
 
 class IdentityRules:
-    """The present rules and issuers. ``replace`` changes them."""
+    """Identifies callers according to the current issuers and rules."""
 
     def __init__(self, issuers: Issuers) -> None:
         self.issuers = issuers
@@ -41,15 +39,15 @@ class IdentityRules:
         self._held = _HeldRequests()
 
     def replace(self, access: Access) -> None:
-        """Uses other issuers and rules."""
+        """Replaces the issuers and rules."""
         before, self._access = self._access, access
         if access.issuers != before.issuers:
             self.issuers.replace(access.issuers)
 
     def hold(self, token: str, exchange: Exchange, on_head: OnHead) -> bool:
-        """Lets a request wait if the key of its token is being fetched.
+        """Defers a request while the public key for its token is being fetched.
 
-        Returns False if there is nothing to wait for. Otherwise ``on_head`` is called later.
+        Returns whether the request was deferred, in which case ``on_head`` is called later.
         """
         if not self._access.issuers:
             return False
@@ -57,10 +55,10 @@ class IdentityRules:
         return fetch is not None and self._held.add(fetch, exchange, on_head)
 
     def by_token(self, token: str, exchange: Exchange) -> Caller | None:
-        """Returns the caller that a token names. None: no issuers are configured.
+        """Returns the caller that a token identifies, or None if no issuers are configured.
 
         Raises:
-            PerdureError: as ``Issuers.identify``.
+            PerdureError: see ``Issuers.identify``.
         """
         if not self._access.issuers:
             return None
@@ -68,7 +66,7 @@ class IdentityRules:
         return self.issuers.identify(token, peer[0] if peer else "")
 
     def by_session(self, content: bytes) -> Caller | None:
-        """Returns the user that a cookie keeps. None: no rule gives it any right today."""
+        """Returns the user stored in a session cookie, or None if no rule matches any more."""
         user = msgspec.json.decode(content, type=SignedIn)
         issuer = self._access.issuers.get(user.issuer)
         if issuer is None:
@@ -80,12 +78,13 @@ class IdentityRules:
             return None
 
     def by_certificate(self, exchange: Exchange) -> Caller | None:
-        """Returns the caller with the client certificate of a connection. None: it has none.
+        """Returns the caller identified by the connection's client certificate, if any.
 
-        Browsers show their certificates for pages of any site, so those of other sites don't count.
+        Cross-site requests are ignored, because a browser presents its certificate regardless of
+        which site initiated the request.
 
         Raises:
-            NoRuleFits: no rule gives it any right.
+            NoRuleFits: no rule matches the certificate.
         """
         rules, session = self._access.certificates, exchange.get_extra_info("ssl_object")
         if not rules or session is None or _is_cross_site(exchange):
@@ -98,11 +97,11 @@ class IdentityRules:
         return Caller(name, find_grants(rules, claims, name))
 
     def behind_proxy(self, proxy: Caller, exchange: Exchange) -> Caller:
-        """Returns the user that a proxy names in a request, or else the proxy itself.
+        """Returns the user on whose behalf a proxy is acting, or the proxy if there is no user.
 
         Raises:
-            CredentialsRefused: a page of another site has used the user's session at the proxy.
-            NoRuleFits: no rule gives the user any right.
+            CredentialsRefused: a cross-site request used the user's proxy session.
+            NoRuleFits: no rule matches the user.
         """
         settings = self._access.proxy
         if settings is None:
@@ -124,7 +123,7 @@ class IdentityRules:
         return Caller(name, find_grants(settings.rules, claims, name))
 
     def without_proxy_headers(self, headers: Headers) -> Headers:
-        """Returns headers without those that only a proxy may send."""
+        """Strips the user and group headers, which only a proxy may set."""
         settings = self._access.proxy
         if settings is None:
             return headers
@@ -133,9 +132,10 @@ class IdentityRules:
 
 
 def _read_address(headers: Headers, header_name: bytes) -> str:
-    """Returns the IP address that a proxy has added to a header; empty if there is none.
+    """Returns the client IP address that the proxy appended to a header, or an empty string.
 
-    It is the last one: clients can send others. Some proxies add the port.
+    Only the last entry is trusted, because clients can forge the earlier ones. Some proxies include
+    a port, which is removed.
     """
     values = [value for name, value in headers if name == header_name]
     text = values[-1].decode("latin-1").rpartition(",")[2].strip() if values else ""
@@ -150,7 +150,7 @@ def _read_address(headers: Headers, header_name: bytes) -> str:
 
 
 def _is_cross_site(exchange: Exchange) -> bool:
-    """Returns whether a browser sends the request for a page of another site."""
+    """Returns whether a browser reports that another origin initiated the request."""
     return (exchange.header(b"sec-fetch-site") or b"none") not in _OWN_SITES
 
 
@@ -174,7 +174,7 @@ class _HeldRequests:
         self._count = 0
 
     def add(self, fetch: asyncio.Future[None], exchange: Exchange, on_head: OnHead) -> bool:
-        """Calls ``on_head`` after a fetch, or after a timeout. Returns False if it can't wait."""
+        """Calls ``on_head`` once the fetch ends or times out. Returns False if over a limit."""
         size = exchange.content_length()
         is_small = size <= HELD_BODY_BYTES_MAX if size else exchange.method in _WITHOUT_BODY
         if self._count >= HELD_REQUESTS_MAX or not is_small:

@@ -1,8 +1,8 @@
-"""Edits of the identity sources in the register ``access``, and of their rules. Pure.
+"""Edits to the identity sources and their rules in the ``access`` register.
 
-A source is an issuer of tokens, or one of the two that always exist: client certificates, and the
-proxy in front of a node. A rule is named by its content, so that two operators can't remove each
-other's rules by a number.
+An identity source is a token issuer or one of two built-in sources: client certificates and the
+reverse proxy. Rules are identified by content rather than by position, so that operators who edit
+them concurrently can't remove the wrong one.
 """
 
 from hashlib import sha256
@@ -22,7 +22,7 @@ _encode = msgspec.json.Encoder(order="deterministic").encode
 
 
 def rule_id(rule: Rule) -> str:
-    """Returns the name of a rule, which follows from its content."""
+    """Returns a rule's ID, which is a hash of its content."""
     return sha256(_encode(rule)).hexdigest()[:_ID_LENGTH]
 
 
@@ -42,7 +42,7 @@ def rules_of(access: Access, source: str) -> tuple[Rule, ...]:
 
 
 def set_issuer(access: Access, name: str, issuer: Issuer) -> Access:
-    """Returns the register with a new or changed issuer, which keeps its rules.
+    """Returns a copy with an issuer added or updated. Existing rules are preserved.
 
     Raises:
         BadRequest, Unprocessable: the name or a setting is malformed.
@@ -64,12 +64,12 @@ def set_issuer(access: Access, name: str, issuer: Issuer) -> Access:
 
 
 def set_proxy(access: Access, proxy: Proxy) -> Access:
-    """Returns the register with other headers of the proxy, which keeps its rules."""
+    """Returns a copy with the proxy's header names updated. Existing rules are preserved."""
     return replace(access, proxy=replace(proxy, rules=rules_of(access, PROXY)))
 
 
 def remove_source(access: Access, source: str) -> Access:
-    """Returns the register without an issuer, or without settings and rules of another source.
+    """Returns a copy with an issuer removed, or with a built-in source reset.
 
     Raises:
         NotFound: there is no such issuer.
@@ -78,17 +78,19 @@ def remove_source(access: Access, source: str) -> Access:
         return replace(access, certificates=())
     if source == PROXY:
         return replace(access, proxy=None)
+    # Raises NotFound for an unknown issuer.
     rules_of(access, source)
     left = {name: issuer for name, issuer in access.issuers.items() if name != source}
     return replace(access, issuers=left)
 
 
 def add_rule(access: Access, source: str, rule: Rule) -> Access:
-    """Returns the register with one more rule. Adding an existing rule is not an error.
+    """Returns a copy with a rule added. Adding an existing rule has no effect.
 
     Raises:
         NotFound: there is no such issuer.
-        Unprocessable, Conflict: the rule is too long; there are too many rules.
+        Unprocessable: the rule is too large.
+        Conflict: there are too many rules.
     """
     rules = rules_of(access, source)
     if rule in rules:
@@ -106,7 +108,7 @@ def add_rule(access: Access, source: str, rule: Rule) -> Access:
 
 
 def remove_rule(access: Access, source: str, id: str) -> Access:
-    """Returns the register without a rule.
+    """Returns a copy with a rule removed.
 
     Raises:
         NotFound: there is no such issuer or rule.

@@ -1,4 +1,4 @@
-"""Requests to an issuer of tokens: its documents, and the end of a browser's sign-in."""
+"""An HTTP client for an OpenID Connect issuer's discovery, key set and token endpoints."""
 
 import ssl
 from collections.abc import Sequence
@@ -24,18 +24,20 @@ ISSUER_RESPONSE_BYTES_MAX = 1 * MIB
 
 
 _DISCOVERY = "/.well-known/openid-configuration"
-_ACCEPT = (b"accept", b"application/json, application/jwk-set+json")  # the latter: Kubernetes
+_ACCEPT = (b"accept", b"application/json, application/jwk-set+json")  # Kubernetes uses the latter
 _FORM = (b"content-type", b"application/x-www-form-urlencoded")
 
 Document = dict[str, object]
 
 
 class IssuerClient:
-    """A client for one issuer; use it as a context manager. All methods have the same errors.
+    """A client for one issuer, to be used as a context manager.
+
+    Any request can fail with the following errors.
 
     Raises:
-        OSError, ValueError: the issuer doesn't answer, or with something else.
-        InvalidConfiguration: a file of the issuer can't be used.
+        OSError, ValueError: the issuer is unreachable, or its response is invalid.
+        InvalidConfiguration: a file in the issuer's settings can't be used.
     """
 
     def __init__(self, issuer: Issuer, entropy: Entropy) -> None:
@@ -66,12 +68,12 @@ class IssuerClient:
         return document
 
     async def fetch_keys(self) -> KeySet:
-        """Returns the present public keys."""
+        """Fetches the issuer's current public keys."""
         url = self._issuer.jwks_url or str((await self.discover()).get("jwks_uri"))
         return read_key_set(await self._request("GET", url))
 
     async def redeem(self, url: str, form: dict[str, str], credentials: Headers) -> Document:
-        """Exchanges the code of a sign-in for tokens."""
+        """Exchanges an authorization code for tokens."""
         body = urlencode(form).encode()
         return _read_document(await self._request("POST", url, body, credentials))
 

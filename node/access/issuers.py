@@ -1,8 +1,8 @@
-"""The issuers of tokens: their public keys, and the callers that their tokens name.
+"""Token authentication against trusted issuers, with a cache of their public keys.
 
-Keys are fetched in the background. So a token is checked at once, before the body of its request
-arrives. Only if its key is unknown, the request waits for the next fetch, which unknown keys can
-cause every half minute. While an issuer is away, its last keys are used for a day.
+Keys are fetched in the background, so a token can normally be verified before the request body
+arrives. A request waits only if its token uses an unknown key, and such tokens trigger at most one
+fetch every 30 seconds. If an issuer is unreachable, its cached keys remain usable for a day.
 """
 
 import asyncio
@@ -35,24 +35,24 @@ from perdure.node.access.tokens import (
 
 log = logger("access")
 
-# A checked token is looked up by its digest for this long: a signature takes 0.4 ms.
+# Verified tokens are cached by digest, because checking a signature takes 0.4 ms.
 TOKENS_REMEMBERED_MS = 5 * 60_000
 TOKENS_REMEMBERED = 10_000
-# Signatures checked within a second: at most a tenth of a core. One client can't use all of them.
+# These limit signature checks to a tenth of a core, and stop one client from using them all up.
 TOKEN_CHECKS_PER_SECOND = 200
 TOKEN_CHECKS_PER_ADDRESS = 50
-# Keys of an issuer are fetched again after this time; sooner after a failure, or if one is unknown.
+# The normal refresh interval for keys, and the shorter one after a failure or an unknown key.
 ISSUER_KEYS_FRESH_MS = 3_600_000
 ISSUER_RETRY_MS = 30_000
-# While an issuer is away, its last keys stay in use.
+# How long cached keys remain usable while their issuer is unreachable.
 ISSUER_KEYS_USED_MS = 24 * 3_600_000
 
 
-_NAME_SAFE = "/:|@+=,~ "  # beside letters, digits and _.-
+_NAME_SAFE = "/:|@+=,~ "  # in addition to letters, digits and _.-
 
 
 class IssuerStatus(msgspec.Struct, frozen=True):
-    """``failure``: why its keys can't be fetched now. ``key_count``: those that are in use."""
+    """An issuer's number of cached keys, and the error if the last fetch failed."""
 
     name: str
     url: str
@@ -75,8 +75,8 @@ class _Source:
         self.fetched_at = 0.0
         self.tried_at: float | None = None
         self.failure: str | None = None
-        self.is_wanted = True  # a token has an unknown key
-        self.fetch: asyncio.Future[None] | None = None  # ends with the next attempt to fetch them
+        self.is_wanted = True  # refresh early, because a token needs a key that isn't cached
+        self.fetch: asyncio.Future[None] | None = None  # resolved when the pending fetch ends
 
     def due_in(self, now: float) -> float:
         """Returns the seconds until the keys have to be fetched."""
@@ -87,7 +87,7 @@ class _Source:
         return self.tried_at + pause_ms / 1000 - now
 
     def has_key(self, unchecked: UnverifiedToken, now: float) -> bool:
-        """Returns whether the key of a token is known, and fresh enough."""
+        """Returns whether the token's signing key is cached and has not expired."""
         if self.keys is None or (now - self.fetched_at) * 1000 >= ISSUER_KEYS_USED_MS:
             return False
         try:
@@ -98,18 +98,19 @@ class _Source:
 
 
 class Issuers:
-    """Identifies callers by their tokens. ``run`` fetches the keys of the issuers."""
+    """Identifies callers by their tokens. Requires ``run`` to be running in the background."""
 
     def __init__(self, clock: Clock, entropy: Entropy) -> None:
         self._clock = clock
         self._entropy = entropy
         self._sources = list[_Source]()
-        self._known: OrderedDict[bytes, tuple[Caller, int]] = OrderedDict()  # with its end
-        self._second, self._checks = 0, Counter[str]()  # of each address
+        # Maps a verified token's digest to its caller and the cache entry's expiry time.
+        self._known: OrderedDict[bytes, tuple[Caller, int]] = OrderedDict()
+        self._second, self._checks = 0, Counter[str]()  # signature checks this second, by address
         self._changed = asyncio.Event()
 
     def replace(self, issuers: Mapping[str, Issuer]) -> None:
-        """Uses other issuers and rules from now on. Keys of unchanged addresses stay."""
+        """Replaces the issuers and rules, retaining the cached keys of unchanged URLs."""
         before = {source.issuer.url: source for source in self._sources}
         self._sources = [_Source(name, issuer) for name, issuer in issuers.items()]
         for source in self._sources:
@@ -128,9 +129,9 @@ class Issuers:
     # --- Tokens -----------------------------------------------------------------------------------
 
     def find_fetch(self, token: str) -> asyncio.Future[None] | None:
-        """Returns the end of the present or next attempt to fetch the key of a token.
+        """Returns a future for the fetch that may provide a token's key, requesting it if due.
 
-        Returns None if the key is known, or if none is due now.
+        Returns None if the key is already cached, or if no fetch is running or due.
         """
         if sha256(token.encode()).digest() in self._known:
             return None
@@ -152,13 +153,13 @@ class Issuers:
         return None
 
     def identify(self, token: str, address: str = "") -> Caller:
-        """Returns the caller that a token names. ``address``: that of the client.
+        """Verifies a token and returns its caller, rate-limiting checks by client ``address``.
 
         Raises:
-            CredentialsRefused: the token is not valid here.
-            NoRuleFits: it is, but no rule gives its caller any right.
-            IssuerUnavailable: the keys of the issuer are not known yet.
-            TooManyRequests: too many different tokens have arrived within a second.
+            CredentialsRefused: the token is invalid, or its issuer is not trusted.
+            NoRuleFits: the token is valid, but no rule matches its claims.
+            IssuerUnavailable: the signing key has not been fetched yet.
+            TooManyRequests: too many new tokens arrived within one second.
         """
         digest, now_ms = sha256(token.encode()).digest(), self._clock.now_ms()
         known = self._known.get(digest)
@@ -174,20 +175,20 @@ class Issuers:
         return caller
 
     async def wait_for_key(self, token: str) -> None:
-        """Waits for the fetch that may bring the key of a token, if one is due."""
+        """Waits for a fetch that may provide the token's key, if one is running or due."""
         fetch = self.find_fetch(token)
         if fetch is not None:
             await asyncio.wait((fetch,), timeout=HELD_REQUEST_MS / 1000)
 
     def _check(self, token: str, address: str) -> tuple[str, Issuer, Claims]:
-        """Returns the issuer of a token with its name, and the claims."""
+        """Verifies a token, and returns the issuer's name, the issuer and the claims."""
         unchecked = read_unchecked(token)
         sources = [each for each in self._sources if each.issuer.url == unchecked.issuer]
         if not sources:
             raise CredentialsRefused("the issuer of this token is not trusted here")
         self._count_check(address)
         rejection: CredentialsRefused | None = None
-        for source in sources:  # the same issuer may be there for several audiences
+        for source in sources:  # an issuer may be configured once per audience
             claims = self._check_signature(token, source)
             try:
                 check_claims(
@@ -207,6 +208,7 @@ class Issuers:
             try:
                 return check_token(token, unchecked, source.keys)
             except UnknownKey:
+                # If the token predates the last fetch, fetching again won't find its key.
                 if is_older(unchecked, (self._clock.now_ms() - age_ms) / 1000):
                     raise CredentialsRefused(
                         f"issuer {source.name} doesn't publish the key that signed this token: "
@@ -221,7 +223,7 @@ class Issuers:
         )
 
     def _count_check(self, address: str) -> None:
-        """Bounds the time that checks of signatures take, for each client and for all."""
+        """Enforces the per-client and overall rate limits on signature checks."""
         second = self._clock.now_ms() // 1000
         if second != self._second:
             self._second = second
@@ -232,7 +234,7 @@ class Issuers:
         self._checks[address] += 1
 
     def check_sign_in(self, name: str, token: str, nonce: str) -> Claims:
-        """Returns the claims of the token with which an issuer ends a browser's sign-in.
+        """Verifies the ID token that completes a browser sign-in, and returns its claims.
 
         Raises:
             CredentialsRefused: the token is not valid, or is for another sign-in.

@@ -1,8 +1,8 @@
-"""The text of API keys: how one is made, recognised and digested. Pure.
+"""The API key format.
 
-``pdk_``, 43 characters that hold 256 random bits, and 6 characters with the CRC-32 of all before.
-So scanners find lost keys, and a key that was copied in part is recognised as such. A digest
-without salt is enough: 256 random bits can't be guessed.
+A key consists of ``pdk_``, 43 characters that encode 256 random bits, and 6 characters that encode
+the CRC-32 of the preceding text. This lets secret scanners recognize leaked keys, and lets the
+server diagnose truncated ones. Digests need no salt, because 256 random bits can't be guessed.
 """
 
 import re
@@ -12,7 +12,7 @@ from hashlib import sha256
 PREFIX = "pdk_"
 SECRET_BITS = 256
 START_LENGTH = 4
-"""Characters after the prefix that are kept, so that users recognise a key."""
+"""The number of characters after the prefix that are stored to help users recognize a key."""
 _DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _SECRET_LENGTH = 43
 _CHECK_LENGTH = 6
@@ -28,7 +28,7 @@ def make_key(secret: int) -> str:
 
 
 def has_valid_checksum(key: str) -> bool:
-    """Returns whether the checksum of a key fits: it was copied completely."""
+    """Returns whether a key has the correct length and checksum."""
     return (
         len(key) == LENGTH
         and key.isascii()
@@ -37,25 +37,25 @@ def has_valid_checksum(key: str) -> bool:
 
 
 def digest_of(key: str) -> bytes:
-    """Returns what is stored of a key instead of the key."""
+    """Returns the digest that is stored in place of a key."""
     return sha256(key.encode()).digest()
 
 
 def start_of(key: str) -> str:
-    """Returns the characters by which users recognise a key."""
+    """Returns the first characters after the prefix, which help users recognize a key."""
     return key[len(PREFIX) : len(PREFIX) + START_LENGTH]
 
 
 def format_digest(digest: bytes) -> str:
-    """Returns a digest as ``access.toml`` has it."""
+    """Formats a digest for ``access.toml``."""
     return f"sha256:{digest.hex()}"
 
 
 def parse_digest(text: str) -> bytes:
-    """Returns the digest in a text of the form ``sha256:…``.
+    """Parses a digest of the form ``sha256:…``.
 
     Raises:
-        ValueError: the text has another form.
+        ValueError: the text is malformed.
     """
     match = _DIGEST.fullmatch(text.strip().lower())
     if match is None:

@@ -1,7 +1,7 @@
-"""Remembers when each secret of an API key was last used.
+"""Tracks when each API key secret was last used.
 
-A request only adds to a set. Each node writes its times to a register of its own once an hour. A
-secret is named by its digest.
+To keep requests cheap, a request only adds the secret's digest to a set. A background task assigns
+timestamps, and writes them to a per-node register once an hour.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ Times = dict[bytes, int]
 
 
 class KeyUse:
-    """The times that this node knows. ``note`` is called with the digest of each valid secret."""
+    """Records key usage on this node. Call ``note`` with the digest of each accepted secret."""
 
     def __init__(self, registers: Registers, node: str, clock: Clock) -> None:
         self._registers = registers
@@ -36,7 +36,7 @@ class KeyUse:
         self.note: Callable[[bytes], None] = self._recent.add
 
     async def read_all(self) -> Times:
-        """Returns the latest times of all nodes; without metadata, only those of this node."""
+        """Returns the last-use times across all nodes, or local times if metadata is down."""
         self._poll()
         node_times = [self._times]
         with suppress(MetadataUnavailable):
@@ -45,7 +45,7 @@ class KeyUse:
         return _merge(node_times)
 
     async def run(self, digests: Callable[[], Collection[bytes]]) -> None:
-        """Writes the register once an hour. ``digests``: those of the present keys."""
+        """Persists the times once an hour. ``digests`` returns the digests of existing keys."""
         while True:
             for _ in range(KEY_USE_WRITE_MS // KEY_USE_POLL_MS):
                 await asyncio.sleep(KEY_USE_POLL_MS / 1000)
@@ -54,10 +54,10 @@ class KeyUse:
                 await self.write(digests())
 
     async def write(self, digests: Collection[bytes]) -> None:
-        """Writes the register, if a key was used since the last time. Removed keys are left out.
+        """Updates the register if anything changed, dropping secrets that aren't in ``digests``.
 
         Raises:
-            MetadataUnavailable: it can't be written now.
+            MetadataUnavailable: the register can't be written.
         """
         self._poll()
         known = await self._registers.get(self._key)
@@ -69,7 +69,7 @@ class KeyUse:
             await self._registers.cas(self._key, version, msgspec.msgpack.encode(times))
 
     def _poll(self) -> None:
-        """Gives the secrets that were used since the last look the present time."""
+        """Assigns the current time to the secrets used since the previous poll."""
         self._times.update(dict.fromkeys(self._recent, self._clock.now_ms()))
         self._recent.clear()
 

@@ -1,6 +1,6 @@
-"""Loads the modules for tokens, client certificates and proxies when the first rules for them come.
+"""Lazy loading of token, client certificate and proxy authentication.
 
-Few nodes have such rules. The others start sooner without these modules.
+Few nodes have identity rules, so deferring these imports speeds up startup for the rest.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
@@ -11,7 +11,7 @@ from perdure.core.entropy import Entropy
 from perdure.node.access.authenticator import Authenticator
 from perdure.node.access.register import Access
 
-if TYPE_CHECKING:  # loaded with the first rules
+if TYPE_CHECKING:  # imported once identity rules exist
     from perdure.node.access.identities import IdentityRules
     from perdure.node.access.issuers import Issuers
 
@@ -19,9 +19,9 @@ Start = Callable[[Coroutine[Any, Any, None]], object]
 
 
 class LazyIdentities:
-    """The rules for callers without an API key, at all gates of a node.
+    """Installs identity rules on a node's authenticators as soon as any are configured.
 
-    ``start`` runs the task that fetches the keys of issuers.
+    ``start`` is called to spawn the task that fetches issuers' keys.
     """
 
     def __init__(
@@ -35,11 +35,11 @@ class LazyIdentities:
 
     @property
     def issuers(self) -> "Issuers | None":
-        """The issuers of accepted tokens; None if there were none yet."""
+        """The trusted token issuers, or None if no identity rules have been loaded yet."""
         return self._rules.issuers if self._rules is not None else None
 
     def replace(self, access: Access) -> None:
-        """Uses other rules from now on."""
+        """Replaces the rules, importing their implementation on first use."""
         if self._rules is None:
             if not access.has_identity_rules:
                 return

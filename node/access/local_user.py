@@ -1,4 +1,4 @@
-"""Callers on the Unix socket of the node: the kernel names their user."""
+"""Authentication on the node's Unix socket, using the peer credentials from the kernel."""
 
 import os
 import pwd
@@ -16,7 +16,7 @@ _UNKNOWN = -1  # matches no user
 
 
 def admit_local_user(exchange: Exchange) -> None:
-    """Makes the node's user and root admins, and refuses other users of the socket."""
+    """Grants the admin role to root and the node's own user, and rejects other local users."""
     user = local_user(exchange)
     if user is None or find_credentials(exchange.headers).key is not None:
         return  # the key applies, even if it has fewer permissions
@@ -27,7 +27,7 @@ def admit_local_user(exchange: Exchange) -> None:
 
 
 def local_user(exchange: Exchange) -> int | None:
-    """Returns the id of the user at the other end of a Unix socket; None: it is another socket."""
+    """Returns the peer's user ID, or None if the connection is not a Unix socket."""
     connected = exchange.get_extra_info("socket")
     if connected is None or connected.family != socket.AF_UNIX:
         return None
@@ -43,7 +43,7 @@ def _caller(user: int) -> Caller:
 
 
 def user_name(user: int) -> str:
-    """Returns the name of a user, or else the id."""
+    """Returns a user's login name, falling back to the numeric ID."""
     try:
         return pwd.getpwuid(user).pw_name
     except KeyError:

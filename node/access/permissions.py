@@ -1,6 +1,7 @@
-"""Rights of callers, the roles that bundle them, and grants with limits. Pure.
+"""Role-based access control: permissions, roles and grants.
 
-A grant names a role, or lists rights. It may be limited to services, handlers and object keys.
+A grant consists of a role, individual permissions or both. It can be restricted to certain
+services, handlers and object keys.
 """
 
 from collections.abc import Iterable
@@ -17,7 +18,7 @@ _WILDCARD = "*"
 
 
 class Permission(StrEnum):
-    """One kind of request. docs/security.md has the table of rights and roles."""
+    """Authorization for one kind of request. See docs/security.md for the full table."""
 
     CALL = "call"
     COMPLETE = "complete"
@@ -34,17 +35,16 @@ class Permission(StrEnum):
 
 
 class PublicAccess(StrEnum):
-    """Stands in for a right where a request needs none.
+    """Takes the place of a permission for requests that don't require one."""
 
-    ``FREE``: callers needn't identify themselves. ``ANY_CALLER``: every identified caller may.
-    """
-
+    # No authentication is required.
     FREE = "free"
+    # Any authenticated caller is allowed.
     ANY_CALLER = "any-caller"
 
 
 class Role(StrEnum):
-    """A named set of rights."""
+    """A named set of permissions."""
 
     CALLER = "caller"
     COMPLETER = "completer"
@@ -56,7 +56,7 @@ class Role(StrEnum):
 
 
 UNLIMITED_ONLY = frozenset({Permission.RUN, Permission.OWN, Permission.SPEAK})
-"""Rights that concern the whole cluster. A grant with limits never includes them."""
+"""Cluster-wide permissions, which a restricted grant never includes."""
 
 ROLE_PERMISSIONS: dict[Role, frozenset[Permission]] = {
     Role.CALLER: frozenset({Permission.CALL, Permission.COMPLETE}),
@@ -71,10 +71,10 @@ ROLE_PERMISSIONS: dict[Role, frozenset[Permission]] = {
 
 
 class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Rights with their limits. ``make_grant`` checks them.
+    """A set of permissions and the targets that they are restricted to.
 
-    ``services`` and ``handlers`` are names, which may end in ``*``. ``keys`` are prefixes of object
-    keys. An empty tuple means unrestricted.
+    ``services`` and ``handlers`` contain names, which may end in ``*``. ``keys`` contains prefixes
+    of object keys. An empty list means unrestricted.
     """
 
     role: Role | None = None
@@ -88,17 +88,17 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return bool(self.services or self.handlers or self.keys)
 
     def all_permissions(self) -> frozenset[Permission]:
-        """Returns the rights that the grant gives, at least for some target."""
+        """Returns the permissions that this grant confers on at least one target."""
         permissions = frozenset(self.rights) | (
             ROLE_PERMISSIONS[self.role] if self.role else frozenset()
         )
         return permissions - UNLIMITED_ONLY if self.is_limited else permissions
 
     def reaches(self, service: str | None, handler: str | None, key: str | None) -> bool:
-        """Returns whether a target is within the limits.
+        """Returns whether the grant's restrictions allow a target.
 
-        None stands for all services, handlers or keys, and for a service without keys. A grant that
-        is limited there doesn't reach it.
+        None means all services, handlers or keys, so it matches only if the grant is unrestricted
+        in that dimension. ``key`` is also None for an unkeyed service.
         """
         return (
             _fits(self.services, service)
@@ -107,7 +107,7 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         )
 
     def reaches_part(self, service: str) -> bool:
-        """Returns whether some handlers and objects of a service are within the limits."""
+        """Returns whether the grant covers at least some of a service's handlers and objects."""
         return _fits(self.services, service)
 
 
@@ -118,10 +118,10 @@ def make_grant(
     handlers: Iterable[str] = (),
     keys: Iterable[str] = (),
 ) -> Grant:
-    """Returns the grant that a user has described.
+    """Validates user input and builds a grant from it.
 
     Raises:
-        ValueError: a word is unknown, a limit is malformed, or the grant gives nothing.
+        ValueError: a role, permission or restriction is invalid, or the grant is empty.
     """
     grant = Grant(
         role=_word(Role, "role", role) if role is not None else None,

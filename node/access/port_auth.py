@@ -1,4 +1,4 @@
-"""The doors of a node's ports, with the keys that open them."""
+"""The authentication components for all of a node's ports."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -15,18 +15,14 @@ from perdure.node.access.store import AccessStore
 if TYPE_CHECKING:  # imported with the first issuer
     from perdure.node.access.issuers import Issuers
 
-# So many requests with wrong credentials from one address are a finding, for this time after the
-# last one: a client with an old key, or an attack.
+# An address is reported after this many requests with invalid credentials, which suggest an
+# outdated key or an attack. The report expires this long after the last such request.
 REJECTED_NOTED = 100
 REJECTED_NOTED_MS = 3_600_000
 
 
 class PortAuthenticators(msgspec.Struct, frozen=True):
-    """The doors and keys of a cluster, and the gates of this node's ports.
-
-    ``use``: when keys were last used. ``headers``: those of calls that are recorded. ``metrics``:
-    None if clients need no API key for them.
-    """
+    """The authenticator for each port, and the state that they share."""
 
     store: AccessStore
     use: KeyUse
@@ -34,15 +30,16 @@ class PortAuthenticators(msgspec.Struct, frozen=True):
     admin: Authenticator
     identities: LazyIdentities
     headers: RecordedHeaders
+    # None if the metrics port doesn't require an API key.
     metrics: Authenticator | None = None
 
     @property
     def issuers(self) -> "Issuers | None":
-        """The issuers of accepted tokens; None if there were none yet."""
+        """The trusted token issuers, or None if no identity rules have been loaded yet."""
         return self.identities.issuers
 
     def rejected_addresses(self, now_ms: int) -> dict[str, int]:
-        """Returns addresses that keep sending wrong credentials, and how often they did."""
+        """Returns the rejection count of each address that keeps sending invalid credentials."""
         counts = Counter[str]()
         for gate in self.gates:
             for caller in gate.refused.all():

@@ -1,4 +1,4 @@
-"""Headers of requests that may be recorded in journals, where handlers find them. Pure."""
+"""Selects the request headers that are recorded in journals and passed to handlers."""
 
 from collections.abc import Iterable
 
@@ -6,13 +6,11 @@ _WITH_CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"}
 
 
 class RecordedHeaders:
-    """Leaves out the headers that ``ingress.headers-not-recorded`` names, in lower case.
-
-    ``credentials``: the recorded headers that are made for credentials, since the start.
-    """
+    """Filters out the lowercase header names listed in ``ingress.headers-not-recorded``."""
 
     def __init__(self, excluded: Iterable[str] = ()) -> None:
         self._excluded = frozenset(excluded)
+        # The names of the credential headers that have been recorded since startup.
         self.credentials: set[str] = set()
 
     def select(self, fields: dict[str, str]) -> dict[str, str]:

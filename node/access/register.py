@@ -1,7 +1,8 @@
-"""The register ``access``: doors and API keys of a cluster, and its edits. Pure.
+"""The ``access`` register, which stores a cluster's authentication modes, keys and rules.
 
-A key has a digest for each secret that is valid: two of them while it is rolled. Times are
-milliseconds since the epoch.
+Edits are pure functions that return a new value, so they can be retried after a compare-and-set
+conflict. An API key has one digest per valid secret, and therefore several during a rotation. Times
+are in milliseconds since the epoch.
 """
 
 import re
@@ -15,7 +16,7 @@ from perdure.core.limits import API_KEY_EXPIRES_SOON_MS, API_KEY_NAME_MAX, API_K
 from perdure.node.access.permissions import Grant
 from perdure.node.access.rules import Issuer, Proxy, Rule
 
-# Secrets of one key that are valid at the same time, while it is rolled.
+# The maximum number of secrets that a key can have during overlapping rotations.
 API_KEY_DIGESTS_MAX = 4
 
 
@@ -24,9 +25,9 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*", re.ASCII)
 
 
 class AuthMode(StrEnum):
-    """State of a port: it serves callers without credentials, or it doesn't.
+    """Whether a port requires authentication (``closed``) or not (``open``).
 
-    ``AUTO``: open, but for the admin port of a node that listens on a network.
+    With ``auto``, only an admin port that listens on a non-loopback address requires it.
     """
 
     AUTO = "auto"
@@ -35,7 +36,7 @@ class AuthMode(StrEnum):
 
 
 class Port(StrEnum):
-    """A port that can ask for an API key. The register has doors for the first two."""
+    """A port that can require an API key. Only ingress and admin have a cluster-wide mode."""
 
     INGRESS = "ingress"
     ADMIN = "admin"
@@ -43,11 +44,13 @@ class Port(StrEnum):
 
 
 class KeyDigest(msgspec.Struct, frozen=True, kw_only=True):
-    """One secret of a key. ``start``: its first characters. ``expires_at_ms`` None: never."""
+    """The stored form of one secret of an API key."""
 
     sha256: bytes
+    # The secret's first characters, which help users recognize it.
     start: str
     made_at_ms: int
+    # None if the secret never expires.
     expires_at_ms: int | None = None
 
     def is_valid(self, now_ms: int) -> bool:
@@ -55,14 +58,14 @@ class KeyDigest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ApiKey(msgspec.Struct, frozen=True, kw_only=True):
-    """An API key. ``digests``: the newest one first. ``made_by``: the name of a caller.
+    """An API key's secrets, permissions and request limits."""
 
-    ``rate`` and ``at_once``: as ``Limits``.
-    """
-
+    # Newest first.
     digests: tuple[KeyDigest, ...]
     grant: Grant
+    # The name of the caller that created the key.
     made_by: str
+    # See ``Limits`` for these two fields.
     rate: int | None = None
     at_once: int | None = None
 
@@ -72,14 +75,12 @@ class ApiKey(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
-    """The register's value. The defaults are those of a new cluster.
-
-    ``issuers``, ``certificates`` and ``proxy`` identify callers without an API key.
-    """
+    """The value of the ``access`` register. A new cluster starts with the defaults."""
 
     ingress: AuthMode = AuthMode.AUTO
     admin: AuthMode = AuthMode.AUTO
     keys: dict[str, ApiKey] = {}
+    # The remaining fields identify callers that have no API key.
     issuers: dict[str, Issuer] = {}
     certificates: tuple[Rule, ...] = ()
     proxy: Proxy | None = None
@@ -89,19 +90,18 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_identity_rules(self) -> bool:
-        """True if callers can identify themselves with something else than an API key."""
+        """True if callers can authenticate by some means other than an API key."""
         return bool(self.issuers or self.certificates or self.proxy)
 
 
 LEGACY_ACCESS = Access(admin=AuthMode.OPEN)
-"""Stands for the missing register of a cluster that an earlier release has made: an upgrade closes
-no door."""
+"""The value assumed if an earlier release created no register, so that upgrades close no port."""
 
 
 def expiring_keys(access: Access, now_ms: int) -> dict[str, int]:
-    """Returns keys that expire soon, with the time that is left.
+    """Returns the remaining milliseconds of each key that expires soon.
 
-    Keys with a short lifetime are not among them: they are meant to end.
+    Short-lived keys are omitted, because they are expected to expire.
     """
     left_ms = {
         name: key.newest.expires_at_ms - now_ms
@@ -113,7 +113,7 @@ def expiring_keys(access: Access, now_ms: int) -> dict[str, int]:
 
 
 def overlay(register: Access, file: Access) -> Access:
-    """Returns doors and keys of both. Those of the access file win."""
+    """Merges the register with the access file, which takes precedence."""
     return replace(
         register,
         ingress=file.ingress if file.ingress is not AuthMode.AUTO else register.ingress,
@@ -126,15 +126,16 @@ def overlay(register: Access, file: Access) -> Access:
 
 
 def set_auth_mode(access: Access, port: Port, auth_mode: AuthMode) -> Access:
-    """Returns the register with another state of a door."""
+    """Returns a copy with a port's authentication mode changed."""
     return replace(access, **{port.value: auth_mode})
 
 
 def add_key(access: Access, name: str, key: ApiKey) -> Access:
-    """Returns the register with one more key.
+    """Returns a copy with a key added.
 
     Raises:
-        BadRequest, Conflict: the name is malformed, or taken; there are too many keys.
+        BadRequest: the name is invalid.
+        Conflict: the name is taken, or there are too many keys.
     """
     try:
         check_name(name)
@@ -150,10 +151,10 @@ def add_key(access: Access, name: str, key: ApiKey) -> Access:
 
 
 def check_name(name: str) -> None:
-    """Checks the name of a key or an issuer.
+    """Validates the name of a key or an issuer.
 
     Raises:
-        ValueError: it is empty, too long, or has other characters.
+        ValueError: the name is empty, is too long or contains invalid characters.
     """
     if len(name) > API_KEY_NAME_MAX or not _NAME.fullmatch(name):
         raise ValueError(
@@ -163,12 +164,13 @@ def check_name(name: str) -> None:
 
 
 def roll_key(access: Access, name: str, digest: KeyDigest, overlap_ms: int) -> Access:
-    """Returns the register with a new secret for a key.
+    """Returns a copy in which a key has been rotated to a new secret.
 
-    Former secrets stay valid for ``overlap_ms``, unless they expire before.
+    Previous secrets remain valid for ``overlap_ms``, unless they expire sooner.
 
     Raises:
-        NotFound, Conflict: there is no such key; too many of its secrets are still valid.
+        NotFound: there is no such key.
+        Conflict: too many of the key's secrets are still valid.
     """
     key, now_ms = find_key(access, name), digest.made_at_ms
     ends_at_ms = now_ms + overlap_ms
@@ -188,7 +190,7 @@ def roll_key(access: Access, name: str, digest: KeyDigest, overlap_ms: int) -> A
 
 
 def remove_key(access: Access, name: str) -> Access:
-    """Returns the register without a key.
+    """Returns a copy with a key removed.
 
     Raises:
         NotFound: there is no such key.

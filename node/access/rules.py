@@ -1,7 +1,7 @@
-"""Rules that turn the claims of a caller into grants. Pure.
+"""Identity rules, which map a caller's claims to grants.
 
-Claims are the fields of a token, the names in a certificate, or the headers of a trusted proxy. A
-rule applies if all its conditions hold. Grants add up, so the order of rules doesn't matter.
+Claims are the fields of a token, the names in a certificate, or the headers from a trusted proxy. A
+rule matches if all of its conditions hold. Grants are additive, so rule order doesn't matter.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,60 +17,56 @@ from perdure.node.access.permissions import Grant, make_grant
 
 Claims = Mapping[str, Any]
 
-_SPACED = "scope"  # RFC 8693: one text with several values
+_SPACED = "scope"  # a space-separated list, according to RFC 8693
 _SHOWN_MAX = 20
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """A grant for callers with certain claims.
+    """A grant for callers whose claims match certain conditions.
 
-    ``when`` has a value for each claim. A claim that is a list needs to contain it, and a table
-    needs to have the same fields.
+    ``when`` maps claims to their required values. A list claim matches if it contains the value,
+    and nested objects are matched field by field.
     """
 
     when: dict[str, Any]
     grant: Grant
 
     def missed(self, claims: Claims) -> list[str]:
-        """Returns the claims whose conditions don't hold; the rule fits if there are none."""
+        """Returns the names of the claims that don't match. The rule applies if there are none."""
         return [
             name for name, expected in self.when.items() if not has_claim(claims, name, expected)
         ]
 
 
 class Issuer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """An issuer of tokens, and the rules for its callers.
-
-    ``jwks_url``: the address of its keys; None: its discovery document has it. ``authority_file``
-    and ``token_file`` are for the requests that fetch them. ``client_id``, ``client_secret_file``
-    and ``scope`` let users of the web UI sign in.
-    """
+    """A trusted token issuer, and the rules for its callers."""
 
     url: str
     audience: str
     rules: tuple[Rule, ...] = ()
+    # The URL of the key set. If None, it is read from the discovery document.
     jwks_url: str | None = None
+    # The CA certificate and bearer token to use when fetching the keys.
     authority_file: str | None = None
     token_file: str | None = None
+    # The remaining fields configure sign-in to the web UI.
     client_id: str | None = None
     client_secret_file: str | None = None
     scope: str = "openid profile email"
 
 
 class Proxy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The headers in which proxies name their users, and the rules for those.
-
-    ``address_header``: has the addresses from which a request came, the latest one last.
-    """
+    """The headers in which a trusted proxy identifies users, and the rules for those users."""
 
     user_header: str = "x-forwarded-user"
     groups_header: str = "x-forwarded-groups"
     rules: tuple[Rule, ...] = ()
+    # The header that lists client addresses, with the most recent hop last.
     address_header: str = "x-forwarded-for"
 
 
 class RuleText(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A rule as people write it."""
+    """A rule as written by a user, before validation."""
 
     when: dict[str, Any]
     role: str | None = None
@@ -81,10 +77,10 @@ class RuleText(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 def read_rules(texts: Iterable[RuleText]) -> tuple[Rule, ...]:
-    """Returns the rules that a user has written.
+    """Validates user-written rules and converts them to ``Rule`` objects.
 
     Raises:
-        ValueError: a rule has no condition, or its grant gives nothing.
+        ValueError: a rule's conditions or grant are empty or invalid.
     """
     rules = list[Rule]()
     for number, text in enumerate(texts, start=1):
@@ -98,10 +94,10 @@ def read_rules(texts: Iterable[RuleText]) -> tuple[Rule, ...]:
 
 
 def find_grants(rules: Iterable[Rule], claims: Claims, name: str) -> list[Grant]:
-    """Returns the grants of all rules that fit.
+    """Returns the grants of all matching rules.
 
     Raises:
-        NoRuleFits: there is none. The message names the claims, but not their values.
+        NoRuleFits: no rule matches. The message lists claim names, but never their values.
     """
     known = list(rules)
     grants = [rule.grant for rule in known if not rule.missed(claims)]
@@ -121,10 +117,10 @@ def find_grants(rules: Iterable[Rule], claims: Claims, name: str) -> list[Grant]
 
 
 def check_issuer(issuer: Issuer) -> None:
-    """Checks the addresses and the audience of an issuer.
+    """Validates an issuer's URLs and audience.
 
     Raises:
-        ValueError: others could make tokens that are accepted.
+        ValueError: the settings would allow forged tokens, or tokens meant for other servers.
     """
     check_issuer_url(issuer.url)
     if issuer.jwks_url is not None:
@@ -134,10 +130,10 @@ def check_issuer(issuer: Issuer) -> None:
 
 
 def check_issuer_url(url: str) -> None:
-    """Checks that no other machine on the way can replace the keys of an issuer.
+    """Checks that keys fetched from a URL can't be replaced in transit.
 
     Raises:
-        ValueError: the URL has neither https nor a loopback address.
+        ValueError: the URL doesn't use HTTPS, and its host is not a loopback address.
     """
     parts = urlsplit(check_http_url(url))
     if parts.scheme != "https" and not _is_loopback(parts.hostname or ""):
@@ -154,7 +150,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def has_claim(claims: Claims, name: str, expected: object) -> bool:
-    """Returns whether a condition of a rule holds."""
+    """Returns whether the claim ``name`` matches the expected value."""
     if name not in claims:
         return False
     actual: object = claims[name]
@@ -171,11 +167,11 @@ def has_claim(claims: Claims, name: str, expected: object) -> bool:
 
 
 def _equals(actual: object, expected: object) -> bool:
-    return type(actual) is type(expected) and actual == expected  # 1 isn't true
+    return type(actual) is type(expected) and actual == expected  # 1 must not match True
 
 
 def _check_conditions(when: dict[str, Any], path: str = "when") -> None:
-    """Checks that the conditions are texts, whole numbers, booleans, or tables of them."""
+    """Checks that the conditions are strings, integers, booleans, or nested tables of these."""
     if not when:
         raise ValueError(f"{path} is empty, so it would match every caller: specify a claim")
     for name, expected in when.items():

@@ -1,10 +1,11 @@
-"""Sessions of browsers: a signed cookie stands for an API key or a user, for some hours. Pure.
+"""Browser sessions, stored in signed cookies.
 
-The cookie has the digest of the key, so a session ends with its key. Any node can check it, because
-the signing keys are in the register ``access-sessions``. Backups don't have this register.
-Another cookie has the state of a sign-in at an issuer.
+A session cookie contains either a user or the digest of an API key, in which case the session ends
+when the key does. Any node can verify a cookie, because the signing keys are in the
+``access-sessions`` register. That register is excluded from backups. A separate cookie holds the
+state of a pending OpenID Connect sign-in.
 
-A browser sends its cookies to all ports of a host. So their names differ by cluster.
+Browsers send cookies to every port of a host, so each cluster uses a different cookie name.
 """
 
 import hmac
@@ -24,11 +25,11 @@ SESSION_KEY_MS = 24 * 3_600_000
 
 KEY = "access-sessions"
 COOKIE = "perdure"
-"""The name goes on with the cluster's suffix."""
+"""The base name of the session cookie. The cluster's suffix is appended to it."""
 _SECURE = "__Host-"
-"""Browsers accept names that begin so only over HTTPS, for this very host."""
+"""Browsers accept cookies with this prefix only over HTTPS, and only for the exact host."""
 SIGN_IN_COOKIE = "perdure-sign-in"
-"""The name goes on with the sign-in's state: each tab of a browser may have begun one."""
+"""The base name of the sign-in cookie. The state is appended, so that tabs don't interfere."""
 SECRET_BITS = 256
 _SUFFIX_LETTERS = 8
 _STATE_LETTERS = 16
@@ -41,35 +42,34 @@ _SIGNATURE_BYTES = 32
 
 
 class SigningKey(msgspec.Struct, frozen=True):
-    """A key that signs cookies for a day, and is accepted as long as they last."""
+    """A key that signs cookies for one day, and verifies them until they expire."""
 
     secret: bytes
     made_at_ms: int
 
 
 class Sessions(msgspec.Struct, frozen=True):
-    """The register's value: signing keys, the newest one first.
+    """The value of the ``access-sessions`` register."""
 
-    ``ended``: callers that were signed out, and when. Their older cookies are not valid.
-    ``suffix``: of the cookie's name. A register of an earlier release gets one with its next key.
-    """
-
+    # Newest first.
     keys: tuple[SigningKey, ...] = ()
+    # The time at which each caller was signed out. Cookies issued before then are invalid.
     ended: dict[str, int] = {}
+    # The cookie name's suffix. A register from an earlier release gains one at the next rotation.
     suffix: str = ""
 
     @property
     def cookie(self) -> str:
-        """The name of the cookie, without what HTTPS adds."""
+        """The name of the session cookie, without the ``__Host-`` prefix."""
         return f"{COOKIE}-{self.suffix}" if self.suffix else COOKIE
 
     def has_current(self, now_ms: int) -> bool:
-        """Returns whether the newest key may still sign."""
+        """Returns whether the newest key is recent enough to sign new cookies."""
         return bool(self.keys) and now_ms - self.keys[0].made_at_ms < SESSION_KEY_MS
 
 
 def renew(sessions: Sessions, secret: int, now_ms: int) -> Sessions:
-    """Returns the register with a new signing key, and without those that no cookie needs."""
+    """Returns a copy with a new signing key, dropping keys whose cookies have all expired."""
     new = SigningKey(secret.to_bytes(SECRET_BITS // 8), now_ms)
     needed_since_ms = now_ms - SESSION_KEY_MS - SESSION_MS
     keys = (new, *(key for key in sessions.keys if key.made_at_ms > needed_since_ms))
@@ -78,13 +78,13 @@ def renew(sessions: Sessions, secret: int, now_ms: int) -> Sessions:
 
 
 def end_sessions(sessions: Sessions, caller: str, now_ms: int) -> Sessions:
-    """Returns the register after the sign-out of a caller from all its browsers."""
+    """Returns a copy in which all of a caller's current sessions are revoked."""
     recent = {name: at for name, at in sessions.ended.items() if at > now_ms - SESSION_MS}
     return Sessions(sessions.keys, {**recent, caller: now_ms}, sessions.suffix)
 
 
 def has_ended(sessions: Sessions, caller: str, value: str) -> bool:
-    """Returns whether a caller was signed out after a valid cookie had been made."""
+    """Returns whether the caller was signed out after the verified cookie ``value`` was issued."""
     ended_at_ms = sessions.ended.get(caller)
     if ended_at_ms is None:
         return False
@@ -93,13 +93,13 @@ def has_ended(sessions: Sessions, caller: str, value: str) -> bool:
 
 
 def sign(content: bytes, sessions: Sessions, ends_at_ms: int, cookie: str = COOKIE) -> str:
-    """Returns the value of a cookie. It isn't valid as that of another ``cookie``."""
+    """Returns a signed cookie value that is valid only for the given kind of ``cookie``."""
     content += ends_at_ms.to_bytes(_TIME_BYTES)
     return urlsafe_b64encode(content + _signature(content, sessions.keys[0], cookie)).decode()
 
 
 def read(value: str, sessions: Sessions, now_ms: int, cookie: str = COOKIE) -> bytes | None:
-    """Returns the content of a cookie; None if it has expired or wasn't signed here."""
+    """Returns a cookie's content, or None if it has expired or its signature is invalid."""
     try:
         raw = urlsafe_b64decode(value.encode())
     except (Base64Error, ValueError):
@@ -113,9 +113,9 @@ def read(value: str, sessions: Sessions, now_ms: int, cookie: str = COOKIE) -> b
 
 
 def find_sessions(headers: Headers, sessions: Sessions, now_ms: int) -> dict[str, str]:
-    """Returns the valid cookies of a request by name, the present name first.
+    """Returns a request's valid session cookies by name, starting with the current name.
 
-    Earlier releases set cookies without a suffix, which may also be those of another cluster.
+    Earlier releases used a name without a suffix, so that cookie may belong to another cluster.
     """
     cookies = {name: find_cookie(headers, name) for name in (sessions.cookie, COOKIE)}
     return {
@@ -126,7 +126,7 @@ def find_sessions(headers: Headers, sessions: Sessions, now_ms: int) -> dict[str
 
 
 def find_cookie(headers: Headers, cookie_name: str) -> str | None:
-    """Returns the value of a cookie of a request."""
+    """Returns the value of a request cookie, whether or not it has the ``__Host-`` prefix."""
     for name, value in headers:
         if name == b"cookie":
             for part in value.decode("latin-1").split(";"):
@@ -137,7 +137,7 @@ def find_cookie(headers: Headers, cookie_name: str) -> str | None:
 
 
 def without_cookie(headers: Headers) -> Headers:
-    """Returns the headers of a request without the cookie, and with all others."""
+    """Strips perdure's cookies from request headers, leaving other cookies intact."""
     kept: Headers = []
     for name, value in headers:
         if name == b"cookie":
@@ -151,22 +151,22 @@ def without_cookie(headers: Headers) -> Headers:
 
 
 def cookie_header(name: str, value: str, *, is_secure: bool) -> tuple[bytes, bytes]:
-    """Returns the header that sets the cookie ``name``; an empty ``value`` removes it.
+    """Returns a header that sets the session cookie, or deletes it if ``value`` is empty.
 
-    ``is_secure``: the page came over HTTPS.
+    ``is_secure`` indicates that the page was served over HTTPS.
     """
     return _set_cookie(name, value, SESSION_MS, "Strict", is_secure=is_secure)
 
 
 def sign_in_cookie(state: str) -> str:
-    """Returns the name of the cookie for a sign-in that has begun."""
+    """Returns the cookie name for a pending sign-in."""
     return f"{SIGN_IN_COOKIE}-{state[:_STATE_LETTERS]}"
 
 
 def sign_in_cookie_header(state: str, value: str, *, is_secure: bool) -> tuple[bytes, bytes]:
-    """Returns the header for the state of a sign-in, as ``cookie_header``.
+    """Like ``cookie_header``, but for the cookie of a pending sign-in.
 
-    The browser also sends this cookie when the page of the issuer leads back to the node.
+    The cookie uses ``SameSite=Lax`` so that the browser sends it when the issuer redirects back.
     """
     return _set_cookie(sign_in_cookie(state), value, SIGN_IN_MS, "Lax", is_secure=is_secure)
 

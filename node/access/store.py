@@ -1,7 +1,7 @@
-"""The present doors and keys on this node: the register ``access``, and the access file.
+"""A node's effective access settings, merged from the ``access`` register and the access file.
 
-The register is read again after hints of changes, and at intervals, because hints may be lost. If
-something can't be read again, the last good state stays in effect.
+The register is reloaded on change notifications, and also periodically, because notifications can
+be lost. If a reload fails, the last valid settings stay in effect.
 """
 
 from collections.abc import Callable
@@ -30,17 +30,18 @@ _AUTH_PORTS = (Port.INGRESS, Port.ADMIN)
 
 
 async def create_access(metadata: MetadataStore) -> None:
-    """Writes the register of a new cluster, before the cluster exists.
+    """Creates the ``access`` register. This must happen before a new cluster is provisioned.
 
-    A cluster without this register comes from an earlier release, and keeps its open ports.
+    A cluster without the register is assumed to come from an earlier release, and its ports stay
+    open.
     """
     await edit_register(metadata, KEY, Access, lambda known: Access() if known is None else None)
 
 
 class AccessStore(WatchedRegister[Access]):
-    """Doors and keys as this node knows them. ``file``: None if there is no access file.
+    """This node's view of the authentication modes, API keys and identity rules.
 
-    ``digests`` compare the files of a cluster's nodes.
+    ``file`` is the optional access file, and ``digests`` compares it with other nodes' files.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class AccessStore(WatchedRegister[Access]):
         # The ports that stay closed if the file is empty. At startup, it may have closed either.
         self._closed_by_file: tuple[Port, ...] = _AUTH_PORTS
         self.file_problem = ""
-        """Why the present access file isn't in effect; empty if it is."""
+        """The reason why the access file is not in effect, or an empty string."""
         self.on_file_change: Callable[[Access], None] = lambda _: None
         self.table = AccessTable()
         self._compile()
@@ -71,7 +72,7 @@ class AccessStore(WatchedRegister[Access]):
         return self._register
 
     async def load(self) -> None:
-        """Reads the register and the access file, as far as they have changed.
+        """Reloads the registers and the access file, and applies any changes.
 
         Raises:
             MetadataUnavailable: the register can't be read now.
@@ -88,7 +89,7 @@ class AccessStore(WatchedRegister[Access]):
             await self._digests.exchange(self._file.content if self._file is not None else None)
 
     async def renew_sessions(self, entropy: Entropy, now_ms: int) -> None:
-        """Makes sure that cookies can be signed, with a new key each day.
+        """Creates a cookie signing key unless there is one that is less than a day old.
 
         Raises:
             MetadataConflict, MetadataUnavailable: the register can't be written now.
@@ -107,7 +108,7 @@ class AccessStore(WatchedRegister[Access]):
             await self.announce()
 
     async def end_sessions(self, caller: str, now_ms: int) -> None:
-        """Signs a caller out from all its browsers.
+        """Revokes all of a caller's browser sessions.
 
         Raises:
             MetadataConflict, MetadataUnavailable: the register can't be written now.
@@ -123,11 +124,11 @@ class AccessStore(WatchedRegister[Access]):
         await self.announce()
 
     async def change(self, edit: Callable[[Access], Access]) -> Access:
-        """Applies an edit to the register, and returns when all living nodes know the result.
+        """Edits the register, and waits until all live nodes have seen the change.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: the register can't be written now.
-            PerdureError: any error of ``edit``; the register is then unchanged.
+            MetadataConflict, MetadataUnavailable: the register can't be written.
+            PerdureError: ``edit`` failed. The register is unchanged.
         """
         edited = await edit_register(
             self._metadata, KEY, Access, lambda stored: edit(stored or LEGACY_ACCESS)
@@ -139,7 +140,7 @@ class AccessStore(WatchedRegister[Access]):
 
     @property
     def file_digests(self) -> dict[str, bytes]:
-        """Digests of the access files by node; empty if this one has none."""
+        """Each node's access file digest. Empty if this node has no access file."""
         return self._digests.known if self._digests is not None else {}
 
     @property
@@ -152,11 +153,7 @@ class AccessStore(WatchedRegister[Access]):
         return name in self._from_file.keys
 
     def check_changeable(self, name: str) -> None:
-        """Checks that a key isn't in the access file, which wins over the register.
-
-        Raises:
-            Conflict: it is.
-        """
+        """Raises ``Conflict`` if the key is defined in the access file."""
         if self._file is not None and self.is_in_file(name):
             raise Conflict(f"key {name} is defined in {self._file.path}: change it there")
 

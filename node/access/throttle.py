@@ -1,4 +1,4 @@
-"""Holds the requests of API keys to their limits, on one node. Pure."""
+"""Per-node rate and concurrency limits for API keys."""
 
 from perdure.core.clock import Clock
 from perdure.core.errors import KeyLimitReached
@@ -7,20 +7,22 @@ from perdure.node.access.caller import Caller
 
 
 class _Usage:
-    """Requests of a key. ``allowance``: how many more may come at once, as of ``at``."""
+    """A key's token bucket and its number of requests in progress."""
 
     __slots__ = ("allowance", "at", "open")
 
     def __init__(self, allowance: float, at: float) -> None:
+        # The number of tokens in the bucket at the monotonic time ``at``.
         self.allowance = allowance
         self.at = at
         self.open = 0
 
 
 class Throttle:
-    """Counts the requests of callers with limits.
+    """Enforces callers' request limits.
 
-    A key with a rate of ten may send ten requests at once, and then one every tenth of a second.
+    Rates use a token bucket: a key with a rate of 10 can send a burst of ten requests, and then one
+    every 100 ms.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -28,10 +30,10 @@ class Throttle:
         self._used: dict[str, _Usage] = {}
 
     def count(self, caller: Caller) -> None:
-        """Counts a request towards the rate of its key.
+        """Counts a request against the caller's rate limit.
 
         Raises:
-            KeyLimitReached: the key has sent too many in the last second.
+            KeyLimitReached: the rate limit is exceeded.
         """
         rate = caller.limits.rate
         if rate is None:
@@ -47,7 +49,7 @@ class Throttle:
         usage.allowance -= 1
 
     def begin(self, caller: Caller) -> None:
-        """Counts a request that stays open until ``end``.
+        """Acquires a concurrency slot, which must be released with ``end``.
 
         Raises:
             KeyLimitReached: the key has too many open requests.
@@ -64,7 +66,7 @@ class Throttle:
         usage.open += 1
 
     def end(self, caller: Caller) -> None:
-        """Counts the end of a request that ``begin`` has counted."""
+        """Releases the slot acquired by ``begin``."""
         if caller.limits.at_once is not None:
             usage = self._usage(caller)
             usage.open = max(usage.open - 1, 0)  # the limit may be newer than the request

@@ -1,7 +1,7 @@
-"""Checks JSON Web Tokens: their signature, issuer, audience and times.
+"""JSON Web Token verification: signature, issuer, audience and validity period.
 
-Nothing of a token is used before its signature has been checked, but for the names of its issuer
-and its key. pyjwt is imported with the first key.
+Until its signature has been verified, a token's content is used only to find the signing key. pyjwt
+is imported lazily, when the first key is loaded.
 """
 
 from base64 import urlsafe_b64decode
@@ -15,7 +15,7 @@ from perdure.core.errors import CredentialsRefused
 if TYPE_CHECKING:
     from jwt import PyJWK
 
-# Tolerated difference between the clocks of an issuer and of this node.
+# The tolerated clock skew between an issuer and this node.
 TOKEN_LEEWAY_S = 60
 # Maximum number of signing keys per issuer.
 ISSUER_KEYS_MAX = 64
@@ -50,10 +50,10 @@ class KeySet:
         return len(self._keys)
 
     def find(self, key_id: object, algorithm: str) -> "PyJWK":
-        """Returns the key for a token. Without an id, there must be only one that fits.
+        """Returns the key that matches the algorithm and, unless it is None, the key ID.
 
         Raises:
-            UnknownKey: there is none.
+            UnknownKey: no key matches, or several do.
         """
         fitting = [
             number
@@ -69,7 +69,7 @@ class KeySet:
 
 
 class UnverifiedToken(msgspec.Struct, frozen=True):
-    """A token before the check of its signature: anyone can have written this."""
+    """A parsed token whose signature has not been verified. Its content is untrusted."""
 
     algorithm: str
     key_id: object
@@ -78,10 +78,10 @@ class UnverifiedToken(msgspec.Struct, frozen=True):
 
 
 def read_key_set(document: bytes) -> KeySet:
-    """Returns the keys of a JWK set.
+    """Parses a JSON Web Key Set.
 
     Raises:
-        ValueError: it has no keys that can be used.
+        ValueError: the document is malformed or contains no usable keys.
     """
     content = read_json(document)
     keys = cast("dict[str, Any]", content).get("keys") if isinstance(content, dict) else None
@@ -94,10 +94,10 @@ def read_key_set(document: bytes) -> KeySet:
 
 
 def read_unchecked(token: str) -> UnverifiedToken:
-    """Returns how to check a token.
+    """Parses a token without verifying its signature.
 
     Raises:
-        CredentialsRefused: it is malformed, or has another algorithm.
+        CredentialsRefused: the token is malformed or uses an unsupported algorithm.
     """
     parts = token.split(".")
     if len(parts) != 3:
@@ -119,11 +119,11 @@ def read_unchecked(token: str) -> UnverifiedToken:
 
 
 def check_token(token: str, unchecked: UnverifiedToken, keys: KeySet) -> Claims:
-    """Returns the claims of a token whose signature is right.
+    """Verifies a token's signature and returns its claims.
 
     Raises:
-        CredentialsRefused: it isn't.
-        UnknownKey: the key that has signed it is not in the set.
+        CredentialsRefused: the signature is invalid.
+        UnknownKey: the signing key is not in ``keys``.
     """
     from jwt.api_jws import PyJWS
     from jwt.exceptions import PyJWTError
@@ -137,10 +137,10 @@ def check_token(token: str, unchecked: UnverifiedToken, keys: KeySet) -> Claims:
 
 
 def check_claims(claims: Claims, issuer: str, audience: str, now_s: float) -> None:
-    """Checks the issuer, the audience and the times of a token.
+    """Validates a token's issuer, audience and validity period.
 
     Raises:
-        CredentialsRefused: it is for another audience, has expired, or isn't valid yet.
+        CredentialsRefused: one of these claims is missing or not acceptable.
     """
     if claims.get("iss") != issuer:
         raise CredentialsRefused("this token is from a different issuer")
@@ -159,7 +159,7 @@ def check_claims(claims: Claims, issuer: str, audience: str, now_s: float) -> No
 
 
 def is_older(token: UnverifiedToken, time_s: float) -> bool:
-    """Returns whether a token says that it was issued before a time, by more than clocks differ."""
+    """Returns whether a token claims to predate ``time_s``, allowing for clock skew."""
     issued = token.claims.get("iat")
     return isinstance(issued, int | float) and issued + TOKEN_LEEWAY_S < time_s
 
@@ -169,7 +169,7 @@ def _time(claims: Claims, name: str) -> float | None:
     if timestamp is None:
         return None
     is_number = isinstance(timestamp, int | float) and not isinstance(timestamp, bool)
-    if not is_number or not 0 <= timestamp < _TIME_MAX:  # also for NaN
+    if not is_number or not 0 <= timestamp < _TIME_MAX:  # also rejects NaN
         raise CredentialsRefused(f"this token has no valid `{name}`")
     return float(timestamp)
 
@@ -182,10 +182,10 @@ def _decode(part: str) -> dict[str, Any]:
 
 
 def read_json(content: bytes) -> object:
-    """Decodes JSON. Unlike the standard library, this refuses NaN, which no time is later than.
+    """Decodes JSON. Unlike the standard library, rejects NaN, which would defeat expiry checks.
 
     Raises:
-        ValueError: it is malformed, or nested too deeply.
+        ValueError: the JSON is malformed or nested too deeply.
     """
     try:
         return cast(object, msgspec.json.decode(content))

@@ -1,14 +1,17 @@
-"""Counts callers without credentials, before a port is closed, and those with wrong ones. Pure."""
+"""Tracks clients that send no credentials or invalid ones.
+
+This shows operators which clients would be locked out if they closed a port.
+"""
 
 from typing import NamedTuple
 
-# Callers without credentials that an open port remembers, by address and program.
+# The maximum number of (address, user agent) pairs that are tracked.
 UNAUTHENTICATED_CALLERS_MAX = 256
 CALLER_USER_AGENT_BYTES_MAX = 200
 
 
 class CallerActivity(NamedTuple):
-    """Requests of a kind from one address and program, and the time of the last one."""
+    """The request count and the time of the last request for one address and user agent."""
 
     address: str
     program: str
@@ -17,13 +20,13 @@ class CallerActivity(NamedTuple):
 
 
 class UnidentifiedCallers:
-    """The latest callers that are not identified, up to ``UNAUTHENTICATED_CALLERS_MAX``."""
+    """A bounded table of unauthenticated clients that evicts the least recently seen."""
 
     def __init__(self) -> None:
         self._seen: dict[tuple[str, bytes], list[int]] = {}
 
     def count(self, address: str, program: bytes, now_ms: int) -> None:
-        """Counts a request. ``program``: its header ``user-agent``."""
+        """Counts a request. ``program`` is the value of its ``user-agent`` header."""
         program = program[:CALLER_USER_AGENT_BYTES_MAX]
         seen = self._seen.get((address, program))
         if seen is None:
@@ -35,7 +38,7 @@ class UnidentifiedCallers:
             seen[1] = now_ms
 
     def all(self) -> list[CallerActivity]:
-        """Returns all callers, the latest one first."""
+        """Returns all tracked clients, most recently seen first."""
         callers = [
             CallerActivity(address, program.decode("latin-1"), times, last_at_ms)
             for (address, program), (times, last_at_ms) in self._seen.items()
