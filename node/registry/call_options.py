@@ -1,6 +1,7 @@
-"""Resolves the labels and the deadline of a call from its handler's metadata and its headers. Pure.
+"""Resolves a call's labels, deadline and host from its headers and its handler's metadata.
 
-A header takes precedence over the declaration. The engine adds the labels of the calling handler.
+A header takes precedence over the handler's declaration. Labels inherited from a calling handler
+are added later, by the engine.
 """
 
 from collections.abc import Iterable, Mapping
@@ -39,23 +40,22 @@ LABELS_NEED_UPGRADE = "labels and deadlines need all nodes to run release 0.6.0:
 
 
 class DeclaredOptions(msgspec.Struct, frozen=True):
-    """A handler's label templates and its deadline as a duration, or why they are invalid.
-
-    ``expects_json`` is set if the handler takes JSON, so that any other input must be encoded.
-    """
+    """The label templates and relative deadline that a handler declares."""
 
     labels: tuple[tuple[str, Template], ...] = ()
     deadline_ms: int | None = None
+    # The validation error, if the declaration is invalid.
     problem: str = ""
+    # True if the handler accepts JSON, in which case any other input is assumed to be encoded.
     expects_json: bool = False
 
 
 def read_declared(
     metadata: Mapping[str, str], content_type: str | None = None
 ) -> DeclaredOptions | None:
-    """Returns the options in a handler's metadata, or None if it has none.
+    """Parses the options in a handler's metadata, or returns None if there are none.
 
-    ``content_type`` is that of the handler's input.
+    ``content_type`` is the content type of the handler's input.
     """
     labels = tuple(
         (key.removeprefix(LABEL_METADATA), text)
@@ -73,7 +73,7 @@ def read_declared(
         deadline_ms = None if deadline is None else _duration_ms(deadline)
         expects_json = (content_type or "").startswith("application/json")
         return DeclaredOptions(templates, deadline_ms, expects_json=expects_json)
-    except (ValueError, BadRequest) as error:  # a node of an older release may have registered it
+    except (ValueError, BadRequest) as error:  # an older node may have skipped validation
         return DeclaredOptions(
             problem=error.message if isinstance(error, BadRequest) else str(error)
         )
@@ -95,9 +95,9 @@ def check_declared(services: Iterable[Service]) -> None:
 def resolve_options(
     declared: DeclaredOptions | None, values: TemplateValues, due_ms: int
 ) -> tuple[Labels, int]:
-    """Returns a call's changes to inherited labels, and the time of its deadline or 0.
+    """Returns a call's overrides of inherited labels, and its absolute deadline (0 for none).
 
-    ``due_ms`` is when the call is due to start. A duration counts from then.
+    A relative deadline is measured from ``due_ms``, the time when the call is due to start.
 
     Raises:
         ValueError: A label or the deadline is invalid, or a label can't be evaluated.
@@ -118,7 +118,7 @@ def resolve_options(
 
 
 def resolve_host(values: TemplateValues, has_workers: bool) -> str:
-    """Returns the host that a call names, or an empty string.
+    """Returns the host that a call must run on, or an empty string for any host.
 
     Raises:
         ValueError: The name is invalid, or the handler doesn't run on workers.

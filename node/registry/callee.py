@@ -1,4 +1,4 @@
-"""Resolves the target of a call to a registered handler, and creates the id of the invocation."""
+"""Resolves calls between handlers: looks up the target and generates the invocation ID."""
 
 from collections.abc import Callable, Iterable
 from typing import Protocol
@@ -59,16 +59,15 @@ from perdure.proto import service_pb2 as pb
 
 
 class Callee(msgspec.Struct, frozen=True):
-    """The target of a call, as the caller names it. ``key`` is "" if there is none.
-
-    ``input`` and ``headers`` are those of the call, for settings that name a part of it.
-    """
+    """The target and options of a call, as specified by the calling handler."""
 
     service: str
     handler: str
+    # Empty for an unkeyed service.
     key: str
     idempotency_key: str | None
     flow: FlowControl | None = None
+    # The input and headers are needed to evaluate templates.
     input: bytes = b""
     headers: Iterable[pb.Header] = ()
     is_delayed: bool = False
@@ -76,10 +75,10 @@ class Callee(msgspec.Struct, frozen=True):
 
 
 class Resolver(Protocol):
-    """Resolves callees, and creates ids for new invocations."""
+    """Resolves callees and generates IDs for new invocations."""
 
     def resolve(self, callee: Callee) -> CallInfo:
-        """Returns the id, handler kind and retention of a call.
+        """Returns a call's invocation ID, handler kind and retention periods.
 
         Raises:
             AttemptError: there is no such handler, or it can't be called in this way.
@@ -90,8 +89,9 @@ class Resolver(Protocol):
 class CatalogueResolver:
     """Resolves callees to the latest registered revisions.
 
-    ``version``: returns the apply version, which says what all nodes know.
-    ``choose_partition_key``: as for ``new_invocation_id``.
+    Args:
+        version: Returns the apply version, which determines the features that all nodes support.
+        choose_partition_key: See ``new_invocation_id``.
     """
 
     def __init__(
@@ -158,7 +158,7 @@ class CatalogueResolver:
         return self._add_options(call, callee, route)
 
     def _add_options(self, call: CallInfo, callee: Callee, route: Route) -> CallInfo:
-        """Returns the call with its own labels, its deadline and its unique key."""
+        """Returns the call with its labels, deadline, host and unique key applied."""
         headers = {header.key.lower(): header.value for header in callee.headers}
         if unique.HEADER in headers or unique.METADATA in route.handler.metadata:
             call = self._claim_key(call, callee, route, headers)
@@ -207,7 +207,7 @@ class CatalogueResolver:
         return msgspec.structs.replace(call, child=child, coalescing=coalescing)
 
     def _enter_pools(self, callee: Callee, key: str | None) -> FlowControl | None:
-        """Returns the flow of a call with an urgency, or in shared pools. None for other calls."""
+        """Returns flow control for a call with a priority or shared pools, or None otherwise."""
         pools = self._catalogue().pools_of(callee.service, callee.handler)
         if (pools is None and callee.flow is None) or self._version() < SHARED_POOLS:
             return None
@@ -234,7 +234,7 @@ class CatalogueResolver:
     def _coalesce(
         self, callee: Callee, rule: CoalescingRule
     ) -> tuple[InvocationId, CoalescingOptions]:
-        """Returns an id for a call that joins others, and how it joins them."""
+        """Returns the invocation ID and coalescing options for a debounced or batched call."""
         name = f"{callee.service}/{callee.handler}"
         problem = rule.find_problem(
             has_idempotency_key=callee.idempotency_key is not None, is_delayed=callee.is_delayed
@@ -263,8 +263,9 @@ class CatalogueResolver:
 
 
 def find_long_key(key: str | None, idempotency_key: str | None) -> str | None:
-    """Returns a message if a key of a new invocation exceeds the limit, or else None."""
+    """Returns an error message if either key exceeds the size limit, or None."""
     for name, text in (("object key", key), ("idempotency key", idempotency_key)):
+        # UTF-8 uses at most four bytes per character, so short keys needn't be encoded.
         if text is not None and 4 * len(text) > KEY_BYTES_MAX:
             size = len(text.encode())
             if size > KEY_BYTES_MAX:
@@ -280,12 +281,12 @@ def new_invocation_id(
     flow: FlowControl | None = None,
     choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
 ) -> InvocationId:
-    """Returns the id of a new invocation.
+    """Generates the ID of a new invocation.
 
-    It is derived from the key of a workflow that runs once, or from the idempotency key. Otherwise
-    it is random. All ids in a scope have the partition key of the scope. If any partition may run
-    the invocation, ``choose_partition_key`` returns the partition key for the service and a random
-    bucket.
+    The ID is derived from the workflow key (unless the workflow is reusable) or the idempotency
+    key, and is random otherwise. All IDs in a scope share the scope's partition key. If the
+    invocation can run on any partition, ``choose_partition_key`` is called with the service name
+    and a random bucket.
     """
     scope = flow.scope if flow is not None else None
     if target.kind == HandlerKind.WORKFLOW_RUN:

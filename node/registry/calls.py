@@ -1,7 +1,7 @@
-"""Turns "call this handler" into the command that creates the invocation.
+"""Builds the ``Invoke`` command for a call from the ingress, a schedule, a hook or a webhook.
 
-The ingress, schedules, hooks and webhooks call handlers this way. Calls of handlers are resolved by
-``callee``, because their commands are recorded first.
+Calls made by handlers are resolved in ``callee`` instead, because they are first recorded in the
+caller's journal.
 """
 
 from collections.abc import Callable, Mapping
@@ -31,35 +31,36 @@ from perdure.node.registry.templates import TemplateValues
 from perdure.proto.automatic_keys import is_automatic
 
 HANDLER_PREFIX = "service://"
-"""Begins a handler's path where a URL could stand, too."""
+"""The scheme that marks a handler path in settings that also accept a URL."""
 
 
 class HandlerCall(msgspec.Struct, frozen=True, kw_only=True):
-    """A call, as its caller names it. ``key`` is None for plain services.
-
-    ``execute_at_ms`` 0: now. ``sink``: the receiver of the result, if not a client. ``flow``:
-    scope and limit key (``engine/pools/scopes.py``). ``is_query``: a client waits for the result.
-    """
+    """A request to call a handler, before it is resolved against the registry."""
 
     service: str
     handler: str
+    # None for an unkeyed service.
     key: str | None = None
     input: bytes = b""
     headers: tuple[tuple[str, str], ...] = ()
     idempotency_key: str | None = None
+    # 0 starts the call immediately.
     execute_at_ms: int = 0
+    # The recipient of the result, unless that is a client.
     sink: CallerSink | None = None
+    # The scope and limit key. See ``engine/pools/scopes.py``.
     flow: FlowControl | None = None
+    # True if a client is waiting for the result.
     is_query: bool = False
 
 
 def parse_handler_path(path: str, catalogue: Catalogue) -> tuple[str, str | None, str]:
-    """Returns service, key and handler of ``Service/handler`` or ``Object/key/handler``.
+    """Parses ``Service/handler`` or ``Object/key/handler`` into a service, key and handler.
 
-    Keys are percent-decoded, as in URLs.
+    The key is percent-decoded.
 
     Raises:
-        BadRequest: the path has another form.
+        BadRequest: the path is malformed.
         NotFound: the service isn't registered.
     """
     segments = path.strip("/").split("/")
@@ -76,13 +77,13 @@ def parse_handler_path(path: str, catalogue: Catalogue) -> tuple[str, str | None
 def resolve(
     catalogue: Catalogue, call: HandlerCall, source: Source, clock: Clock, entropy: Entropy
 ) -> Invoke:
-    """Returns the command for a call to the latest revision of a service.
+    """Validates a call and returns its command, using the service's latest revision.
 
-    Private handlers can be called, too: the ingress checks that for its own requests.
+    Private handlers are allowed here. The ingress enforces visibility for its own requests.
 
     Raises:
         NotFound: there is no such handler.
-        BadRequest: it can't be called in this way.
+        BadRequest: the call is not valid for this handler.
     """
     route = catalogue.latest(call.service, call.handler)
     if route is None:
@@ -117,7 +118,7 @@ def resolve(
 def add_options(
     command: Invoke, route: Route, headers: Mapping[str, str], body: bytes, now_ms: int
 ) -> Invoke:
-    """Returns a call with its labels, deadline and host. Names of ``headers`` are in lower case.
+    """Adds labels, a deadline and a host to a command. Header names must be lowercase.
 
     Raises:
         BadRequest: A label, the deadline or the host is invalid.
@@ -135,12 +136,10 @@ def add_options(
 def enter_pools(
     command: Invoke, pools: HandlerPools, headers: Mapping[str, str], body: bytes
 ) -> Invoke:
-    """Returns a call that enters the shared pools of its handler.
-
-    Names of ``headers`` are in lower case.
+    """Assigns a command to its handler's shared pools. Header names must be lowercase.
 
     Raises:
-        BadRequest: the urgency is invalid.
+        BadRequest: the priority is invalid.
     """
     values = _template_values(command, headers, body)
     try:
@@ -170,15 +169,16 @@ def make_invoke(
     rule: CoalescingRule | None = None,
     choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
 ) -> Invoke:
-    """Returns the command for a call that was checked. ``route`` is that of its handler.
+    """Builds the command for a call that has already been validated.
 
-    ``choose_partition_key``: as for ``new_invocation_id``.
-
-    ``rule``: the handler gathers calls. Those that have an id of their own run alone: calls of
-    schedules and sources, and deliveries of webhooks that their sender may repeat.
+    Args:
+        rule: The handler's debouncing or batching rule, if any. Calls that need their own
+            invocation ID bypass it. These include calls from schedules and sources, and webhook
+            deliveries that the sender may retry.
+        choose_partition_key: See ``new_invocation_id``.
 
     Raises:
-        BadRequest: the call can't join others.
+        BadRequest: the input can't be added to a batch.
     """
     kind: int = route.handler.kind
     idempotency_key, coalescing = call.idempotency_key, None
@@ -212,7 +212,7 @@ def make_invoke(
 
 
 def _has_own_id(call: HandlerCall) -> bool:
-    """Returns whether the caller knows the invocation by an id, so that it can't be another's."""
+    """Returns whether the caller relies on the invocation ID, which rules out coalescing."""
     key = call.idempotency_key
     return call.sink is not None or (key is not None and not is_automatic(key))
 
@@ -220,7 +220,7 @@ def _has_own_id(call: HandlerCall) -> bool:
 def _coalesce(
     call: HandlerCall, rule: CoalescingRule, repeatable_ms: int, clock: Clock, entropy: Entropy
 ) -> tuple[InvocationId, CoalescingOptions]:
-    """Returns the id of a call that joins others, and how it joins them."""
+    """Returns the invocation ID and coalescing options for a debounced or batched call."""
     partition_key, coalescing = rule.assign_group(
         CoalescedCall(
             service=call.service,

@@ -1,7 +1,7 @@
-"""Effective settings of handlers, and the routes to them.
+"""The routing table for handlers, including their effective settings.
 
-A ``Catalogue`` is created when the registry or the defaults change. Each call looks its handler up
-there, so no call merges settings.
+A new ``Catalogue`` is built whenever the registry or the defaults change. It caches each handler's
+route, so settings are merged once rather than on every call.
 """
 
 from collections.abc import Container, Mapping
@@ -42,12 +42,12 @@ from perdure.web.request_stream import Origin
 BUILTIN_ID = format_deployment_id(0)
 """The deployment that invocations of built-in services are pinned to."""
 ENGINE_ONLY = "perdure.engine-only"
-"""In the metadata of built-in handlers that only the engine calls."""
+"""The metadata key that marks a built-in handler as callable only by the engine."""
 EMBEDDED_HOST = "embedded.invalid"
 STICKY = "perdure.sticky"
-"""In the metadata of handlers whose invocations stay on one host."""
+"""The metadata key that marks a handler whose invocations each stay on one host."""
 _SDK = "perdure-sdk-"
-_SDK_BEFORE_0_6 = "perdure-sdk-python"  # later ones append their version
+_SDK_BEFORE_0_6 = "perdure-sdk-python"  # later releases append their version
 _DAY_MS = 24 * 3600 * 1000
 _RETRY = InvocationRetryPolicy(
     initial_interval_ms=500,
@@ -58,7 +58,7 @@ _RETRY = InvocationRetryPolicy(
 
 
 class Defaults(msgspec.Struct, frozen=True, kw_only=True):
-    """The server's own settings. A maximum limits a retention; None: no maximum."""
+    """Server-wide defaults for handler settings, and optional caps on retention periods."""
 
     inactivity_timeout_ms: int = 60_000
     abort_timeout_ms: int = 600_000
@@ -73,26 +73,23 @@ class Defaults(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Effective(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of a handler after all overrides; times in milliseconds.
-
-    ``eager_state_keys``: the only keys whose state is sent at the start of an attempt; None: all.
-    """
+    """A handler's settings after all overrides have been applied."""
 
     inactivity_timeout_ms: int
     abort_timeout_ms: int
     completion_retention_ms: int
     journal_retention_ms: int
     eager_state_bytes_max: int
+    # The state keys to send at the start of an attempt, or None for all of them.
     eager_state_keys: tuple[bytes, ...] | None
     retry: InvocationRetryPolicy
     public: bool
 
     def retention(self, kind: int, has_idempotency_key: bool) -> tuple[int, int]:
-        """Returns how long the result and the journal of a call are kept, in milliseconds.
+        """Returns the retention periods of a call's result and journal, in milliseconds.
 
-        The result of a workflow run, or of a call with an idempotency key, has a retention of its
-        own. The journal is then kept no longer than the result. For other calls, the journal's
-        retention holds for both.
+        Workflow runs and calls with an idempotency key have a separate result retention, which also
+        caps the journal retention. For other calls, the journal retention applies to both.
         """
         if kind == HandlerKind.WORKFLOW_RUN or has_idempotency_key:
             completion = self.completion_retention_ms
@@ -101,14 +98,7 @@ class Effective(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Route(msgspec.Struct, frozen=True, kw_only=True):
-    """The address of a handler in a deployment, and the settings for calls of it.
-
-    ``origin``, ``path_prefix`` and ``query`` are unused if ``function`` is set.
-    ``takes_stream_frames``: the service has perdure's SDK (proto/stream_frames.py).
-    ``ignores_runs``: that SDK is too old to give each run its own identity (proto/runs.py).
-    ``inputs``: as ``accepted_inputs``. ``is_sticky``: each invocation stays on one worker's host.
-    ``reusable_kind``: the ``ReusableKind`` of one-way calls if the workflow is reusable, else 0.
-    """
+    """The address and settings needed to invoke a handler in a particular deployment."""
 
     deployment_id: str
     origin: Origin
@@ -121,20 +111,26 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
     service: Service
     handler: Handler
     effective: Effective
+    # If set, ``origin``, ``path_prefix`` and ``query`` are unused.
     function: Function | None = None
+    # True if the service uses perdure's SDK. See ``proto/stream_frames.py``.
     takes_stream_frames: bool = False
+    # True if that SDK is too old to give each run its own identity. See ``proto/runs.py``.
     ignores_runs: bool = False
+    # The history of input declarations, from ``accepted_inputs``.
     inputs: tuple[FormerInput, ...] = ()
+    # True if each invocation stays on one worker's host.
     is_sticky: bool = False
     call_options: DeclaredOptions | None = None
+    # The ``ReusableKind`` of one-way calls, or 0 unless this is a reusable workflow.
     reusable_kind: int = 0
 
     def target(self, path: str) -> str:
-        """Returns the request target for a path of the protocol, such as ``/invoke/S/h``."""
+        """Returns the request target for a protocol path, such as ``/invoke/S/h``."""
         return f"{self.path_prefix}{path}{self.query}"
 
     def declared_input(self, accepted_at_ms: int) -> str | None:
-        """Returns what the handler declared when a call was accepted; None if it never did."""
+        """Returns the input declaration that was in effect when a call was accepted, if any."""
         for declaration in self.inputs:
             if accepted_at_ms < declaration.until_ms:
                 return declaration.declared
@@ -147,7 +143,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_workers(self) -> bool:
-        """True if a call can name the host that runs it."""
+        """True if the handler runs on workers, so that a call can select a host."""
         return self.origin.is_connected or self.is_embedded
 
     @property
@@ -162,7 +158,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_supported(self) -> bool:
-        """True if deployment and server have a protocol version in common."""
+        """True if the deployment and the server have a protocol version in common."""
         return (
             self.protocol_version_min <= PROTOCOL_VERSION_MAX
             and self.protocol_version_max >= PROTOCOL_VERSION_MIN
@@ -170,10 +166,11 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Catalogue:
-    """The registry in the form that calls need: routes by service and handler.
+    """An index of the registry that maps services and handlers to routes.
 
-    ``builtin``: services that the node itself runs, by name. ``presence``: of the processes that
-    connect by themselves.
+    Args:
+        builtin: The services that the node itself runs, by name.
+        presence: Tracks which program versions have connected workers.
     """
 
     def __init__(
@@ -191,13 +188,13 @@ class Catalogue:
         self._former: dict[tuple[str, str], list[Route]] = {}
         self._missing: dict[tuple[str, str], bool] = {}
         self._presence = presence or Presence()
-        # Handlers whose calls gather, by ``Service/handler``. ``server/setup/rules.py`` sets them.
+        # Debouncing and batching rules by ``Service/handler``, set by ``server/setup/rules.py``.
         self.coalescing_rules: Mapping[str, CoalescingRule] = {}
-        # Those whose calls enter shared pools.
+        # Shared pools, also by ``Service/handler``.
         self.shared_pools: Mapping[str, HandlerPools] = {}
 
     def on_workers_changed(self) -> None:
-        """Called when other hosts than before have processes that connect by themselves."""
+        """Invalidates cached routing decisions after the set of connected versions changes."""
         self._latest.clear()
         self._former.clear()
         self._missing.clear()
@@ -218,10 +215,10 @@ class Catalogue:
         return route
 
     def former(self, service: str, handler: str) -> list[Route]:
-        """Returns the routes for new calls that find no room at the newest version of a program.
+        """Returns fallback routes for new calls when a program's newest version is at capacity.
 
-        Earlier code may know neither a changed input nor the state that later code has written. So
-        there are none for objects and workflows, and none to a handler with another interface.
+        Older code may not understand a changed input, or state that newer code has written. Objects
+        and workflows therefore have no fallback, and neither do handlers whose interface changed.
         """
         key = (service, handler)
         if key not in self._former:
@@ -234,18 +231,18 @@ class Catalogue:
         return self._former[key]
 
     def is_handler_missing(self, service: str, handler: str) -> bool:
-        """Returns whether workers of a service's program are connected, but none has a handler."""
+        """Returns whether the program has connected workers, but none serves this handler."""
         key = (service, handler)
         if key not in self._missing:
             self._missing[key] = is_handler_missing(self.registry, *key, self._presence)
         return self._missing[key]
 
     def coalescing_rule(self, service: str, handler: str) -> CoalescingRule | None:
-        """Returns how calls of a handler gather, or None if each one runs."""
+        """Returns the handler's debouncing or batching rule, if any."""
         return self.coalescing_rules.get(f"{service}/{handler}") if self.coalescing_rules else None
 
     def pools_of(self, service: str, handler: str) -> HandlerPools | None:
-        """Returns the shared pools that calls of a handler enter, or None."""
+        """Returns the shared pools that the handler's calls count against, if any."""
         return self.shared_pools.get(f"{service}/{handler}") if self.shared_pools else None
 
     def pinned(self, deployment_id: str, service: str, handler: str) -> Route | None:
@@ -263,7 +260,7 @@ class Catalogue:
     def successor(
         self, deployment_id: str, service: str, handler: str, incompatible: Container[str]
     ) -> Route | None:
-        """Returns the route by which an invocation goes on if its version has no process."""
+        """Returns the route on which an invocation resumes if its version has no workers left."""
         successor = find_successor(
             self.registry, deployment_id, service, handler, self._presence, incompatible
         )
@@ -281,7 +278,7 @@ class Catalogue:
             return None
         origin, prefix, query = locate(deployment.uri, deployment.http_version)
         defaults = self.defaults
-        if deployment_id == BUILTIN_ID:  # they fetch no state
+        if deployment_id == BUILTIN_ID:  # built-in services can't fetch state lazily
             defaults = replace(defaults, eager_state_bytes_max=EAGER_STATE_BYTES_MAX)
         return Route(
             deployment_id=deployment.id,
@@ -335,9 +332,9 @@ def _builtin_deployment(services: Mapping[str, Service]) -> Deployment:
 
 
 def locate(uri: str, http_version: str | None) -> tuple[Origin, str, str]:
-    """Splits a deployment's URI into origin, path prefix and query.
+    """Splits a deployment's URI into its origin, path prefix and query.
 
-    The prefix has no trailing slash, the query begins with its question mark.
+    The prefix has no trailing slash, and a non-empty query includes the leading ``?``.
     """
     parts = urlsplit(uri)
     port = parts.port or (443 if parts.scheme == "https" else 80)
@@ -346,7 +343,7 @@ def locate(uri: str, http_version: str | None) -> tuple[Origin, str, str]:
 
 
 def effective(defaults: Defaults, service: Service, handler: Handler) -> Effective:
-    """Merges the settings of a handler: its own, then its service's, then the server's."""
+    """Merges handler, service and server settings, in that order of precedence."""
     layers = (handler.options, service.options)
     is_run = handler.kind == HandlerKind.WORKFLOW_RUN
     if is_run:
@@ -370,7 +367,7 @@ def effective(defaults: Defaults, service: Service, handler: Handler) -> Effecti
             defaults.journal_retention_ms if journal is None else journal,
             defaults.journal_retention_ms_max,
         ),
-        # The server's limit is for state that no manifest asks for by name.
+        # The configured limit doesn't apply to keys that the manifest lists explicitly.
         eager_state_bytes_max=(
             defaults.eager_state_bytes_max if keys is None else EAGER_STATE_BYTES_MAX
         ),

@@ -1,4 +1,4 @@
-"""Decides which calls of a handler gather, and in which group. Pure."""
+"""Debouncing and batching: assigns calls to groups that share one invocation."""
 
 from collections.abc import Mapping
 from hashlib import blake2b
@@ -18,7 +18,7 @@ _GROUP_BYTES = 16
 
 
 class CoalescedCall(msgspec.Struct, frozen=True, kw_only=True):
-    """A call whose handler gathers calls. Names of headers are in lower case."""
+    """The parts of a call that determine its group. Header names must be lowercase."""
 
     service: str
     handler: str
@@ -28,7 +28,7 @@ class CoalescedCall(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CoalescingRule:
-    """The settings of a handler that gathers calls, ready for use."""
+    """A handler's debouncing or batching settings, with the grouping template parsed."""
 
     def __init__(self, settings: CoalescingRow, defaults: Defaults = ()) -> None:
         self.settings = settings
@@ -36,11 +36,11 @@ class CoalescingRule:
 
     @property
     def is_batch(self) -> bool:
-        """True if an invocation gets the inputs of all calls, and not only the last."""
+        """True if the invocation receives every call's input, rather than just the last."""
         return self.settings.count > 0
 
     def find_problem(self, *, has_idempotency_key: bool, is_delayed: bool) -> str | None:
-        """Returns why a call can't join others, or None."""
+        """Returns the reason why a call can't be coalesced, or None if it can."""
         if has_idempotency_key:
             return (
                 "its calls are gathered, so one run has the inputs of several: call it without an "
@@ -51,10 +51,10 @@ class CoalescingRule:
         return None
 
     def assign_group(self, call: CoalescedCall) -> tuple[int, CoalescingOptions]:
-        """Returns the partition key of a call's group, and how the call joins it.
+        """Returns the partition key of a call's group, and the options for joining the group.
 
-        Calls in different scopes, or with different limit keys, count for different limits. So they
-        don't share an invocation, and neither do calls to different hosts.
+        Calls with different scopes or limit keys count against different limits, so they never
+        share an invocation. Neither do calls to different hosts.
 
         Raises:
             BadRequest: the input can't be part of a batch.
@@ -87,7 +87,7 @@ class CoalescingRule:
         )
 
     def input_alone(self, body: bytes) -> bytes:
-        """Returns the input of a call that runs by itself, in the form that the handler expects."""
+        """Returns the input for an uncoalesced call, wrapped as a batch of one if necessary."""
         if not self.is_batch or self.settings.takes_lists:
             return body
         return b"[" + (body or b"null") + b"]"

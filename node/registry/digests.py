@@ -1,7 +1,8 @@
-"""Compares the declarations of services by content. Pure.
+"""Content hashes for comparing service declarations.
 
-All workers with the same code and settings must agree on a digest. It therefore leaves out the
-sample values in JSON schemas, which are often computed at import time, such as ``datetime.now()``.
+All workers with the same code and settings must produce the same digest. It therefore excludes
+defaults and examples in JSON schemas, which are often computed at import time, for example with
+``datetime.now()``.
 """
 
 import json
@@ -32,6 +33,7 @@ def is_same_declaration(registered: Service, declared: Service) -> bool:
     """
     if registered.digest:
         return registered.digest == declared.digest
+    # Services registered by older releases have no stored digest.
     return _digest(_without_overridable(registered)) == _digest(_without_overridable(declared))
 
 

@@ -1,6 +1,6 @@
-"""Discovery requests, and what their responses mean; without I/O.
+"""A sans-I/O implementation of the service discovery protocol.
 
-node/invoker/discovery.py sends the requests.
+This module builds requests and interprets responses. ``node/invoker/discovery.py`` does the I/O.
 """
 
 import re
@@ -31,7 +31,7 @@ DISCOVERY_PATH = "/discover"
 _RETRIED_STATUSES = frozenset({408, 429, 500, 502, 503, 504})
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _HEADER_VALUE = re.compile(r"[\t\x20-\x7e]*")
-# Headers that HTTP sets itself; a second value would contradict the first.
+# The HTTP client controls these headers, so a custom value would conflict with its own.
 _CONNECTION_HEADERS = frozenset(
     {"connection", "content-length", "host", "transfer-encoding", "upgrade", "te", "keep-alive"}
 )
@@ -45,13 +45,11 @@ _SDK_VERSION_LENGTH_MAX = 200
 
 
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
-    """The address of services: a URI, or an AWS Lambda function.
-
-    ``headers`` are sent with every request.
-    """
+    """A URI or AWS Lambda function that hosts services."""
 
     uri: str = ""
     use_http_11: bool = False
+    # Additional headers to send with every request.
     headers: dict[str, str] = msgspec.field(default_factory=dict[str, str])
     function: Function | None = None
 
@@ -78,12 +76,10 @@ class DiscoveryResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TooLong(msgspec.Struct, frozen=True):
-    """A response that exceeded a limit: of its size, or of time.
-
-    ``is_final``: another request wouldn't help.
-    """
+    """A response that exceeded the size limit or timed out."""
 
     reason: str
+    # True if retrying wouldn't help.
     is_final: bool
 
 
@@ -91,7 +87,7 @@ DiscoveryOutcome = DiscoveryResponse | StreamFailure | TooLong
 
 
 class RetryDiscovery(msgspec.Struct, frozen=True):
-    """A temporary failure: try again, and raise ``error`` after the last attempt."""
+    """A transient failure. The caller should retry, and raise ``error`` if no attempts remain."""
 
     error: PerdureError
 
@@ -104,10 +100,10 @@ class ManifestFound(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def check_headers(headers: dict[str, str]) -> dict[str, str]:
-    """Returns the headers with lower-case names.
+    """Validates additional headers, and returns them with lowercase names.
 
     Raises:
-        BadRequest: HTTP can't carry a header, or sets it itself.
+        BadRequest: a header is malformed or reserved for the HTTP client.
     """
     checked: dict[str, str] = {}
     for name, value in headers.items():
@@ -120,10 +116,11 @@ def check_headers(headers: dict[str, str]) -> dict[str, str]:
 
 
 def target_of(endpoint: Endpoint, path: str) -> tuple[Origin, str]:
-    """Returns origin and request target for a path of the protocol.
+    """Returns the origin and request target for a protocol path.
 
-    Over cleartext, the request uses HTTP/2 with prior knowledge, unless HTTP/1.1 is wanted. SDKs
-    infer from its version how they are to be called. Over TLS, the version is negotiated.
+    Cleartext requests use HTTP/2 with prior knowledge unless ``use_http_11`` is set. This matters
+    because SDKs infer their protocol mode from the request's HTTP version. Over TLS, the version is
+    negotiated.
     """
     is_cleartext = urlsplit(endpoint.uri).scheme == "http"
     version = HTTP_1 if endpoint.use_http_11 else (HTTP_2 if is_cleartext else None)
@@ -138,17 +135,17 @@ def request_headers(endpoint: Endpoint, cluster_name: str) -> Headers:
 
 
 def common_headers(endpoint: Endpoint, cluster_name: str) -> Headers:
-    """Returns the headers of every request to an endpoint that calls no handler."""
+    """Returns the headers for all requests to an endpoint other than invocations."""
     headers: Headers = [(b"x-restate-cluster-name", cluster_name.encode())]
     headers.extend((name.encode(), value.encode()) for name, value in endpoint.headers.items())
     return headers
 
 
 def check_response(endpoint: Endpoint, outcome: DiscoveryOutcome) -> ManifestFound | RetryDiscovery:
-    """Returns the manifest of an endpoint, or the reason to try again.
+    """Returns the endpoint's manifest, or ``RetryDiscovery`` after a transient failure.
 
     Raises:
-        PerdureError: the endpoint can't be registered as it is; another request wouldn't help.
+        PerdureError: discovery failed with a non-retryable error.
     """
     match outcome:
         case StreamFailure(kind="broken") if _uses_prior_knowledge(endpoint):
@@ -177,7 +174,7 @@ def is_too_large(size: int) -> bool:
 
 
 def retry_policy(initial_ms: int, retries_max: int) -> RetryPolicy:
-    """Returns the retry policy of discovery, with doubling delays."""
+    """Returns the exponential backoff policy for discovery."""
     return RetryPolicy(
         initial_interval_ms=initial_ms,
         exponentiation_factor=2.0,
@@ -217,7 +214,7 @@ def _check_http_response(
 
 
 def _reason(response: DiscoveryResponse) -> str:
-    """Returns what the service says about its failure. Proxies send pages instead of text."""
+    """Returns a plain-text error body as a message suffix, ignoring proxies' HTML pages."""
     if not (response.header(b"content-type") or "").lower().startswith("text/plain"):
         return ""
     text = " ".join(response.body[:_REASON_BYTES_MAX].decode(errors="replace").split())

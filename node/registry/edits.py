@@ -1,6 +1,7 @@
-"""Changes of the registry: registration, update, removal, settings.
+"""Registry edits: registering, updating and removing deployments, and overriding settings.
 
-Each function takes a registry and returns a new one.
+Each edit returns a new registry instead of mutating its argument, so it can be reapplied after a
+compare-and-set conflict.
 """
 
 import re
@@ -70,7 +71,7 @@ class Change(Enum):
 
 
 class Registered(msgspec.Struct, frozen=True):
-    """The registry after a registration, and its deployment."""
+    """The result of a registration: the new registry and the affected deployment."""
 
     registry: Registry
     deployment: Deployment
@@ -78,16 +79,14 @@ class Registered(msgspec.Struct, frozen=True):
 
 
 class Update(msgspec.Struct, frozen=True, kw_only=True):
-    """A new address or new headers of a deployment, as it was discovered there.
-
-    ``overwrites``: the deployment's services are replaced by the discovered ones, at the same
-    revisions.
-    """
+    """A deployment's new address or headers, and the manifest that was discovered with them."""
 
     uri: str
     http_version: str
     headers: dict[str, str]
     discovered: Discovered
+    # Whether to replace the deployment's services with the discovered ones. Their revision numbers
+    # are preserved.
     overwrites: bool
     function: Function | None = None
 
@@ -98,7 +97,7 @@ class Update(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SettingsPatch(msgspec.Struct, frozen=True, kw_only=True):
-    """An operator's change of a service's settings; None keeps a value. Times in milliseconds."""
+    """An operator's overrides of a service's settings. None leaves a setting unchanged."""
 
     public: bool | None = None
     idempotency_retention_ms: int | None = None
@@ -109,10 +108,10 @@ class SettingsPatch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def normalize_uri(uri: str) -> str:
-    """Returns the URI in the form that is stored: absolute, http or https, with a path.
+    """Returns the canonical form of a deployment URI: absolute, HTTP or HTTPS, and with a path.
 
     Raises:
-        BadRequest: the URI can't be the address of a deployment.
+        BadRequest: the URI is not a valid deployment address.
     """
     if len(uri) > _URI_LENGTH_MAX or not uri.isascii() or any(c <= " " for c in uri):
         raise BadRequest(
@@ -133,10 +132,10 @@ def normalize_uri(uri: str) -> str:
 
 
 def check_arn(arn: str) -> str:
-    """Returns the ARN of a function's version or alias unchanged.
+    """Validates and returns the ARN of a Lambda function version or alias.
 
     Raises:
-        BadRequest: the ARN names something else.
+        BadRequest: the ARN is invalid.
     """
     if not _FUNCTION_ARN.fullmatch(arn):
         raise BadRequest(
@@ -147,10 +146,10 @@ def check_arn(arn: str) -> str:
 
 
 def check_role_arn(arn: str) -> str:
-    """Returns the ARN of a role unchanged.
+    """Validates and returns the ARN of an IAM role.
 
     Raises:
-        BadRequest: the ARN names something else.
+        BadRequest: the ARN is invalid.
     """
     if not _ROLE_ARN.fullmatch(arn):
         raise BadRequest(f"assume_role_arn {arn!r}: use arn:aws:iam::ACCOUNT:role/NAME")
@@ -165,7 +164,7 @@ def find_by_address(registry: Registry, address: str) -> Deployment | None:
     authority, path = _address(address)
     for deployment in registry.deployments.values():
         known = deployment.address
-        # Parsing the addresses of a thousand deployments would take longer than a registration.
+        # Check substrings first: parsing a thousand addresses would dominate registration time.
         might_match = path in known and authority in known.lower()
         if might_match and _address(known) == (authority, path):
             return deployment
@@ -173,10 +172,10 @@ def find_by_address(registry: Registry, address: str) -> Deployment | None:
 
 
 def register(registry: Registry, candidate: Candidate) -> Registered:
-    """Adds a deployment. At a known address, it is overwritten or left as it is.
+    """Adds a deployment, replacing one at the same address only if ``overwrites`` is set.
 
     Raises:
-        ServiceTypeChanged: a known service would change its type, which isn't allowed.
+        ServiceTypeChanged: a service's type would change, and ``allows_breaking`` isn't set.
     """
     known = find_by_address(registry, candidate.address)
     if known is not None and not candidate.overwrites:
@@ -209,13 +208,13 @@ def register(registry: Registry, candidate: Candidate) -> Registered:
 def update_deployment(
     registry: Registry, deployment_id: str, update: Update
 ) -> tuple[Registry, Deployment]:
-    """Changes the address or the headers of a deployment; id, age and metadata stay.
+    """Updates a deployment's address or headers, preserving its ID, creation time and metadata.
 
     Raises:
-        DeploymentNotFound: there is no deployment with this id.
-        IncompatibleUpdate: the endpoint speaks other protocol versions.
-        ServiceTypeChanged: overwriting would change the type of a service.
-        BadRequest: another deployment has the new address.
+        DeploymentNotFound: there is no deployment with this ID.
+        IncompatibleUpdate: the endpoint supports a different range of protocol versions.
+        ServiceTypeChanged: overwriting would change a service's type.
+        BadRequest: another deployment is registered at the new address.
     """
     known = registry.deployments.get(deployment_id)
     if known is None:
@@ -249,7 +248,7 @@ def update_deployment(
 
 
 def remove_deployment(registry: Registry, deployment_id: str) -> Registry:
-    """Removes a deployment, and the services that have their latest revision there.
+    """Removes a deployment, along with every service whose latest revision it contains.
 
     Raises:
         DeploymentNotFound: there is no deployment with this id.
@@ -262,7 +261,7 @@ def remove_deployment(registry: Registry, deployment_id: str) -> Registry:
 
 
 def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[Registry, Service]:
-    """Changes settings of a service's latest revision; revision and deployment stay.
+    """Overrides settings in a service's latest revision, without creating a new revision.
 
     Raises:
         ServiceNotFound: there is no such service.
@@ -291,13 +290,14 @@ def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[
 def make_latest(
     registry: Registry, name: str, deployment_id: str, *, stands_in_for: str = ""
 ) -> Registry:
-    """Makes the revision of a service in a deployment the latest one, which gets new calls.
+    """Routes a service's new calls to its revision in the given deployment.
 
-    ``stands_in_for`` is stored in the revision: see ``Service``.
+    ``stands_in_for`` is stored in that revision. See ``Service`` for its meaning.
 
     Raises:
-        ServiceNotFound, DeploymentNotFound: there is no such service; no such deployment has it.
-        ServiceTypeChanged: the service has another type there.
+        ServiceNotFound: there is no such service.
+        DeploymentNotFound: the deployment doesn't exist, or doesn't contain the service.
+        ServiceTypeChanged: the service has a different type in that deployment.
     """
     latest, deployment = registry.service(name), registry.deployments.get(deployment_id)
     if latest is None:
@@ -313,7 +313,7 @@ def make_latest(
 
 
 def _next_revision(registry: Registry, name: str) -> int:
-    """Returns a new revision of a service. The latest one needn't have the highest number."""
+    """Returns the next revision number. After a rollback, the latest isn't the highest."""
     known = (each.services.get(name) for each in registry.deployments.values())
     return 1 + max((service.revision for service in known if service is not None), default=0)
 
@@ -329,9 +329,9 @@ def _check_type(latest: Service | None, service: Service) -> None:
 def _install(
     registry: Registry, deployment: Deployment, moved_services: dict[str, str]
 ) -> Registry:
-    """Adds the deployment, or replaces it.
+    """Adds or replaces a deployment.
 
-    Services that it no longer has fall back to older revisions.
+    Services that it no longer contains fall back to their newest revision in another deployment.
     """
     deployments = {**registry.deployments, deployment.id: deployment}
     latest = {**registry.latest, **moved_services}
@@ -363,7 +363,7 @@ def _overwrite_services(
 
 
 def _without_retention(handler: Handler) -> Handler:
-    """Removes the manifest's value, because the operator's value for the service applies."""
+    """Clears the handler's completion retention, so that the service-level override applies."""
     options = msgspec.structs.replace(handler.options, workflow_completion_retention_ms=None)
     return msgspec.structs.replace(handler, options=options)
 

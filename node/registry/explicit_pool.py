@@ -1,4 +1,4 @@
-"""The shared pool of a call of ``perdure.Limits/take``: its input names it. Pure."""
+"""Pool selection for ``perdure.Limits/take``, whose input is the name of a shared pool."""
 
 import msgspec
 
@@ -12,13 +12,13 @@ SERVICE, HANDLER = "perdure.Limits", "take"
 
 
 class TakenPool(HandlerPools):
-    """Has each call enter another pool."""
+    """Assigns each call to the shared pool given in its input."""
 
     def __init__(self) -> None:
         super().__init__([])
 
     def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
-        """Returns the flow of a call in its pool. If the input names none, the call will fail."""
+        """Adds the requested pool to ``flow``. An invalid name makes the call fail later."""
         try:
             pool = name_of(values.input)
         except BadRequest:
@@ -28,10 +28,10 @@ class TakenPool(HandlerPools):
 
 
 def name_of(content: bytes) -> str:
-    """Returns the name of a pool that is given as JSON.
+    """Parses and normalizes a JSON-encoded shared pool name.
 
     Raises:
-        BadRequest: it is something else.
+        BadRequest: the input is not a valid pool name.
     """
     try:
         parts = msgspec.json.decode(content, type=str).split("/")

@@ -1,8 +1,8 @@
-"""Declarations of the inputs of handlers, over time.
+"""The history of each handler's declared input type.
 
-An invocation may start long after it was accepted, with later code. The attempt says what the
-handler had declared then, so perdure's SDK can read the input as it was meant, and never takes a
-change of the code for a mistake of the caller. Pure.
+An invocation may start long after it was accepted, and on newer code. Each attempt carries the
+declaration that was in effect when the call was accepted. This lets perdure's SDK interpret the
+input as the caller intended, instead of blaming the caller for a change in the code.
 """
 
 import msgspec
@@ -10,13 +10,13 @@ import msgspec
 from perdure.node.registry.model import FormerInput, Registry
 
 METADATA = "perdure.input"
-"""In the metadata of a handler: a text that changes with the input that it takes."""
-_KEPT = 32  # changes of a handler
+"""The handler metadata key whose value changes whenever the handler's input type does."""
+_KEPT = 32  # past declarations retained per handler
 _FOREVER_MS = 1 << 62
 
 
 def note_changes(before: Registry, after: Registry, now_ms: int) -> Registry:
-    """Returns ``after`` with the declarations that calls were accepted by until now."""
+    """Returns ``after`` with the declarations that it supersedes added to the history."""
     former = dict(before.former_inputs)
     for service, deployment in before.latest.items():
         later = after.service(service)
@@ -32,9 +32,9 @@ def note_changes(before: Registry, after: Registry, now_ms: int) -> Registry:
 
 
 def accepted_inputs(registry: Registry, service: str, handler: str) -> tuple[FormerInput, ...]:
-    """Returns what calls of a handler were accepted by, the present declaration last.
+    """Returns a handler's input declarations, oldest first and ending with the current one.
 
-    Empty: it has never declared any, as handlers of other SDKs.
+    The result is empty if the handler has never declared its input, as is the case with other SDKs.
     """
     latest = registry.service(service)
     known = latest.handlers.get(handler) if latest is not None else None

@@ -1,7 +1,7 @@
-"""Parses and validates the manifest of an endpoint.
+"""Parses and validates endpoint manifests.
 
-Unknown fields are ignored, because SDKs may be newer than the server. Invalid ones are refused with
-their place and the reason.
+Unknown fields are ignored, because an SDK may be newer than the server. An invalid field is
+rejected with its location and the reason.
 """
 
 import re
@@ -40,13 +40,13 @@ _CONTENT_TYPE = re.compile(r"^[^\s/;]+/[^\s/;]+(\s*;.*)?$")
 _OUTDATED_SDK = re.compile(r"^restate-sdk-typescript/1\.[012]\.")
 
 _EAGER_STATE = "perdure.eager-state"
-"""Metadata with the only state keys to send with each attempt, as a JSON array."""
+"""The metadata key for a JSON array of the only state keys to send with each attempt."""
 
 _UNREADABLE = (msgspec.DecodeError, RecursionError, UnicodeDecodeError)
 
-# The longest duration. Added to any date of today, it still gives a valid date.
+# Durations are capped at 100 years, so that adding one to the current time gives a valid date.
 _DURATION_MS_MAX = 100 * 366 * 24 * 3600 * 1000
-# Keywords of JSON schemas with values that are not schemas.
+# JSON Schema keywords whose values are data rather than subschemas.
 _SCHEMA_VALUES = frozenset({"const", "default", "enum", "examples"})
 
 _ServiceTypeName = Literal["SERVICE", "VIRTUAL_OBJECT", "WORKFLOW"]
@@ -108,27 +108,24 @@ class _Manifest(msgspec.Struct, rename="camel"):
 
 
 class Discovered(msgspec.Struct, frozen=True, kw_only=True):
-    """The services of an endpoint; they have no revisions yet.
-
-    ``lambda_compression``: the compression for bodies, if the endpoint is a function and the server
-    supports it.
-    """
+    """A validated manifest. Its services have not been assigned revision numbers yet."""
 
     services: tuple[Service, ...]
     is_bidirectional: bool
     protocol_version_min: int
     protocol_version_max: int
     sdk_version: str | None
+    # The body compression that a Lambda function requests, if the server supports it.
     lambda_compression: str | None = None
 
 
 def parse_manifest(body: bytes, sdk_version: str | None) -> Discovered:
-    """Returns the content of a manifest.
+    """Parses and validates a manifest.
 
     Raises:
-        BadManifest: the body isn't a manifest, or an incomplete one.
-        ProtocolRangeUnsupported: there is no protocol version in common.
-        ReservedServiceName, InvalidRegistration: a service can't be served.
+        BadManifest: the manifest is malformed or incomplete.
+        ProtocolRangeUnsupported: the endpoint and the server have no protocol version in common.
+        ReservedServiceName, InvalidRegistration: a service's declaration is invalid.
     """
     try:
         manifest = msgspec.json.decode(body, type=_Manifest)
@@ -282,7 +279,7 @@ def _schema(location: str, raw: msgspec.Raw) -> bytes | None:
         return None
     try:
         schema: object = msgspec.json.decode(text)
-    except _UNREADABLE as error:  # raw JSON was not fully checked before
+    except _UNREADABLE as error:  # ``msgspec.Raw`` is only partially validated
         raise InvalidRegistration(f"{location}: the JSON schema can't be read: {error}") from error
     if not isinstance(schema, dict | bool):
         raise InvalidRegistration(f"{location}: a JSON schema must be an object or a boolean")
@@ -319,7 +316,7 @@ _SERVICE_TYPES: dict[str, ServiceType] = {
     "WORKFLOW": ServiceType.WORKFLOW,
 }
 
-# The kind of a handler, by the declared types of its service and its own. Others are refused.
+# Maps a (service type, handler type) pair to a handler kind. Other combinations are invalid.
 _HANDLER_KINDS: dict[tuple[str, str | None], HandlerKind] = {
     ("SERVICE", None): HandlerKind.SERVICE,
     ("SERVICE", "SHARED"): HandlerKind.SERVICE,

@@ -1,4 +1,4 @@
-"""Edits of memberships: which handlers' calls count in which shared pools. Pure."""
+"""Edits to memberships, the cluster rules that assign handlers to shared pools."""
 
 import re
 
@@ -21,15 +21,15 @@ _NAME = re.compile(r"@[A-Za-z0-9_.-]{1,35}")
 
 
 def name_of(handlers: str, pool: str) -> str:
-    """Returns the key of a membership in the rules. Handlers join a shared pool once."""
+    """Returns a membership's key, which is unique per handler pattern and top-level pool."""
     return f"{handlers} {first_name(pool)}"
 
 
 def put_membership(ruleset: Ruleset, membership: Membership, now_ms: int) -> Ruleset:
-    """Returns the rules with a membership. It replaces one of the same handlers and shared pool.
+    """Returns a copy of the ruleset with a membership added or replaced.
 
     Raises:
-        Unprocessable: a field is wrong, or there would be too many memberships.
+        Unprocessable: a field is invalid, or there would be too many memberships.
     """
     handlers, pool = membership.handlers.strip(), membership.pool.strip()
     if not _HANDLERS.fullmatch(handlers):
@@ -61,10 +61,10 @@ def put_membership(ruleset: Ruleset, membership: Membership, now_ms: int) -> Rul
 
 
 def remove_membership(ruleset: Ruleset, handlers: str, pool: str) -> Ruleset:
-    """Returns the rules without the membership of some handlers in a shared pool.
+    """Returns a copy of the ruleset with a membership removed.
 
     Raises:
-        NotFound: there is none.
+        NotFound: there is no such membership.
     """
     name = name_of(handlers.strip(), pool.strip())
     if name not in ruleset.memberships:
@@ -74,12 +74,12 @@ def remove_membership(ruleset: Ruleset, handlers: str, pool: str) -> Ruleset:
 
 
 def is_shared_name(text: str) -> bool:
-    """Returns whether a text can be the first part of a shared pool's name."""
+    """Returns whether ``text`` is a valid top-level shared pool name, such as ``@openai``."""
     return _NAME.fullmatch(text) is not None
 
 
 def parse_pool(pool: str, defaults: Defaults = ()) -> tuple[Template, ...]:
-    """Returns the templates of the parts of a shared pool's name. The first part is spelled out.
+    """Parses a shared pool name into one template per component. The first must be a literal.
 
     Raises:
         Unprocessable: the name is malformed.

@@ -1,7 +1,8 @@
-"""Deployments and their services, as stored in the metadata; immutable values.
+"""The registry's immutable data model, as stored in the cluster metadata.
 
-They are encoded as maps, so that releases can add and remove fields. Durations are in milliseconds.
-A handler's setting overrides its service's, which overrides the server's; None is not set.
+Structs are encoded as maps, so that releases can add and remove fields. Durations are in
+milliseconds. A handler's setting overrides its service's, which in turn overrides the server's.
+None means that the setting is inherited.
 """
 
 from collections.abc import Iterable
@@ -14,7 +15,7 @@ from perdure.core.retry import RetryPolicy
 
 
 class ServiceType(Enum):
-    """The types of services: plain, or keyed as virtual objects and workflows."""
+    """The type of a service. Virtual objects and workflows are keyed."""
 
     SERVICE = "Service"
     VIRTUAL_OBJECT = "VirtualObject"
@@ -26,21 +27,19 @@ class ServiceType(Enum):
 
 
 class OnMaxAttempts(Enum):
-    """The effect of exhausted retries on the invocation."""
+    """What happens to an invocation when its retries are exhausted."""
 
     PAUSE = "Pause"
     KILL = "Kill"
 
 
 class InvocationRetryPolicy(RetryPolicy, frozen=True, kw_only=True):
-    """When failed attempts are repeated, and what follows the last one.
-
-    ``total_ms``: no retry starts later than this after the invocation's last progress.
-    ``jitter``: the largest random addition to a delay, as a fraction of it. None: the default.
-    """
+    """The backoff between an invocation's attempts, and the action to take after the last one."""
 
     on_max_attempts: OnMaxAttempts = OnMaxAttempts.PAUSE
+    # Retries stop this long after the invocation last made progress.
     total_ms: int | None = None
+    # The maximum random increase of a delay, as a fraction of the delay. None uses the default.
     jitter: float | None = None
 
 
@@ -56,19 +55,20 @@ class RetryOptions(
     on_max_attempts: OnMaxAttempts | None = None
 
     def over(self, policy: InvocationRetryPolicy) -> InvocationRetryPolicy:
-        """Returns a policy with the fields that are set here; the others are as before."""
+        """Returns ``policy`` overridden with the fields that are set here."""
         fields = {name: value for name, value in asdict(self).items() if value is not None}
         return replace(policy, **fields)
 
 
 class StatePreload(msgspec.Struct, frozen=True):
-    """State that is sent at the start of an attempt: these keys, or with None as much as fits."""
+    """The state that is sent at the start of an attempt."""
 
+    # None sends all state, up to the size limit.
     keys: tuple[str, ...] | None = None
 
 
 class Options(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Settings of a manifest, or of an operator."""
+    """Service or handler settings, declared in a manifest or overridden by an operator."""
 
     inactivity_timeout_ms: int | None = None
     abort_timeout_ms: int | None = None
@@ -81,9 +81,10 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def state_preload(self) -> StatePreload | None:
-        """The state to preload; None if these settings leave it open.
+        """The state to preload, or None to inherit the setting.
 
-        Named keys narrow lazy state down. State that is explicitly not lazy is sent whole.
+        If lazy state is explicitly disabled, all state is sent. Otherwise, only ``preloaded_keys``
+        are sent.
         """
         if self.lazy_state is False:
             return StatePreload()
@@ -93,35 +94,34 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class InputRules(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The input that a handler accepts.
+    """The input that a handler accepts."""
 
-    ``is_open``: the manifest has no rules. ``json_schema`` is JSON text.
-    """
-
+    # True if the manifest declares no constraints on the input.
     is_open: bool = False
     required: bool = False
     content_type: str | None = None
+    # The schema as JSON text.
     json_schema: bytes | None = None
 
 
 class OutputRules(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The output that a handler returns. ``json_schema`` is JSON text."""
+    """The output that a handler returns."""
 
     content_type: str | None = None
     sets_content_type_if_empty: bool = False
+    # The schema as JSON text.
     json_schema: bytes | None = None
 
 
 class Handler(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A handler of a service; ``kind`` is a ``HandlerKind``.
-
-    ``public`` None: as its service.
-    """
+    """A registered handler and its settings."""
 
     name: str
+    # A ``HandlerKind``.
     kind: int
     input: InputRules
     output: OutputRules
+    # None inherits the service's visibility.
     public: bool | None = None
     options: Options = Options()
     documentation: str | None = None
@@ -129,14 +129,7 @@ class Handler(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Service(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A revision of a service, with its handlers.
-
-    Attributes:
-        digest: In a connected program, the hash of the service as it was declared. An operator's
-            overrides don't change it. Empty if release 0.6.0 or earlier registered the service.
-        stands_in_for: The deployment that was the latest until its workers left, and that becomes
-            the latest again if they return. It only has a meaning in the latest revision.
-    """
+    """A revision of a service, with its handlers."""
 
     name: str
     type: ServiceType
@@ -146,18 +139,20 @@ class Service(msgspec.Struct, frozen=True, omit_defaults=True):
     options: Options = Options()
     documentation: str | None = None
     metadata: dict[str, str] = {}
+    # For a connected program, the hash of the service as declared, ignoring operators' overrides.
+    # Empty if release 0.6.0 or earlier registered the service.
     digest: str = ""
+    # The deployment that was the latest until its workers disconnected, and that becomes the latest
+    # again if they return. This is meaningful only in the latest revision.
     stands_in_for: str = ""
 
 
 class Function(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A version or an alias of an AWS Lambda function.
-
-    ``compression``: how request and response bodies may be compressed.
-    """
+    """A version or an alias of an AWS Lambda function."""
 
     arn: str
     assume_role_arn: str | None = None
+    # The compression algorithm that request and response bodies may use.
     compression: str | None = None
 
     @property
@@ -167,14 +162,11 @@ class Function(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A registered endpoint, and the service revisions that it has.
-
-    ``uri`` and ``http_version`` (``HTTP/2.0`` or ``HTTP/1.1``) are empty if ``function`` is set.
-    ``unneeded_since_ms``: of versions of programs (``node/workers/retirement.py``), else 0.
-    """
+    """A registered endpoint and the service revisions that it serves."""
 
     id: str
     uri: str
+    # ``HTTP/2.0`` or ``HTTP/1.1``.
     http_version: str
     is_bidirectional: bool
     protocol_version_min: int
@@ -184,7 +176,10 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
     sdk_version: str | None = None
     headers: dict[str, str] = {}
     metadata: dict[str, str] = {}
+    # If set, ``uri`` and ``http_version`` are empty.
     function: Function | None = None
+    # When this program version was first found to be unneeded, or 0. See
+    # ``node/workers/retirement.py``.
     unneeded_since_ms: int = 0
 
     @property
@@ -194,21 +189,19 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class FormerInput(msgspec.Struct, frozen=True):
-    """The declaration of a handler's input until a moment (``accepted_inputs.METADATA``)."""
+    """An input declaration (``input_history.METADATA``) that applied until ``until_ms``."""
 
     until_ms: int
     declared: str
 
 
 class Registry(msgspec.Struct, frozen=True):
-    """All deployments and the latest revisions.
-
-    ``latest``: for each service, the id of the deployment with its latest revision.
-    ``former_inputs``: by ``Service/handler``, oldest first.
-    """
+    """All deployments, and the latest revision of each service."""
 
     deployments: dict[str, Deployment] = {}
+    # Maps each service to the ID of the deployment that contains its latest revision.
     latest: dict[str, str] = {}
+    # Superseded input declarations by ``Service/handler``, oldest first.
     former_inputs: dict[str, tuple[FormerInput, ...]] = {}
 
     def service(self, name: str) -> Service | None:
@@ -218,7 +211,7 @@ class Registry(msgspec.Struct, frozen=True):
 
 
 def declaring(services: Iterable[Service], *prefixes: str) -> set[str]:
-    """Returns ``Service/handler`` for each handler whose metadata has a key with such a prefix."""
+    """Returns ``Service/handler`` for each handler with a metadata key under ``prefixes``."""
     return {
         f"{service.name}/{handler.name}"
         for service in services

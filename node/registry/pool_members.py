@@ -1,7 +1,8 @@
-"""Decides which shared pools a call enters, from memberships in the rules and in code. Pure.
+"""Determines which shared pools a call counts against.
 
-Code declares pools in the metadata of a handler: ``perdure.pool: @openai/{header:x-tenant}``, or
-several of them, separated by spaces. A membership in the rules goes over that for its shared pool.
+A handler declares its pools in its metadata as a space-separated list, for example ``perdure.pool:
+@openai/{header:x-tenant}``. A membership in the cluster rules overrides the declaration for the
+same shared pool.
 """
 
 from collections.abc import Iterable, Mapping
@@ -29,16 +30,17 @@ log = logger("pools")
 
 
 class Pool(NamedTuple):
-    """A shared pool that calls of a handler enter. ``parts``: templates of its name."""
+    """A shared pool that a handler's calls count against."""
 
     rank: int
     name: str
+    # One template for each component of the pool's full name.
     parts: tuple[Template, ...]
     urgency: int | None
 
 
 class HandlerPools:
-    """The shared pools of a handler. ``engine/pools/shared_pools.py`` has the order."""
+    """A handler's shared pools, in acquisition order (see ``engine/pools/shared_pools.py``)."""
 
     def __init__(self, pools: list[Pool]) -> None:
         self.pools = sorted(pools, key=lambda pool: (pool.rank, pool.name))
@@ -46,7 +48,7 @@ class HandlerPools:
         self._priority = min(fixed, default=None)
 
     def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
-        """Returns the flow of a call that enters the pools.
+        """Returns ``flow`` with the call's pool names and priority filled in.
 
         Raises:
             ScopeError: the header ``x-perdure-urgency`` is invalid.
@@ -60,22 +62,22 @@ class HandlerPools:
 
 
 def priority_of(headers: Mapping[str, str]) -> int:
-    """Returns the urgency that a caller asks for.
+    """Returns the priority requested in a call's headers, or the default.
 
     Raises:
-        ScopeError: it is invalid.
+        ScopeError: the header's value is invalid.
     """
     text = headers.get(PRIORITY_HEADER)
     return PRIORITY_DEFAULT if text is None else parse_priority(text)
 
 
 def as_name(text: str) -> str:
-    """Returns a part of a pool's name. A text that names can't have is replaced by a hash."""
+    """Returns ``text`` if it is a valid pool name component, and a hash of it otherwise."""
     return text if is_name(text) else "h." + blake2b(text.encode(), digest_size=16).hexdigest()
 
 
 def pools_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, HandlerPools]:
-    """Returns the shared pools of all handlers that have some, by ``Service/handler``."""
+    """Returns the shared pools by ``Service/handler``, omitting handlers that have none."""
     by_handler: dict[str, HandlerPools] = {}
     ranks = ranks_in(ruleset.rules.items(), ruleset.memberships.values())
     for name in registry.latest:
@@ -88,10 +90,10 @@ def pools_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, HandlerPo
 
 
 def check_declared(services: Iterable[Service]) -> None:
-    """Checks the pools of services that are being registered.
+    """Validates the pools declared by services that are being registered.
 
     Raises:
-        BadRequest: a handler names something else, or too many.
+        BadRequest: a handler declares an invalid pool, or too many pools.
     """
     for service in services:
         for handler in service.handlers.values():
@@ -115,7 +117,7 @@ def _pools_of(
     chosen: dict[str, Membership] = {}
     for text in handler.metadata.get(METADATA, "").split():
         chosen[first_name(text)] = Membership(handlers="", pool=text)
-    # Of several memberships in one shared pool, that with the most exact pattern counts.
+    # If several memberships in the same pool match, the most specific pattern wins.
     for membership in sorted(ruleset.memberships.values(), key=_exactness):
         if covers((membership.handlers,), target):
             chosen[first_name(membership.pool)] = membership

@@ -1,4 +1,4 @@
-"""Registers discovered endpoints: those of operators, and services in the process of a node."""
+"""Deployment registration, shared by the admin API and by in-process services."""
 
 from perdure.core.entropy import Entropy, ulid
 from perdure.core.ids import format_deployment_id
@@ -21,9 +21,9 @@ def make_candidate(
     allows_breaking: bool,
     metadata: dict[str, str] | None = None,
 ) -> Candidate:
-    """Returns a discovered endpoint as a new deployment.
+    """Prepares a discovered endpoint for registration, assigning it a new deployment ID.
 
-    ``overwrites``: it replaces the one that is known at its address.
+    If ``overwrites`` is set, it will replace any existing deployment at the same address.
     """
     return Candidate(
         id=format_deployment_id(ulid(now_ms, entropy)),
@@ -40,7 +40,7 @@ def make_candidate(
 
 
 async def store_deployment(store: RegistryStore, candidate: Candidate) -> Registered:
-    """Registers a deployment. Returns when all living nodes know it.
+    """Registers a deployment, and waits until all live nodes have seen it.
 
     Raises:
         ServiceTypeChanged: a known service would change its type, which isn't allowed.

@@ -1,7 +1,7 @@
-"""Reads and changes the registry in the cluster's metadata.
+"""Reads and updates the registry in the cluster metadata.
 
-The registry is one register, changed by compare-and-set. Each deployment contains the schemas of
-all its handlers, mostly those of the one before. So a long value is compressed.
+The registry is a single register, so one compare-and-set makes an edit atomic. Large values are
+compressed, which works well because successive deployments repeat most of their handlers' schemas.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -35,7 +35,7 @@ class _StoredRegistry(NamedTuple):
 
 
 class RegistryStore(WatchedRegister[_StoredRegistry]):
-    """The current registry and its catalogue on this node. ``builtin``: as for ``Catalogue``."""
+    """This node's copy of the registry, and the catalogue built from it."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class RegistryStore(WatchedRegister[_StoredRegistry]):
         self._defaults = defaults
         self._builtin = builtin if builtin is not None else {}
         self._encoded: bytes | None = None
-        # Stores what follows from this node's change, before the change returns.
+        # Persists derived state after a change made on this node, before ``change`` returns.
         self.after_change: Callable[[], Awaitable[None]] = do_nothing
         self.presence = Presence()
         self.catalogue = Catalogue(Registry(), defaults, self._builtin, self.presence)
@@ -60,14 +60,14 @@ class RegistryStore(WatchedRegister[_StoredRegistry]):
         return self.catalogue.registry
 
     async def change(self, edit: Callable[[Registry], Registry]) -> Registry:
-        """Applies an edit to the current registry and stores the result.
+        """Edits the registry, and waits until all live nodes have seen the change.
 
-        Returns when all living nodes know it.
+        ``edit`` is called again after each compare-and-set conflict.
 
         Raises:
-            MetadataConflict: other nodes changed the registry again and again.
-            MetadataUnavailable: the registry can't be written now.
-            PerdureError: any error of ``edit``; the registry is then unchanged.
+            MetadataConflict: every attempt conflicted with a concurrent change.
+            MetadataUnavailable: the registry can't be written.
+            PerdureError: ``edit`` failed. The registry is unchanged.
         """
         outcome: CasOutcome | None = None
         for _ in range(_ATTEMPTS_MAX):

@@ -1,8 +1,8 @@
-"""Resolves the pools, priority and labels of a rerun. Pure.
+"""Resolves the pools, priority and labels of a rerun.
 
-Per-call options are headers of the recorded input, which every rerun copies. Anything else in the
-old flow was declared: a call can't choose its pools, except through their templates. Nothing has to
-be stored to tell the two apart.
+A rerun preserves the options chosen by the caller, but re-evaluates the declared ones. No extra
+state is needed to tell them apart: the caller's options are headers in the recorded input, which
+every rerun copies. A caller can influence its pools only through their templates.
 """
 
 from msgspec.structs import replace
@@ -47,7 +47,7 @@ def options_for_rerun(
     flow = _resolve_flow(spec.flow, catalogue.pools_of(target.service, target.handler), values)
     declared = route.call_options or DeclaredOptions()
     rule = catalogue.coalescing_rule(target.service, target.handler)
-    if rule is not None and rule.is_batch:  # one item doesn't speak for the others
+    if rule is not None and rule.is_batch:  # a per-item label doesn't describe the whole batch
         constant = tuple(label for label in declared.labels if label[1].is_constant)
         declared = replace(declared, labels=constant)
     return flow, _add_declared_labels(spec.labels, declared, values)
@@ -80,7 +80,7 @@ def _own_priority(old: FlowControl, values: TemplateValues) -> int:
         return old.priority  # release 0.6.0 didn't record the header of a client's scoped call
     try:
         return priority_of(values.headers)
-    except ScopeError:  # it was accepted because nothing read it
+    except ScopeError:  # the original call never used the header, so it wasn't validated
         return PRIORITY_DEFAULT
 
 

@@ -1,4 +1,4 @@
-"""Retry options that Restate's manifest lacks, from the metadata of services and handlers. Pure."""
+"""Retry options that are declared in metadata, because Restate's manifest can't express them."""
 
 from collections.abc import Iterable, Mapping
 from typing import Annotated
@@ -23,7 +23,7 @@ def with_metadata(
     try:
         declared = msgspec.convert(metadata, _Declared, strict=False)
     except msgspec.ValidationError:
-        return policy  # an older node has registered it unchecked
+        return policy  # an older node registered the service without validating it
     return msgspec.structs.replace(policy, total_ms=declared.total_ms, jitter=declared.jitter)
 
 

@@ -1,4 +1,4 @@
-"""The metadata with which a workflow declares that its keys can be used again."""
+"""The metadata that declares a reusable workflow, which can run more than once per key."""
 
 from collections.abc import Iterable
 

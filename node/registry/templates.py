@@ -1,14 +1,15 @@
-"""Texts with parts of a request in them, such as ``tenant-{header:x-tenant}``.
+"""String templates that are filled in from a request, such as ``tenant-{header:x-tenant}``.
 
-| part | stands for |
+| Placeholder | Value |
 | --- | --- |
-| ``{service}``, ``{handler}``, ``{key}``, ``{scope}`` | where the call goes |
-| ``{header:NAME}`` | a header of the request |
-| ``{input:/a/0/b}`` | a value in the JSON input, by JSON Pointer (RFC 6901); ``{input:}``: all |
+| ``{service}``, ``{handler}``, ``{key}``, ``{scope}`` | The call's target |
+| ``{header:NAME}`` | A request header |
+| ``{input:/a/0/b}`` | A value in the JSON input, selected by JSON Pointer (RFC 6901) |
+| ``{input:}`` | The whole input |
 
-A part that the request lacks is ``none``. So are objects and arrays, and parts of an input that is
-not JSON. An omitted argument has its default, and a caller that encrypts its input sends the values
-in a header: see ``proto/input_values.py``.
+A placeholder renders as ``none`` if its value is missing, is an object or an array, or refers to an
+input that isn't JSON. An omitted argument uses its default. A caller that encrypts its input sends
+the values in a header instead: see ``proto/input_values.py``.
 """
 
 import re
@@ -29,7 +30,7 @@ from perdure.proto.input_values import (
 MISSING = "none"
 
 Identity = tuple[str, *tuple[int, ...]]
-"""A filled-in template, and the lengths of its parts if its text is ambiguous."""
+"""A rendered template, followed by the lengths of its parts if the text alone is ambiguous."""
 
 _PART = re.compile(r"\{([^{}]*)\}")
 _NAMES = frozenset({"service", "handler", "key", "scope"})
@@ -37,7 +38,7 @@ _POINTER = re.compile(r"(/([^~]|~[01])*)?", re.DOTALL)
 
 
 class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
-    """The request that a template is filled in from. Names of headers are in lower case."""
+    """The request values that placeholders can refer to. Header names must be lowercase."""
 
     service: str = ""
     handler: str = ""
@@ -48,17 +49,17 @@ class TemplateValues(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Template:
-    """A parsed template. ``text`` is its source, and ``defaults`` are those of its handler."""
+    """A parsed template."""
 
     def __init__(self, text: str, defaults: Defaults = ()) -> None:
-        """Parses ``text``, and checks its parts.
+        """Parses ``text``. ``defaults`` provides the values of omitted handler arguments.
 
         Raises:
-            BadRequest: it has an unknown part, or a brace without its counterpart.
+            BadRequest: the template has an unknown placeholder or an unmatched brace.
         """
         self.text = text
         self._defaults = defaults
-        # Literal texts at even positions, parts at odd ones.
+        # Literals are at even indexes, and placeholders at odd ones.
         self._parts = _PART.split(text)
         for position, part in enumerate(self._parts):
             if position % 2 == 0:
@@ -75,24 +76,24 @@ class Template:
         return len(self._parts) == 1
 
     def fill(self, values: TemplateValues) -> str:
-        """Returns the text with the parts of a request."""
+        """Renders the template, substituting ``none`` for missing values."""
         if self.is_constant:
             return self.text
         return "".join([MISSING if text is None else text for text in self._resolve(values)])
 
     def fill_if_complete(self, values: TemplateValues) -> str | None:
-        """Like ``fill``, but returns None if the request lacks one of the parts."""
+        """Like ``fill``, but returns None if any value is missing."""
         texts = self._resolve(values)
         return None if None in texts else "".join(filter(None, texts))
 
     def identify(self, values: TemplateValues, *, missing: str | None = None) -> Identity | None:
-        """Returns the filled-in text, followed by whatever distinguishes it from equal texts.
+        """Renders the template as a key that differs whenever the values differ.
 
-        ``{input:/a}/{input:/b}`` gives ``a/b/c`` for two different inputs. The one whose values end
-        at the first separator is identified by its text alone, as stored keys require. The other
-        also gets the lengths of its parts. Callers must add the target and the scope themselves.
+        ``{input:/a}/{input:/b}`` renders as ``a/b/c`` for two different inputs. If each value ends
+        at the first separator, the key is just the text, for compatibility with stored keys.
+        Otherwise, the lengths of the parts are appended. Callers must add the target and the scope.
 
-        An absent part is replaced by ``missing``. If that is None, so is the result.
+        Missing values are replaced by ``missing``, or make the result None if ``missing`` is None.
         """
         texts: list[str] = []
         for text in self._resolve(values):
@@ -117,7 +118,7 @@ class Template:
         return texts
 
     def _is_ambiguous(self, texts: list[str]) -> bool:
-        """Returns whether a value could end earlier, and leave the rest to the next value."""
+        """Returns whether splitting the text at the first separator would cut a value short."""
         variable = [at for at in range(1, len(texts), 2) if self._parts[at] not in _NAMES]
         for start, end in pairwise(variable):
             value, separator = texts[start], "".join(texts[start + 1 : end])

@@ -1,7 +1,7 @@
-"""Resolves the unique key of a call, from its header or from its handler's metadata. Pure.
+"""Resolves a call's unique key from its header or from its handler's metadata.
 
-Both have the form ``join:KEY`` or ``replace:KEY``. The metadata holds a template, and the header a
-percent-encoded key.
+Both have the form ``join:KEY`` or ``replace:KEY``. The key is a template in the metadata, and a
+percent-encoded literal in the header.
 """
 
 from collections.abc import Iterable, Mapping
@@ -36,7 +36,7 @@ _template = lru_cache(maxsize=1024)(Template)
 
 
 def claim_key(command: Invoke, handler: Handler, headers: Mapping[str, str], body: bytes) -> Invoke:
-    """Returns a call with its unique key. See ``identify_call`` for the arguments and errors."""
+    """Adds the unique key to a command. See ``identify_call`` for the arguments and errors."""
     if command.coalescing is not None:
         raise BadRequest(COALESCING_CONFLICT)
     id, coalescing = identify_call(command.id, command.target, command.flow, handler, headers, body)
@@ -55,9 +55,9 @@ def identify_call(
     headers: Mapping[str, str],
     body: bytes,
 ) -> tuple[InvocationId, CoalescingOptions]:
-    """Returns a call's id in the partition of its unique key, and how it claims the key.
+    """Returns an invocation ID on the unique key's partition, and options that claim the key.
 
-    The header or the metadata must be present. Names of ``headers`` are in lower case.
+    Either the header or the metadata must be present. Header names must be lowercase.
 
     Raises:
         BadRequest: the key is invalid, or the call can't have one.
@@ -79,7 +79,7 @@ def identify_call(
             input=body,
         )
         key = _template(text, read_defaults(handler.metadata)).identify(values)
-    if key is None:  # or unrelated calls would share a key, and replace each other
+    if key is None:  # with a fallback key, unrelated calls would join or replace each other
         raise BadRequest(
             f"{target.handler_name()} has the unique key {text!r}, and the call has no string, "
             "number or boolean for it"

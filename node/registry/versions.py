@@ -1,4 +1,8 @@
-"""Versions of programs whose processes connect by themselves: which one gets new calls. Pure."""
+"""Version selection for programs whose workers connect to the server.
+
+Each version of a program is a deployment. Routing depends on which versions currently have workers,
+so a rollout or rollback needs no action from an operator.
+"""
 
 from collections.abc import Container, Mapping
 from urllib.parse import urlsplit
@@ -6,38 +10,40 @@ from urllib.parse import urlsplit
 from perdure.node.registry.model import Deployment, Registry
 
 PROGRAM, VERSION = "perdure.program", "perdure.program-version"
-"""Metadata of their deployments. ``perdure.version`` would read as the release of perdure."""
+"""Deployment metadata keys. ``perdure.version`` could be mistaken for perdure's own version."""
 
 
 def is_program(deployment: Deployment) -> bool:
-    """Returns whether the processes of a deployment connect by themselves."""
+    """Returns whether a deployment is a program version, served by connected workers."""
     return PROGRAM in deployment.metadata
 
 
 def host_of(deployment: Deployment) -> str:
-    """Returns the host of a deployment's address, which a version of a program has for itself."""
+    """Returns the host name in a deployment's URI, which is unique to each program version."""
     return urlsplit(deployment.uri).hostname or ""
 
 
 class Presence:
-    """The hosts whose processes are connected to this node, and those that were a moment ago.
+    """Tracks which program versions have workers, identifying each version by ``host_of``.
 
-    ``reserve``: only processes that belong to other nodes. They count if nothing else is connected.
-    None of it is stored: a restart of handlers writes nothing.
+    This state is held only in memory, so restarting workers causes no writes.
     """
 
     def __init__(self) -> None:
+        # Versions with workers connected to this node.
         self.connected = set[str]()
+        # Versions whose only workers belong to other nodes. These are used as a last resort.
         self.reserve = set[str]()
+        # Versions whose workers disconnected recently and may reconnect.
         self.returning = set[str]()
 
 
 def find_version(registry: Registry, service: str, presence: Presence) -> str | None:
-    """Returns the deployment that gets new calls of a service, or None if there is none.
+    """Returns the ID of the deployment that receives a service's new calls, if any.
 
-    Of a program's versions that have a process, it is the one that was first seen last. So a
-    replica with old code that starts again takes nothing back, and after a rollback the old version
-    takes over by itself.
+    For a program, this is the preferred version if it has workers, or else the most recently
+    created version that does. Restarting a worker with old code therefore doesn't divert calls,
+    while a rollback takes effect automatically.
     """
     latest = registry.latest.get(service)
     if latest is None:
@@ -57,7 +63,7 @@ def preferred_version(registry: Registry, service: str) -> Deployment:
 
 
 def find_former(registry: Registry, service: str, presence: Presence) -> list[str]:
-    """Returns the versions beside that of ``find_version`` that have a process, newest first."""
+    """Returns the connected versions other than the result of ``find_version``, newest first."""
     newest = find_version(registry, service, presence)
     if newest is None or not is_program(registry.deployments[newest]):
         return []
@@ -71,9 +77,9 @@ def find_former(registry: Registry, service: str, presence: Presence) -> list[st
 def count_workers(
     registry: Registry, presence: Presence, worker_counts: Mapping[str, int]
 ) -> dict[str, int]:
-    """Returns how many processes get new calls of each service, if they connect by themselves.
+    """Returns the number of workers that receive new calls, for each service of a program.
 
-    ``worker_counts``: their number by deployment.
+    ``worker_counts`` maps deployment IDs to their numbers of workers.
     """
     counts = dict[str, int]()
     for service, latest in registry.latest.items():
@@ -91,10 +97,10 @@ def find_successor(
     presence: Presence,
     incompatible: Container[str],
 ) -> str | None:
-    """Returns the deployment that continues what a version of a program has begun, or None.
+    """Returns the deployment that takes over a program version's in-flight invocations, if any.
 
-    What is in flight stays with its version while a process of it is connected, or may come back.
-    ``incompatible``: deployments whose code doesn't fit.
+    Invocations stay on their version as long as one of its workers is connected or may reconnect.
+    Deployments in ``incompatible`` are skipped, because their code doesn't match the journal.
     """
     deployment = registry.deployments.get(deployment_id)
     if deployment is None or not is_program(deployment):
@@ -108,9 +114,9 @@ def find_successor(
 
 
 def is_handler_missing(registry: Registry, service: str, handler: str, presence: Presence) -> bool:
-    """Returns whether a service's program is connected, but only in versions without a handler.
+    """Returns whether a program is connected, but only in versions that lack the handler.
 
-    That happens after the handler or its service has been renamed or removed.
+    This happens after the handler or its service has been renamed or removed.
     """
     latest = registry.deployments.get(registry.latest.get(service, ""))
     if latest is None or not is_program(latest):
@@ -119,7 +125,8 @@ def is_handler_missing(registry: Registry, service: str, handler: str, presence:
     versions = [e for e in registry.deployments.values() if e.metadata.get(PROGRAM) == program]
     hosts = presence.connected | presence.reserve
     present = [each for each in versions if host_of(each) in hosts]
-    # Workers with `--only` have a version such as 1a2b+Gpu. Their code is all of 1a2b.
+    # A worker started with `--only` has a version such as 1a2b+Gpu, but its code includes every
+    # handler of version 1a2b.
     whole = {each.metadata.get(VERSION, "").rpartition("+")[0] for each in present} - {""}
     hosts |= presence.returning
     return bool(present) and not any(
@@ -134,7 +141,7 @@ def _serves(deployment: Deployment, service: str, handler: str) -> bool:
 
 
 def _newest(versions: list[Deployment], deployment: Deployment, presence: Presence) -> str | None:
-    """Returns the deployment itself if it is connected, or the newest of the versions that is."""
+    """Returns the ID of the newest connected version, preferring ``deployment`` itself."""
     for hosts in (presence.connected, presence.reserve):
         if connected := [each for each in versions if host_of(each) in hosts]:
             return max(connected, key=lambda each: (each is deployment, each.created_at_ms)).id
@@ -142,7 +149,7 @@ def _newest(versions: list[Deployment], deployment: Deployment, presence: Presen
 
 
 def _versions(registry: Registry, service: str, deployment: Deployment) -> list[Deployment]:
-    """Returns all versions of a deployment's program that have a service."""
+    """Returns the versions of a deployment's program that contain the service."""
     return [
         version
         for version in registry.deployments.values()
