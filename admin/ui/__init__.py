@@ -1,1 +1,1 @@
-"""The web UI: pages for operators of services, served on the admin port below ``/ui/``."""
+"""The web UI for operators, served on the admin port under ``/ui/``."""

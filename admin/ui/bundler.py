@@ -1,11 +1,11 @@
-"""Joins the modules of the web UI into few files, so that pages need few requests. Pure.
+"""A minimal JavaScript bundler, which reduces the number of requests without a build step.
 
-``app.js`` has the libraries, the frame, and what the overview imports. ``shared.js`` has what
-several other pages use. Each page is a file with what only it uses, and so is each part that is
-loaded later.
+``app.js`` contains the libraries, the page frame and the overview's dependencies. ``shared.js``
+contains the modules that several other pages use. Each page or lazily loaded component gets a
+separate bundle, along with the modules that only it uses.
 
-A module becomes a function that runs once. Its exports stay in the table `$` of the first file, and
-all other modules take them from there.
+Each module is wrapped in an immediately invoked function. Its exports are stored in the ``$`` table
+in ``app.js``, where other modules look them up.
 """
 
 import posixpath
@@ -16,7 +16,7 @@ from functools import cache
 FIRST = "app.js"
 LIBRARIES = "vendor/libraries.js"
 _SHARED = "shared.js"
-# Most people open it first.
+# The usual landing page, whose dependencies therefore go in the first bundle.
 _OVERVIEW = "pages/overview.js"
 _IMPORT = re.compile(r'^import \{ (.+) \} from "(.+)";\n', re.MULTILINE)
 _EXPORT = re.compile(
@@ -24,12 +24,12 @@ _EXPORT = re.compile(
 )
 _LIBRARY_EXPORT = re.compile(r"^export (const\{([^}]*)\})", re.MULTILINE)
 _LATER = re.compile(r'import\("(\.[^"]+)"\)')
-# Comments on lines of their own: a seventh of what browsers would load.
+# Full-line comments are stripped, since they would make up a seventh of the download.
 _COMMENT = re.compile(r"^ *(?://.*|/\*\*(?:.|\n)*?\*/)\n", re.MULTILINE)
 
 
 def join_modules(sources: dict[str, str]) -> dict[str, str]:
-    """Returns the files that browsers get, from the sources of all modules by path."""
+    """Bundles module sources. Both the argument and the result are keyed by path."""
     sources = {path: _COMMENT.sub("", source) for path, source in sources.items()}
     imports = {
         path: [_resolve(name, path) for _, name in _IMPORT.findall(source)]
@@ -49,9 +49,9 @@ def join_modules(sources: dict[str, str]) -> dict[str, str]:
 
 
 def _files(imports: dict[str, list[str]], later: list[str]) -> dict[str, str]:
-    """Returns the file of each module. Modules stand after all that they import.
+    """Maps each module to its bundle, in dependency order.
 
-    ``later``: modules that are loaded when they are first needed.
+    ``later`` lists the modules that are imported dynamically.
     """
     needed = {path: _with_imports(imports, path) for path in (FIRST, _OVERVIEW, *later)}
     files = dict.fromkeys([*needed[FIRST][:-1], *needed[_OVERVIEW][:-1], FIRST], FIRST)
@@ -63,7 +63,7 @@ def _files(imports: dict[str, list[str]], later: list[str]) -> dict[str, str]:
 
 
 def _with_imports(imports: dict[str, list[str]], path: str) -> list[str]:
-    """Returns a module after all that it imports, except the libraries."""
+    """Returns a module's transitive imports, excluding libraries, followed by the module itself."""
     modules: dict[str, None] = {}
     for imported in imports[path]:
         if imported != LIBRARIES and imported not in modules:
@@ -72,14 +72,14 @@ def _with_imports(imports: dict[str, list[str]], path: str) -> list[str]:
 
 
 def _libraries(source: str) -> str:
-    """Returns the statements that run the libraries and begin the table of exports."""
+    """Returns the code that runs the libraries and initializes the export table."""
     names = ", ".join(names for _, names in _LIBRARY_EXPORT.findall(source))
     body = _LIBRARY_EXPORT.sub(r"\1", source)
     return f'{body}export const $ = {{ "{LIBRARIES}": {{ {names} }} }};\n'
 
 
 def _function(path: str, source: str, files: dict[str, str]) -> str:
-    """Returns the statement that runs a module within its file."""
+    """Wraps a module in a function, rewriting its imports and exports to use the export table."""
 
     def take(match: re.Match[str]) -> str:
         return f'const {{ {match[1].replace(" as ", ": ")} }} = $["{_resolve(match[2], path)}"];\n'
@@ -96,7 +96,7 @@ def _function(path: str, source: str, files: dict[str, str]) -> str:
 
 
 def _relative(path: str, file: str) -> str:
-    """Returns how a file imports another one."""
+    """Returns the relative specifier with which ``file`` imports ``path``."""
     return _way(path, posixpath.dirname(file))
 
 
@@ -107,7 +107,7 @@ def _way(path: str, folder: str) -> str:
 
 
 def _resolve(name: str, path: str) -> str:
-    """Returns the path of what a module imports by a relative name."""
+    """Resolves the import specifier ``name`` relative to the module at ``path``."""
     return _joined(posixpath.dirname(path), name)
 
 

@@ -1,7 +1,8 @@
-"""Protects the admin port from pages of other web sites. Pure.
+"""Protects the admin port against cross-site request forgery (CSRF) and DNS rebinding.
 
-The port can end invocations, and browsers of operators can reach it, so any page that they visit
-could send requests to it. Tools lack the headers of browsers, and may do everything.
+An operator's browser can reach the admin port, so any page that the operator visits could send it
+requests, for example to kill invocations. The checks rely on headers that only browsers send, so
+other clients are unaffected.
 """
 
 import re
@@ -17,37 +18,38 @@ from perdure.node.config.model import Config
 from perdure.web.codec_interface import Headers
 
 _PRIVATE_DOMAINS = (".localhost", ".local", ".internal")
-"""No web site can have a name in them, and none without a dot."""
+"""A public website can't have a name in these domains, or a name without a dot."""
 _OWN_SITES = (b"same-origin", b"none")
-# Browsers send one of them, or say that they are "Mozilla".
+# A browser sends at least one of these headers, or has a "Mozilla" user agent.
 _BROWSER_FIELDS = (b"accept-language", b"sec-fetch-site", b"origin")
 _READING_METHODS = ("GET", "HEAD")
-# They are POST requests, but change nothing.
+# These routes use POST but are read-only.
 _READING_PATHS = ("/query", "/perdure/invocations/lookup")
 _INSPECTION = re.compile(r"(/v[0-9])?/perdure/invocations/[^/]+/inspect")
 
 
 class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
-    """Decides which requests may come from a browser.
+    """Decides which browser requests the admin port accepts."""
 
-    ``hosts``: names besides its own under which browsers reach the port, such as a proxy's.
-    ``is_local``: only this machine can reach the port. ``is_open``: a setting opens the port to all
-    callers of its network. ``is_read_only``: browsers change nothing.
-    """
-
+    # Additional host names that browsers use to reach the port, such as a proxy's.
     hosts: frozenset[str] = frozenset()
+    # True if the port is bound to loopback.
     is_local: bool = False
+    # True if the port is explicitly configured not to require authentication.
     is_open: bool = False
+    # True if browsers aren't allowed to make changes.
     is_read_only: bool = False
 
     def check(self, method: str, target: str, headers: Headers) -> None:
-        """Checks a request by its headers.
+        """Checks a request's headers.
 
         Raises:
-            CrossSiteRequest: a page of another site may have sent it, or pages may only read.
+            CrossSiteRequest: the request may come from another site, or is a write from a browser
+                in read-only mode.
         """
-        fields = dict(reversed(headers))  # the first of each name
+        fields = dict(reversed(headers))  # If a header is repeated, the first value wins.
         host = fields.get(b"host", b"").decode("latin-1").lower()
+        # DNS rebinding makes a foreign page same-origin, so only the Host header gives it away.
         has_check = self.is_local or self.is_open
         if has_check and _is_browser(fields) and not self._is_known(host):
             raise CrossSiteRequest(
@@ -69,19 +71,19 @@ class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
             raise CrossSiteRequest("ui.mode is read-only, so the web UI can't make changes")
 
     def _is_known(self, host: str) -> bool:
-        """Returns whether a page of another site can't have this host name."""
+        """Returns whether a host name is trusted, because no other site can be using it."""
         name = _without_port(host)
         is_private = "." not in name or name.endswith(_PRIVATE_DOMAINS)
         return is_private or name in self.hosts or _is_ip(name)
 
     def _is_own(self, origin: bytes | None, host: str) -> bool:
-        """Returns whether a page that this port has served can have this origin."""
+        """Returns whether an origin belongs to this port or to a configured proxy."""
         shown = (origin or b"").decode("latin-1").lower().partition("://")[2]
         return bool(shown) and (shown == host or _without_port(shown) in self.hosts)
 
 
 def browser_guard(config: Config) -> BrowserGuard:
-    """Returns the guard of a node's admin port."""
+    """Creates the guard for a node's admin port."""
     advertised = urlsplit(config.admin.advertised_address or "").hostname
     return BrowserGuard(
         hosts=frozenset(name.lower() for name in (*config.ui.hosts, advertised or "") if name),

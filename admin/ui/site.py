@@ -1,9 +1,8 @@
-"""Serves the files of the web UI from memory, compressed.
+"""The web UI's static file server, which serves compressed files from memory.
 
-The pages work below any path that a proxy adds: all addresses are relative to the page's own.
-
-The address of each file contains a digest of all files. So browsers keep them for good, and a page
-never gets modules of two releases, also behind a load balancer during a rolling upgrade.
+All URLs are relative, so the UI works under any path prefix that a proxy adds. Asset URLs contain a
+digest of all files. Browsers can therefore cache them forever, and a page never mixes modules from
+two releases, even behind a load balancer during a rolling upgrade.
 """
 
 import gzip
@@ -22,7 +21,7 @@ from perdure.web.codec_interface import Headers
 ROOT = "/ui/"
 _STATIC = Path(__file__).with_name("static")
 _FILES = f"{ROOT}static/"
-# A link to docs/, whose pages the wheel has, too.
+# A link to docs/. The wheel includes the pages as well.
 _MANUAL = Path(__file__).with_name("manual")
 _MANUAL_PAGES = f"{ROOT}manual/all.json"
 _MANUAL_PAGE = re.compile(rf"{ROOT}manual/(llms\.txt|(?:[\w-]+/)*[\w-]+\.md)")
@@ -44,20 +43,20 @@ _TYPES = {
     ".js": b"text/javascript; charset=utf-8",
     ".svg": b"image/svg+xml",
 }
-# It isn't a module.
+# A classic script rather than a module, so it isn't bundled.
 _THEME = "theme.js"
-# A line of the table of pages in `app.js`, the files and modules in it, and imports of a file.
+# These match a row of the route table in `app.js`, a bundled dynamic import, and a static import.
 _PAGE = re.compile(r'^  "?([\w/]*)"?: \[(.*)\],$', re.MULTILINE)
 _LATER = re.compile(r'import\("\./([^"]+)"\)\.then\(\(\) => \$\["([^"]+)"\]\)')
 _IMPORTED = re.compile(r'(?:from\s*|import\s*)"(\.[^"]+)"')
 _FRAME = "parts/frame.js"
-# What the frame or a page asks the admin API for as soon as it is shown.
+# Matches the admin API requests that a module makes when it first renders.
 _DATA = re.compile(r'useData\("([^"]+)"')
 _PAGE_HEADERS: Headers = [(b"content-type", _TYPES[".html"]), (b"cache-control", b"no-cache")]
 
 
 class StaticResponse(msgspec.Struct, frozen=True):
-    """A response without length and date."""
+    """An HTTP response. The content length and date headers are added later."""
 
     status: int
     headers: Headers
@@ -65,24 +64,26 @@ class StaticResponse(msgspec.Struct, frozen=True):
 
 
 class _Files(msgspec.Struct, frozen=True):
-    """All files by their paths below ``static/``. ``changed_at``: to notice an edit.
+    """The bundled UI, cached in memory."""
 
-    ``pages``: files and modules of pages by the beginning of the address, the shortest address
-    first. ``data``: what the frame or a page asks the admin API for as soon as it is shown.
-    """
-
+    # File contents, keyed by path relative to ``static/``.
     contents: dict[str, bytes]
     digest: str
+    # The latest modification time of the sources, used to detect edits.
     changed_at: int
+    # Maps a route prefix to ``(bundle, module)`` pairs, indexed by the number of path segments that
+    # follow the prefix.
     pages: dict[str, list[tuple[str, str]]]
+    # The admin API paths to preload for the frame and for each page module.
     data: dict[str, list[str]]
 
 
 class Site:
-    """Responds to requests for pages of the web UI and their files.
+    """Serves the web UI's pages and assets.
 
-    ``path``: what a proxy adds to the address of the port, as far as it is known. ``decoder_url``:
-    another service that the pages may send requests to.
+    Args:
+        path: The path prefix that a proxy adds, if known.
+        decoder_url: The payload decoder, which the content security policy lets pages connect to.
     """
 
     def __init__(self, path: str = "", decoder_url: str | None = None) -> None:
@@ -95,7 +96,7 @@ class Site:
         self._compressed: dict[str, bytes] = {}
 
     def answer(self, path: str, headers: Headers) -> StaticResponse | None:
-        """Returns the response to a GET request; None if the path isn't the UI's."""
+        """Returns the response to a GET request, or None if the path isn't part of the UI."""
         if path == "/":
             accepted = next((value for name, value in headers if name == b"accept"), b"")
             return _redirect(self._start) if b"text/html" in accepted else None
@@ -110,9 +111,9 @@ class Site:
         return self._page(path.removeprefix(ROOT), headers) if path.startswith(ROOT) else None
 
     def _page(self, location: str, headers: Headers) -> StaticResponse:
-        """Returns the one page, whose script shows what the address names.
+        """Returns the HTML of the single-page application.
 
-        It lists all files and data for that, so that the browser loads them at once.
+        It includes preload links for the route's bundles and data, so that they load in parallel.
         """
         changed_at = _changed_at(_STATIC)
         if self._files is None or self._files.changed_at != changed_at:
@@ -178,7 +179,7 @@ def _read_files(changed_at: int) -> _Files:
 
 
 def _changed_at(folder: str | Path) -> int:
-    """Returns when something below a folder was changed last."""
+    """Returns the latest modification time in a directory tree, in nanoseconds."""
     with os.scandir(folder) as entries:
         return max(
             max(entry.stat().st_mtime_ns, _changed_at(entry.path) if entry.is_dir() else 0)
@@ -187,9 +188,9 @@ def _changed_at(folder: str | Path) -> int:
 
 
 def _with_imports(contents: dict[str, bytes], files: list[str]) -> list[str]:
-    """Returns files with all that they import."""
+    """Returns the given bundles and their transitive imports."""
     paths = list(dict.fromkeys(files))
-    for path in paths:  # grows meanwhile
+    for path in paths:  # The list grows as we iterate.
         for imported in _IMPORTED.findall(contents[path].decode()):
             resolved = posixpath.normpath(posixpath.join(posixpath.dirname(path), imported))
             if resolved not in paths:
@@ -200,7 +201,7 @@ def _with_imports(contents: dict[str, bytes], files: list[str]) -> list[str]:
 def _shown_module(
     pages: dict[str, list[tuple[str, str]]], parts: list[str]
 ) -> list[tuple[str, str]]:
-    """Returns file and module that the first script chooses for an address; none if unknown."""
+    """Returns a list with the route's ``(bundle, module)`` pair, or an empty list if unknown."""
     for count in (2, 1):
         options = pages.get("/".join(parts[:count]), [])
         if 0 <= len(parts) - count < len(options):
@@ -209,7 +210,7 @@ def _shown_module(
 
 
 def _manual_pages(headers: Headers) -> StaticResponse:
-    """Returns all pages of the manual, each as Markdown by its name. The search reads them."""
+    """Returns the entire manual as a JSON map of page names to Markdown, for searching."""
     pages = {
         path.relative_to(_MANUAL).with_suffix("").as_posix(): path.read_text()
         for path in sorted(_MANUAL.rglob("*.md"))
@@ -219,7 +220,7 @@ def _manual_pages(headers: Headers) -> StaticResponse:
 
 
 def _manual_page(path: Path, headers: Headers) -> StaticResponse:
-    """Returns a page of the manual as Markdown, which the pages of the UI read."""
+    """Returns one page of the manual as Markdown."""
     try:
         text = path.read_bytes()
     except OSError:

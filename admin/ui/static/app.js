@@ -1,4 +1,4 @@
-// Starts the pages: shows the frame, and loads the page that the address names.
+// The entry point and router: renders the frame and lazily loads the page for the current URL.
 
 import { render, useEffect, useState } from "./vendor/libraries.js";
 import { drawWithData } from "./parts/api.js";
@@ -9,8 +9,10 @@ import { listen } from "./parts/keys.js";
 import { place } from "./parts/place.js";
 import { session } from "./parts/session.js";
 
-/** Pages by the beginning of the address, and by how many parts follow.
- * @type {Record<string, (() => Promise<any>)[]>} */
+/**
+ * The route table. Each path prefix has one loader per number of segments that follow it.
+ * @type {Record<string, (() => Promise<any>)[]>}
+ */
 const PAGES = {
   "": [() => import("./pages/overview.js")],
   invocations: [() => import("./pages/invocations.js"), () => import("./pages/invocation.js")],
@@ -39,7 +41,10 @@ const PAGES = {
 
 /** @typedef {{ load: () => Promise<any>, parts: string[], Content: any }} Shown */
 
-/** What loads the page of an address. @param {string[]} parts @returns {(() => Promise<any>) | undefined} */
+/**
+ * Returns the page loader for a URL's path segments.
+ * @param {string[]} parts @returns {(() => Promise<any>) | undefined}
+ */
 const loaderOf = (parts) => PAGES[parts.slice(0, 2).join("/")]?.[parts.length - 2] ?? PAGES[parts[0]]?.[parts.length - 1];
 
 /** @param {() => Promise<any>} load @param {string[]} parts @returns {Promise<Shown>} */
@@ -51,7 +56,7 @@ async function loaded(load, parts) {
   }
 }
 
-/** @param {{ first: Shown | null }} props  `first`: what the address named when the pages started. */
+/** @param {{ first: Shown | null }} props  `first` is the page for the initial URL. */
 function Page({ first }) {
   const { parts } = place.value;
   const load = loaderOf(parts);
@@ -68,12 +73,15 @@ function Page({ first }) {
     return html`<${Heading} title="Not found">Page not found<//><${Empty} title="Check the URL, or use the navigation to find what you need."><a href="./">Go to the overview</a><//>`;
   }
   if (!shown) return null;
-  // The former page stays, with its own parts, until the module of the next one is there.
+  // Keep showing the previous page, with its old path, until the next module has loaded.
   if (shown.load === load) shown.parts = parts;
   return html`<${shown.Content} key=${shown.parts.join("/")} parts=${shown.parts} />`;
 }
 
-/** After an upgrade, a node refuses modules of the former release. @param {{ error: Error }} props */
+/**
+ * Shown if a module fails to load, as it does when the node has been upgraded.
+ * @param {{ error: Error }} props
+ */
 function Failed({ error }) {
   return html`<${Heading} title="Reload">This page could not be loaded<//>
     <${Empty} title="The node may have just been upgraded. Reload to get the new version.">
@@ -83,7 +91,7 @@ function Failed({ error }) {
 }
 
 listen();
-// Frame and page are drawn together, and only once if their data is there.
+// Render the frame and the page together, in a single pass if their data arrives in time.
 const { parts } = place.value;
 const load = loaderOf(parts);
 const first = load ? loaded(load, parts) : Promise.resolve(null);

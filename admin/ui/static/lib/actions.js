@@ -1,7 +1,8 @@
-// What can be done with an invocation: words, requests, and what is asked before. Pure.
+// The actions available for an invocation, with their labels, requests and confirmation prompts.
 
 /** @typedef {{ verb: string, root?: string, query?: Record<string, string>, title: string, done: string, icon?: string, isMain?: boolean, isDanger?: boolean,
- *   question?: string, heading?: string, button?: string }} Action  `root`: of the request's path. `question`: asked before; `heading`, `button`: of its dialog. */
+ *   question?: string, heading?: string, button?: string }} Action  `root` is the request's path prefix.
+ *   `question`, `heading` and `button` make up the confirmation dialog. */
 
 const KEPT = "Changes to an object's state are not undone. The invocation keeps its ID, its lock and its unique key, and its callers receive the new result.";
 
@@ -46,7 +47,10 @@ export const ACTIONS = {
   },
 };
 
-/** The verbs of jobs. Their `retry` is for failed invocations. @type {Record<string, Action>} */
+/**
+ * The actions for bulk jobs, where `retry` applies to invocations that have failed terminally.
+ * @type {Record<string, Action>}
+ */
 export const JOB_ACTIONS = {
   ...ACTIONS,
   retry: {
@@ -59,9 +63,11 @@ export const JOB_ACTIONS = {
  * @param {string} status */
 export const canInterrupt = (status) => !["scheduled", "pending", "completed"].includes(status);
 
-/** The actions for a status, the most useful first.
+/**
+ * Returns the actions available in a status, with the most useful first.
  * @param {string} status
- * @returns {string[]} */
+ * @returns {string[]}
+ */
 export function actionsFor(status) {
   switch (status) {
     case "completed":

@@ -1,22 +1,26 @@
-// Parts of addresses that browsers or proxies would change. Browsers remove `.` and `..`, also percent-encoded, and some
-// proxies decode `%2F`. Pure.
+// Escaping for path segments that browsers or proxies would alter. Browsers remove `.` and `..`,
+// even if they are percent-encoded, and some proxies decode `%2F`.
 
-/** Writes a part of a page's address: `..` becomes `~..`, and `~..` becomes `~~..`. A slash is encoded twice.
- * @param {string} part @returns {string} */
+/**
+ * Encodes a path segment. `..` becomes `~..`, `~..` becomes `~~..`, and slashes are double-encoded.
+ * @param {string} part @returns {string}
+ */
 export const encodePart = (part) =>
   encodeURIComponent(part.replace(/^(~*\.{1,2})$/, "~$1").replace(/%(?=25|2F)/g, "%25").replaceAll("/", "%2F"));
 
-/** Reads a part of a page's address. @param {string} text @returns {string} */
+/** Decodes a path segment that `encodePart` produced. @param {string} text @returns {string} */
 export function decodePart(text) {
   try {
     return decodeURIComponent(text).replace(/%(25|2F)/g, decodeURIComponent).replace(/^~(~*\.{1,2})$/, "$1");
   } catch {
-    return text; // typed by hand
+    return text; // A hand-typed URL may have invalid escapes.
   }
 }
 
-/** Moves a key that browsers would remove from the path of a request to its query.
- * @param {string} target @returns {string} */
+/**
+ * Moves a key of `.` or `..` to the query string, since browsers would drop it from the path.
+ * @param {string} target @returns {string}
+ */
 export function withKeptKey(target) {
   const [path, ...query] = target.split("?");
   const found = /^(.*\/)(\.{1,2})(\/.*|)$/.exec(path);

@@ -1,14 +1,22 @@
-// The status of a cluster in words. Pure.
+// Text summaries of the cluster's status.
 
-/** A problem in a few words: its list says the rest. Names of nodes stay as they are. @param {string} what */
+/**
+ * Returns a problem's first clause, capitalized unless it may start with a node name.
+ * @param {string} what
+ */
 export const headline = (what) => what.split(/[:;] /)[0].replace(/^(the|a|an|only|no|nodes) /, (word) => word[0].toUpperCase() + word.slice(1));
 
-/** The problems that name a node.
+/**
+ * Returns the problems that mention a node.
  * @template {{ what: string }} Problem
- * @param {Problem[]} problems @param {string} name @returns {Problem[]} */
+ * @param {Problem[]} problems @param {string} name @returns {Problem[]}
+ */
 export const concerning = (problems, name) => problems.filter(({ what }) => what.match(/[\w-]+(?:\.[\w-]+)*/g)?.includes(name));
 
-/** What a node does: "leads 3 partitions and follows 5". @param {any} node  Of the admin API. @returns {string} */
+/**
+ * Summarizes a node's role, such as "leads 3 partitions and follows 5".
+ * @param {any} node  A node from the admin API. @returns {string}
+ */
 export function verdict({ state, worker, is_disk_unfit: isDiskUnfit, leads, holds }) {
   if (state !== "alive") return `is ${state.replace("_", " ")}`;
   if (isDiskUnfit) return "can't write to its disk";

@@ -1,4 +1,4 @@
-// Two invocations side by side: their steps in order, and where they first differ. Pure.
+// Compares two invocations step by step, and finds the first difference.
 
 /** @typedef {import("./steps.js").Step} Step
  * @typedef {{ left: Step | null, right: Step | null, isSame: boolean }} Pair */
@@ -6,7 +6,7 @@
 const name = (/** @type {Step | null} */ step) => (step ? `${step.kind} ${step.note} ${step.name}` : "");
 const outcome = (/** @type {Step | null} */ step) => (step?.failure ? step.failure.message : step?.ended === null ? "open" : "");
 
-/** @param {Step[]} left @param {Step[]} right @returns {{ pairs: Pair[], first: number }} `first`: of the pairs that differ, or -1. */
+/** @param {Step[]} left @param {Step[]} right @returns {{ pairs: Pair[], first: number }} `first` is the index of the first difference, or -1. */
 export function compare(left, right) {
   const pairs = Array.from({ length: Math.max(left.length, right.length) }, (_, index) => {
     const [one, other] = [left[index] ?? null, right[index] ?? null];

@@ -1,6 +1,6 @@
-// Stack traces, encrypted texts and the recorded attempts of steps. Pure.
+// Parsing of stack traces, encrypted messages and the attempt histories of steps.
 
-/** An encrypted part of a text, with its readable label. */
+/** Matches an encrypted part of a message, capturing its plaintext label and the ciphertext. */
 export const TOKEN = /\[encoded ([^[\]]{1,200}): ([A-Za-z0-9+/=]*)\]/g;
 
 const FRAME = /^([ |]*)File "(.*)", line (\d+)/;
@@ -34,10 +34,10 @@ export function blocksOf(text) {
   return blocks;
 }
 
-/** @typedef {{ handler: any, steps: Map<number, any> }} Histories  `steps`: by the journal index of their command. */
+/** @typedef {{ handler: any, steps: Map<number, any> }} Histories  `steps` is keyed by journal index. */
 
 /** Returns the recorded attempts of a handler and its steps.
- * @param {any} times  As the admin API returns them. @param {any[]} journal @returns {Histories} */
+ * @param {any} times  The admin API's `times` response. @param {any[]} journal @returns {Histories} */
 export function historiesOf(times, journal) {
   const byCompletion = new Map((times?.attempt_histories ?? []).map((/** @type {any} */ each) => [each.completion_id, each]));
   const steps = new Map();
@@ -52,7 +52,7 @@ export function historiesOf(times, journal) {
 export function failureOf(step, { steps }, { last_failure: last, failures_in_a_row: count }) {
   const latest = steps.get(step.index)?.attempts.at(-1);
   if (latest) return latest.outcome === "failed" ? latest : null;
-  // Other SDKs and older workers only name the step whose failure has ended an attempt.
+  // Other SDKs and older workers report only the name of the step that made the attempt fail.
   const isNamed = step.kind === "step" && last?.command_name === step.name && count !== 0;
   return isNamed && ![...steps.values()].some((each) => each.step === step.name) ? last : null;
 }
@@ -64,8 +64,10 @@ export function interruptionsOf({ kind, began, ended }, { handler }) {
     outcome === "interrupted" && began <= Date.parse(at) && Date.parse(at) < (ended ?? Infinity));
 }
 
-/** Counts the attempts of a history, including the omitted ones, which are taken for failures.
- * @param {any} history @returns {{ failed: number, interrupted: number }} */
+/**
+ * Counts failed and interrupted attempts. Omitted attempts are assumed to have failed.
+ * @param {any} history @returns {{ failed: number, interrupted: number }}
+ */
 export function countsOf(history) {
   const count = (/** @type {string} */ outcome) => history?.attempts.filter((/** @type {any} */ each) => each.outcome === outcome).length ?? 0;
   return { failed: count("failed") + (history?.omitted ?? 0), interrupted: count("interrupted") };

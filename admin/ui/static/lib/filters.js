@@ -1,8 +1,8 @@
-// The filter of invocations as text: `service:Checkout -handler:ping key:4711`. Pure.
+// The filter syntax for invocations, such as `service:Checkout -handler:ping key:4711`.
 
 import { range } from "./times.js";
 
-/** Words of the filter and the parameters of the admin API that they set; with `not`: with a minus. */
+/** Maps filter keywords to admin API parameters. `not` is used if the term starts with a minus. */
 const WORDS = {
   service: { is: "service", not: "not_service" },
   handler: { is: "handler", not: "not_handler" },
@@ -26,14 +26,16 @@ export const PARAMETERS = Object.values(WORDS).flatMap((word) => Object.values(w
 
 /** @typedef {{ parameters: Record<string, string>, wrong: string[] }} Parsed */
 
-/** Escapes `name=value` for the parameter `label`, in which commas separate labels. @param {string} text */
+/** Escapes `name=value` for the comma-separated `label` parameter. @param {string} text */
 export const encodeLabel = (text) => text.replace(/[%,\s]/g, encodeURIComponent);
 /** @param {string} text */
 const decodeLabel = (text) => text.replace(/(%[0-9a-f]{2})+/gi, (run) => new URLSearchParams(`=${run}`).get("") ?? run);
 
-/** Reads a filter; what it can't read is in `wrong`, and the rest applies.
+/**
+ * Parses a filter. Invalid terms are returned in `wrong`, and the valid ones still apply.
  * @param {string} text
- * @returns {Parsed} */
+ * @returns {Parsed}
+ */
 export function parseFilter(text) {
   /** @type {Parsed} */
   const found = { parameters: {}, wrong: [] };
@@ -49,7 +51,10 @@ export function parseFilter(text) {
   return found;
 }
 
-/** Writes a filter as text. @param {Record<string, string>} parameters @returns {string} */
+/**
+ * Formats parameters as filter text.
+ * @param {Record<string, string>} parameters @returns {string}
+ */
 export function formatFilter(parameters) {
   const words = [];
   for (const [name, word] of Object.entries(WORDS)) {
@@ -72,8 +77,10 @@ const COMPLETIONS_MAX = 12;
 
 /** @typedef {{ services: { name: string, handlers: { name: string }[] }[], deployments: { id: string }[] }} Registered */
 
-/** Returns the words that can stand for the last one of a filter, and the whole text with each of them.
- * @param {string} text @param {Registered} registered @returns {{ word: string, text: string }[]} */
+/**
+ * Returns completions for a filter's last term, each with the full text that it would produce.
+ * @param {string} text @param {Registered} registered @returns {{ word: string, text: string }[]}
+ */
 export function completions(text, { services, deployments }) {
   const last = /(?:[^\s"]|"(?:[^"\\]|\\.)*"?)*$/.exec(text)?.[0] ?? "";
   const before = text.slice(0, text.length - last.length);
@@ -95,5 +102,8 @@ export function completions(text, { services, deployments }) {
   return words.slice(0, COMPLETIONS_MAX).map((word) => ({ word, text: before + word + (begun === undefined ? "" : " ") }));
 }
 
-/** Returns what excludes one more value. @param {string | null} excluded @param {string} value @returns {string} */
+/**
+ * Adds a value to a comma-separated list of exclusions.
+ * @param {string | null} excluded @param {string} value @returns {string}
+ */
 export const excluding = (excluded, value) => [...new Set([...(excluded ? excluded.split(",") : []), value])].join(",");

@@ -1,19 +1,24 @@
-// Hints of the node that something has changed: what they are about, and when a page follows them. Pure.
+// Topic matching and throttling for hints, which are the node's change notifications.
 
 const SOON_MS = 1000;
-// Lists and totals of a busy node change all the time, so they are read less often then. The node
-// shares totals for two seconds, so they are read once more after the last hint.
+// Lists and totals change constantly on a busy node, so they are refreshed less often. The node
+// caches totals for two seconds, so they need one more refresh after the last hint.
 const TOTALS_MS = 2500;
 export const TOTALS_OFTEN_MS = 5000;
 
-/** Whether a hint is about one of some topics. @param {{ topic: string, name?: string }} hint @param {string[]} topics */
+/**
+ * Whether a hint matches any of the topics.
+ * @param {{ topic: string, name?: string }} hint @param {string[]} topics
+ */
 export const concerns = ({ topic, name }, topics) => topic === "reset" || topics.includes(name ? `${topic}:${name}` : topic);
 
-/** Whether topics change with each invocation. @param {string} topics  With commas. */
+/** Whether any of the topics changes with every invocation. @param {string} topics  A comma-separated list. */
 export const hasTotals = (topics) => /overview|service/.test(topics);
 
-/** How long after a look a hint is followed.
+/**
+ * Returns the minimum delay between a fetch and the refresh that a hint triggers.
  * @param {string} topics
- * @param {number} former  This pause after the look before.
- * @param {number} elapsed  Since the look before. */
+ * @param {number} former  The previous delay.
+ * @param {number} elapsed  The time since the previous fetch.
+ */
 export const pauseAfter = (topics, former, elapsed) => (!hasTotals(topics) ? SOON_MS : elapsed < 2 * former ? TOTALS_OFTEN_MS : TOTALS_MS);

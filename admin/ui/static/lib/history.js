@@ -1,6 +1,6 @@
-// How invocations have ended: rates and percentiles of services, and new versions beside old ones. Pure.
+// Statistics of completed invocations: error rates, latency percentiles and version comparisons.
 
-/** How invocations spend their time. `name`: the field of the admin API. `kind`: of a phase. */
+/** Categories of time spent. `name` is the admin API field, and `kind` is the timeline phase. */
 export const KINDS = [
   { name: "turn_ms", title: "Queued", kind: "turn" },
   { name: "work_ms", title: "Running", kind: "work" },
@@ -9,9 +9,9 @@ export const KINDS = [
 ];
 
 /** @typedef {{ ended: number, failed: number, durations: number[], slowest: any[], sampled: any[], steps: any[] }} Ended
- *   As the admin API returns them: the last three are samples. */
+ *   A history row. The last three fields are sampled. */
 
-/** Adds up rows of the admin API's history. @param {any[]} rows @returns {Ended} */
+/** Sums rows of the admin API's history. @param {any[]} rows @returns {Ended} */
 export function total(rows) {
   /** @type {Ended} */
   const found = { ended: 0, failed: 0, durations: [], slowest: [], sampled: [], steps: [] };
@@ -29,23 +29,30 @@ export function total(rows) {
   return found;
 }
 
-/** The class of durations that a share of all stays below; -1 without any. Class n is around 2^(n/2) ms.
- * @param {number[]} durations @param {number} share @returns {number} */
+/**
+ * Returns the histogram bucket that contains a quantile, or -1 if the histogram is empty. Bucket n
+ * is centred on 2^(n/2) ms.
+ * @param {number[]} durations @param {number} share @returns {number}
+ */
 function classOf(durations, share) {
   const wanted = durations.reduce((sum, count) => sum + count, 0) * share;
   let sum = 0;
   return wanted === 0 ? -1 : durations.findIndex((count) => (sum += count) >= wanted);
 }
 
-/** The duration that a share of all stays below, in ms; null without any.
- * @param {number[]} durations @param {number} share @returns {number | null} */
+/**
+ * Returns a duration quantile in milliseconds, or null if there is no data.
+ * @param {number[]} durations @param {number} share @returns {number | null}
+ */
 export function percentile(durations, share) {
   const found = classOf(durations, share);
   return found < 0 ? null : 2 ** (found / 2);
 }
 
-/** How invocations that take as long as a percentile spend that time; null without samples.
- * @param {Ended} ended @param {number} share @returns {Record<string, number> | null} */
+/**
+ * Breaks down the time spent by invocations near a quantile. Returns null if there are no samples.
+ * @param {Ended} ended @param {number} share @returns {Record<string, number> | null}
+ */
 export function spentAt({ durations, sampled }, share) {
   const wanted = classOf(durations, share);
   const distance = Math.min(...sampled.map((each) => Math.abs(each.duration_class - wanted)));
@@ -56,8 +63,10 @@ export function spentAt({ durations, sampled }, share) {
   return Object.fromEntries(KINDS.map(({ name }, index) => [name, (sums[index] / total) * 2 ** (wanted / 2)]));
 }
 
-/** Steps with equal names as one, those first that take longest in all.
- * @param {any[]} steps @returns {{ name: string, count: number, meanMs: number, slowest_ms: number, slowest: string }[]} */
+/**
+ * Groups steps by name and sorts them by mean duration, slowest first.
+ * @param {any[]} steps @returns {{ name: string, count: number, meanMs: number, slowest_ms: number, slowest: string }[]}
+ */
 export function slowestSteps(steps) {
   const found = Object.values(Object.groupBy(steps, ({ name }) => name)).map((group = []) => {
     const [count, duration] = ["count", "duration_ms"].map((field) => group.reduce((sum, each) => sum + each[field], 0));
@@ -67,7 +76,10 @@ export function slowestSteps(steps) {
   return found.sort((one, other) => other.meanMs - one.meanMs);
 }
 
-/** A share as people read it: "0.3 %". @param {number} part @param {number} all @returns {string} */
+/**
+ * Formats a ratio as a percentage, such as "0.3 %".
+ * @param {number} part @param {number} all @returns {string}
+ */
 export function percent(part, all) {
   if (all === 0) return "–";
   const share = (part / all) * 100;
@@ -77,9 +89,11 @@ export function percent(part, all) {
   return `${share === 0 || share >= 10 ? Math.round(share) : share.toFixed(1)} %`;
 }
 
-/** Counts of each minute of a range, from points that are left out when nothing has ended.
+/**
+ * Converts sparse data points to a dense time series, filling empty intervals with zeros.
  * @param {{ at: string, ended: number, failed: number }[]} points @param {number} now @param {number} stepMs @param {number} count
- * @returns {{ at: number, ended: number, failed: number }[]} */
+ * @returns {{ at: number, ended: number, failed: number }[]}
+ */
 export function steps(points, now, stepMs, count) {
   const last = Math.floor(now / stepMs);
   const found = Array.from({ length: count }, (_, index) => ({ at: (last - count + 1 + index) * stepMs, ended: 0, failed: 0 }));
@@ -95,9 +109,12 @@ export function steps(points, now, stepMs, count) {
 
 const MINUTE = 60_000;
 
-/** How many invocations with some statuses were unfinished each minute, up to a minute; null where it isn't known.
+/**
+ * Returns the number of invocations in the given statuses for each minute up to `minute`, with null
+ * for missing data.
  * @param {{ at: string, counts: Record<string, number> }[]} points @param {string[]} statuses @param {number} minute @param {number} count
- * @returns {(number | null)[]} */
+ * @returns {(number | null)[]}
+ */
 export function curve(points, statuses, minute, count) {
   /** @type {(number | null)[]} */
   const found = Array(count).fill(null);
@@ -111,17 +128,19 @@ export function curve(points, statuses, minute, count) {
 const CALLS_MIN = 5;
 const BAD_SHARE = 0.05;
 const WORSE = 3;
-// From this share on, any increase counts: a rate above a third can't triple.
+// At or above this failure rate, any increase counts, because a high rate can't triple.
 const NEARLY_ALL = 0.9;
 
 /** @typedef {{ deployment: any, former: any, services: string[], now: Side, before: Side, isBad: boolean }} Change
  * @typedef {{ ended: number, failed: number, failing: number, p95: number | null }} Side */
 
-/** Compares the latest deployments with those that served their services before.
+/**
+ * Compares each latest deployment with its predecessor for the same services.
  * @param {any[]} deployments  Oldest first, each with its `use`.
  * @param {any[]} handlers  Rows of the history.
- * @param {any[]} failures  Groups of the overview.
- * @returns {Change[]} */
+ * @param {any[]} failures  The overview's failure groups.
+ * @returns {Change[]}
+ */
 export function changes(deployments, handlers, failures) {
   /** @type {Change[]} */
   const found = [];
@@ -151,7 +170,8 @@ export function changes(deployments, handlers, failures) {
 function side(deployment, services, handlers, failures) {
   const rows = handlers.filter((row) => row.deployment === deployment.id && services.includes(row.service));
   const { ended, failed, durations } = total(rows);
-  // Invocations that fail before their first step belong to no deployment yet: the latest one tried them.
+  // An invocation that fails before its first step isn't pinned to a deployment yet, so attribute
+  // it to the latest one.
   const isOwn = (/** @type {any} */ group) =>
     services.includes(group.service) &&
     (group.deployments.includes(deployment.id) ||
@@ -160,5 +180,8 @@ function side(deployment, services, handlers, failures) {
   return { ended, failed, failing, p95: percentile(durations, 0.95) };
 }
 
-/** The share of calls that failed, or that fail now. @param {Side} side @returns {number} */
+/**
+ * Returns the fraction of calls that have failed or are currently failing.
+ * @param {Side} side @returns {number}
+ */
 export const trouble = ({ ended, failed, failing }) => (ended + failing === 0 ? 0 : (failed + failing) / (ended + failing));

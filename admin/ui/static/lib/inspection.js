@@ -1,4 +1,4 @@
-// The reports of inspections by replay, combined for the steps of one journal. Pure.
+// Merges the paginated reports of an inspection by replay into one view of the journal.
 
 /** @typedef {{ file: string, line: number, function: string, source?: { number: number, text: string }[] }} CodeLocation
  * @typedef {{ index: number | null, kind: string, name: string, arguments: { name: string, value: string }[],
@@ -10,12 +10,15 @@
  * @typedef {{ commands: Map<number, Command>, unrecorded: Command[], stacks: Stack[], warnings: string[],
  *   covers: (index: number) => boolean }} Findings */
 
-/** Combines reports, oldest first. Each replay runs to the end, so the stacks are those of the newest.
- * @param {Page[]} pages @returns {Findings | null} */
+/**
+ * Merges reports, given oldest first. Every replay runs to the end of the journal, so the stacks
+ * come from the newest report.
+ * @param {Page[]} pages @returns {Findings | null}
+ */
 export function combine(pages) {
   if (pages.length === 0) return null;
   const newest = pages[pages.length - 1];
-  // Of an earlier state of the invocation, only the recorded steps still apply.
+  // If the invocation has progressed since a report, only its recorded steps are still valid.
   const reports = pages.filter(({ progress }) => progress === newest.progress).map(({ report }) => report);
   const commands = new Map(pages.flatMap(({ report }) => report.commands).flatMap((each) => (each.index === null ? [] : [[each.index, each]])));
   const unrecorded = reports.map((report) => report.commands.filter(({ index }) => index === null)).findLast(({ length }) => length > 0) ?? [];
@@ -28,30 +31,39 @@ export function combine(pages) {
   };
 }
 
-/** Parses what a decoder has returned. @param {string | undefined} text @returns {Report} */
+/**
+ * Parses a report that the payload decoder has decrypted.
+ * @param {string | undefined} text @returns {Report}
+ */
 export function parseReport(text) {
   try {
     const report = JSON.parse(text ?? "");
     if (Array.isArray(report.commands) && Array.isArray(report.stacks)) return report;
   } catch {
-    // reported below, like JSON of another shape
+    // Fall through to the same error as for JSON with the wrong structure.
   }
   throw new Error("The decoder's response isn't a report. Check that it uses the same codec and keys as the program.");
 }
 
-/** The number of entries in a journal. @param {any} invocation  With its newest entries. @returns {number} */
+/** The number of entries in a journal. @param {any} invocation  Must include the newest journal entries. @returns {number} */
 export const journalLength = ({ journal }) => (journal.length > 0 ? journal[journal.length - 1].index + 1 : 0);
 
-/** A text that changes when a replay could end somewhere else. @param {any} invocation */
+/**
+ * Returns a fingerprint that changes whenever a replay could stop at a different point.
+ * @param {any} invocation
+ */
 export const progressOf = (invocation) => `${journalLength(invocation)} ${invocation.status === "completed"} ${invocation.deployment}`;
 
-/** Whether a report can have arguments for a step. @param {import("./steps.js").Step} step */
+/** Whether a report can include arguments for a step. @param {import("./steps.js").Step} step */
 export const takesArguments = ({ kind, note }) => kind === "step" || /^(call|send|resolve)\b/.test(note);
 
-/** The arguments on one line, as in a call. @param {Command} [command] */
+/** Formats a command's arguments on one line, as in a function call. @param {Command} [command] */
 export const argumentText = (command) => (command?.arguments ?? []).map(({ name, value }) => (name ? `${name}=${value}` : value)).join(", ");
 
-/** A location without its directories: "shop.py:12". @param {CodeLocation} location */
+/**
+ * Formats a source location without its directories, such as "shop.py:12".
+ * @param {CodeLocation} location
+ */
 export const shortLocation = ({ file, line }) => `${file.split(/[/\\]/).pop()}:${line}`;
 
 /** The handler's file, if the report has one that can safely be pasted into a shell.

@@ -1,7 +1,9 @@
-// Pages of a journal, joined to one. Pure.
+// Merges pages of a journal.
 
-/** Joins two runs of entries; returns null if entries between them are missing.
- * @param {any[]} one @param {any[]} other @returns {any[] | null} */
+/**
+ * Merges two ranges of entries, or returns null if there is a gap between them.
+ * @param {any[]} one @param {any[]} other @returns {any[] | null}
+ */
 export function joined(one, other) {
   if (one.length === 0 || other.length === 0) return one.length ? one : other;
   const [first, second] = one[0].index <= other[0].index ? [one, other] : [other, one];

@@ -1,18 +1,19 @@
-// Reads JSON as a tree of its own text. Pure.
-//
-// JSON.parse would change what people look for: 9007199254740993 would become …992, and the first
-// of two equal keys would be lost. Nesting is not limited: the parser has no recursion.
+// A lossless JSON parser, whose tree preserves the source text. JSON.parse would round
+// 9007199254740993 to …992 and drop duplicate keys, hiding the very details that users may be
+// looking for. The parser is iterative, so nesting depth is unlimited.
 
 /** @typedef {{ kind: "object" | "array", entries: { key: string | null, node: Node }[] }} Branch
- * @typedef {{ kind: "string" | "number" | "word", text: string }} Leaf  `text`: as it was written.
+ * @typedef {{ kind: "string" | "number" | "word", text: string }} Leaf  `text` is the source text.
  * @typedef {Branch | Leaf} Node */
 
 const TOKEN = /\s*(?:("(?:[^"\\\u0000-\u001f]|\\(?:["\\/bfnrt]|u[0-9a-fA-F]{4}))*")|(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?)|(true|false|null)|([[\]{},:]))/y;
 const SPACE = /\s*$/y;
 
-/** Returns the tree of a text; null if the text isn't JSON.
+/**
+ * Parses JSON into a tree, or returns null if it is invalid.
  * @param {string} text
- * @returns {Node | null} */
+ * @returns {Node | null}
+ */
 export function parseTree(text) {
   const root = /** @type {Branch} */ ({ kind: "array", entries: [] });
   /** @type {{ branch: Branch, key: string | null, expects: string }[]} */
@@ -58,14 +59,17 @@ export function parseTree(text) {
   return null;
 }
 
-/** Writes a tree with the tokens that it was read from. @param {Node} node @returns {string} */
+/** Serializes a tree using its original tokens. @param {Node} node @returns {string} */
 export function written(node) {
   if ("text" in node) return node.text;
   const [first, last] = node.kind === "object" ? "{}" : "[]";
   return first + node.entries.map(({ key, node: child }) => (key === null ? "" : `${key}: `) + written(child)).join(", ") + last;
 }
 
-/** Returns a part of a JSON text as it was written; "" if there is none. @param {string} text @param {string[]} keys @returns {string} */
+/**
+ * Returns the JSON text at a path of keys, or "" if the path doesn't exist.
+ * @param {string} text @param {string[]} keys @returns {string}
+ */
 export function partOf(text, ...keys) {
   let node = parseTree(text);
   for (const wanted of keys) {
@@ -74,15 +78,21 @@ export function partOf(text, ...keys) {
   return node ? written(node) : "";
 }
 
-/** The path of an entry, as programs write it: `items[2].name`. @param {string} path @param {string | null} key @param {number} index */
+/**
+ * Returns an entry's path in JavaScript notation, such as `items[2].name`.
+ * @param {string} path @param {string | null} key @param {number} index
+ */
 function pathTo(path, key, index) {
   if (key === null) return `${path}[${index}]`;
   const name = key.slice(1, -1);
   return /^[A-Za-z_$][\w$]*$/.test(name) ? `${path}${path && "."}${name}` : `${path}[${key}]`;
 }
 
-/** Finds keys and plain values that contain a text, in any letter case. @param {Node} tree @param {string} text @param {number} most
- * @returns {{ path: string, node: Node }[]} */
+/**
+ * Searches keys and scalar values for a substring, ignoring case.
+ * @param {Node} tree @param {string} text @param {number} most
+ * @returns {{ path: string, node: Node }[]}
+ */
 export function find(tree, text, most) {
   const wanted = text.toLowerCase();
   const found = [];
@@ -99,7 +109,10 @@ export function find(tree, text, most) {
   return found;
 }
 
-/** Writes a tree in one line, up to a length. @param {Node} node @param {number} length @returns {string} */
+/**
+ * Returns a one-line preview of a tree, truncated to about `length` characters.
+ * @param {Node} node @param {number} length @returns {string}
+ */
 export function summary(node, length) {
   if ("text" in node) return node.text.length > length ? `${node.text.slice(0, length)}…` : node.text;
   const [first, last] = node.kind === "object" ? "{}" : "[]";
@@ -114,6 +127,9 @@ export function summary(node, length) {
 
 const HIDDEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u00ad\u061c\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g;
 
-/** Makes characters visible that could hide or reorder others. @param {string} text @returns {string} */
+/**
+ * Escapes control characters that could hide or reorder the surrounding text.
+ * @param {string} text @returns {string}
+ */
 export const visible = (text) =>
   text.replace(HIDDEN, (found) => `\u27e8U+${found.charCodeAt(0).toString(16).toUpperCase().padStart(4, "0")}\u27e9`);

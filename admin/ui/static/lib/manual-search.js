@@ -1,15 +1,20 @@
-// The search in the manual: the parts of its pages that contain all words. Pure.
+// Full-text search in the manual.
 
 import { blocks, inline } from "./markdown.js";
 
-/** A part of a page below one heading. `title`: that of the page.
+/**
+ * A section of a page. `title` is the page's title.
  * @typedef {{ page: string, id: string, title: string, heading: string, text: string }} Part
- * @typedef {import("./markdown.js").Block} Block */
+ * @typedef {import("./markdown.js").Block} Block
+ */
 
 const EXCERPT_CHARS = 200;
 const FOUND_MAX = 50;
 
-/** The parts of all pages. @param {Record<string, string>} pages  Markdown by name, such as `errors/REQ0014`. @returns {Part[]} */
+/**
+ * Splits all pages into sections.
+ * @param {Record<string, string>} pages  Markdown by name, such as `errors/REQ0014`. @returns {Part[]}
+ */
 export function partsOf(pages) {
   return Object.entries(pages).flatMap(([page, markdown]) => {
     /** @type {Part[]} */
@@ -26,8 +31,10 @@ export function partsOf(pages) {
   });
 }
 
-/** The parts that contain all words of a text, those with a word in a heading first.
- * @param {Part[]} parts @param {string} wanted @returns {(Part & { excerpt: string })[]} */
+/**
+ * Returns the sections that contain every search word, ranking heading matches first.
+ * @param {Part[]} parts @param {string} wanted @returns {(Part & { excerpt: string })[]}
+ */
 export function find(parts, wanted) {
   const words = wanted.toLowerCase().split(/\s+/).filter(Boolean);
   if (!words.length) return [];
@@ -44,7 +51,10 @@ export function find(parts, wanted) {
     .map(({ found }) => found);
 }
 
-/** Some words around a place; the beginning if the place is the end. @param {string} text @param {number} at */
+/**
+ * Returns the text around an offset, or the start of the text if the offset is past the end.
+ * @param {string} text @param {number} at
+ */
 function excerpt(text, at) {
   const from = at >= text.length ? 0 : Math.max(0, text.lastIndexOf(" ", Math.max(0, at - EXCERPT_CHARS / 4)));
   const shown = text.slice(from, from + EXCERPT_CHARS).trim();
@@ -58,5 +68,5 @@ function textOf(block) {
   return block.kind === "code" ? block.text : plain(block.text);
 }
 
-/** A line without its marks. @param {string} line @returns {string} */
+/** Strips inline Markdown formatting. @param {string} line @returns {string} */
 const plain = (line) => inline(line).map(({ kind, text }) => (kind === "text" || kind === "code" ? text : plain(text))).join("");

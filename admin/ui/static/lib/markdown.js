@@ -1,4 +1,4 @@
-// Reads the Markdown of the manual: headings, paragraphs, lists, tables and code. Pure.
+// A parser for the manual's subset of Markdown: headings, paragraphs, lists, tables and code.
 
 /** @typedef {{ kind: "heading", level: number, id: string, text: string } | { kind: "text", text: string } | { kind: "code", text: string }
  *   | { kind: "list", isOrdered: boolean, items: Block[][] } | { kind: "table", head: string[], rows: string[][] }} Block
@@ -9,12 +9,15 @@ const HEADING = /^(#{1,6}) +(.+)$/;
 const ITEM = /^( *)([-*]|\d+\.) +/;
 const PIECE = /`` (.+?) ``|`([^`]+)`|\*\*(.+?)\*\*|\*([^*\s][^*]*)\*|(!?)\[((?:`[^`]*`|[^\]`])*)\]\(([^)\s]+)\)|<(https?:[^>]+)>/;
 
-/** The blocks of a text. @param {string} text @returns {Block[]} */
+/** Parses a document into blocks. @param {string} text @returns {Block[]} */
 export function blocks(text) {
   const lines = text.replace(/^---\n[^]*?\n---\n|<!--[^]*?-->/g, "").split("\n");
   /** @type {Block[]} */
   const found = [];
-  /** The lines from here on, as long as they fit. @param {(line: string) => boolean} fits */
+  /**
+   * Consumes lines for as long as they match a predicate.
+   * @param {(line: string) => boolean} fits
+   */
   const take = (fits) => {
     const end = lines.findIndex((line) => !fits(line));
     return lines.splice(0, end < 0 ? lines.length : end);
@@ -45,7 +48,10 @@ export function blocks(text) {
   return found;
 }
 
-/** The items of a list, each with blocks of its own. @param {string[]} lines @returns {Block[][]} */
+/**
+ * Parses a list into items, each of which consists of blocks.
+ * @param {string[]} lines @returns {Block[][]}
+ */
 function items(lines) {
   /** @type {string[][]} */
   const found = [];
@@ -63,13 +69,16 @@ function items(lines) {
   return found.map((each) => blocks(each.join("\n")));
 }
 
-/** The cells of a row. A bar within code or after a backslash belongs to its cell. @param {string} line */
+/**
+ * Splits a table row into cells. A pipe that is escaped or inside code isn't a separator.
+ * @param {string} line
+ */
 const cells = (line) => [...line.matchAll(/\|((?:\\\||`[^`]*`|[^|])+)(?=\|)/g)].map(([, cell]) => cell.trim().replaceAll("\\|", "|"));
 
-/** The anchor of a heading. @param {string} text */
+/** Returns a heading's anchor. @param {string} text */
 const slug = (text) => text.toLowerCase().replace(/[^\p{L}\p{N}\s_-]/gu, "").trim().replace(/\s/g, "-");
 
-/** The pieces of a line. Pictures are left out. @param {string} text @returns {Piece[]} */
+/** Parses inline formatting into spans, omitting images. @param {string} text @returns {Piece[]} */
 export function inline(text) {
   /** @type {Piece[]} */
   const found = [];
@@ -89,9 +98,11 @@ export function inline(text) {
   return found;
 }
 
-/** The page of the manual that a link leads to; null if it leads elsewhere.
+/**
+ * Resolves a link to a manual page, or returns null if it points outside the manual.
  * @param {string} from  The page with the link, such as `errors/REQ0014`. @param {string} target
- * @returns {{ parts: string[], hash: string } | null} */
+ * @returns {{ parts: string[], hash: string } | null}
+ */
 export function pageOf(from, target) {
   const [path, hash = ""] = target.split("#");
   if (/^\w+:/.test(target) || (path && !path.endsWith(".md"))) return null;

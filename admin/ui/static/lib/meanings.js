@@ -1,13 +1,13 @@
-// What values of JSON probably stand for: ids, addresses and times. Pure.
+// Heuristics that recognize ids, URLs and timestamps in JSON values.
 
 const ID = /^(inv|dp)_[0-9A-Za-z]{20,}$/;
 const URL = /^https?:\/\/[^\s\\]+$/;
 const TIME = /^\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d:?\d\d)$/;
 const [EARLIEST_S, LATEST_S] = [1_000_000_000, 4_000_000_000]; // 2001 to 2096
 
-/** @typedef {{ page?: string, url?: string, at?: number }} Meaning  `page`: an address of these pages. `at`: in ms. */
+/** @typedef {{ page?: string, url?: string, at?: number }} Meaning  `page` is a UI path, and `at` is in milliseconds. */
 
-/** @param {{ kind: string, text: string }} leaf  Of a tree of JSON. @returns {Meaning} */
+/** @param {{ kind: string, text: string }} leaf  A scalar from a JSON tree. @returns {Meaning} */
 export function meaning({ kind, text }) {
   if (kind === "number") {
     const number = Number(text);

@@ -1,7 +1,10 @@
-// The pages of the navigation.
+// The entries of the navigation menu.
 
-/** `key`: after `g`. `docs`: the page of the manual that explains it (default: `ui`). `isSecond`: on phones, only the last page lists them.
- * @type {{ path: string, name: string, icon: string, key: string, docs?: string, isSecond?: boolean }[]} */
+/**
+ * `key` is the keyboard shortcut, pressed after `g`. `docs` is the related manual page, which
+ * defaults to `ui`. On phones, entries with `isSecond` are listed only under "More".
+ * @type {{ path: string, name: string, icon: string, key: string, docs?: string, isSecond?: boolean }[]}
+ */
 export const PAGES = [
   { path: "", name: "Overview", icon: "overview", key: "o" },
   { path: "invocations", name: "Invocations", icon: "invocations", key: "i" },

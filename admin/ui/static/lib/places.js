@@ -1,12 +1,15 @@
-// The pages of what the search finds. Pure.
+// Maps search results to the pages that show them.
 
 /** @typedef {{ kind: string, name: string, service?: string, key?: string, handler?: string, invocation?: any }} Hit */
 /** @typedef {{ icon: string, parts: (hit: Hit) => string[], query?: (hit: Hit) => Record<string, string> }} Place */
 
-/** A kind without pages of its own: its list, with only this name. @param {string} page @returns {Place} */
+/**
+ * Links to a list filtered by name, for resources that have no detail page.
+ * @param {string} page @returns {Place}
+ */
 const listed = (page) => ({ icon: page, parts: () => [page], query: ({ name }) => ({ find: name }) });
 
-/** Icons and pages by kind. @type {Record<string, Place>} */
+/** The icon and destination for each kind of result. @type {Record<string, Place>} */
 export const PLACES = {
   "error-code": { icon: "invocations", parts: () => ["invocations"], query: ({ name }) => ({ error: name }) },
   manual: { icon: "docs", parts: ({ name }) => ["docs", "errors", name] },
@@ -27,6 +30,9 @@ export const PLACES = {
   database: listed("sources"),
 };
 
-/** The place of a hit. Those with an invocation lead to it, also by an awakeable or an idempotency key. @param {Hit} hit @returns {Place} */
+/**
+ * Returns a result's destination. Awakeables and idempotency keys link to their invocation.
+ * @param {Hit} hit @returns {Place}
+ */
 export const placeOf = (hit) =>
   hit.invocation ? { icon: "invocations", parts: () => ["invocations", hit.invocation.id] } : PLACES[hit.kind];

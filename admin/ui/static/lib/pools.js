@@ -1,9 +1,12 @@
-// Scopes, shared pools and their keys as a tree, and why calls wait in them. Pure.
+// Arranges scopes, shared pools and limit keys in a tree, and describes their limits.
 
 /** @typedef {{ pool: string, running: number, waiting: number, limit?: number, rule?: string, waits_for?: string, next_at?: string }} Pool */
 
-/** Puts the parts of a pool below it; the outermost stay in their order. @param {Pool[]} pools
- * @returns {(Pool & { name: string, depth: number })[]} */
+/**
+ * Places each pool's children below it, preserving the order of the top-level pools.
+ * @param {Pool[]} pools
+ * @returns {(Pool & { name: string, depth: number })[]}
+ */
 export function treeOf(pools) {
   const byScope = Object.groupBy(pools, ({ pool }) => pool.split("/")[0]);
   const order = [...new Set(pools.map(({ pool }) => pool.split("/")[0]))];
@@ -13,16 +16,21 @@ export function treeOf(pools) {
   });
 }
 
-/** Why calls wait in a pool, in words; empty if they wait for something else, such as their object.
- * @param {Pool} pool @returns {string} */
+/**
+ * Describes what a pool's calls are waiting for. Returns "" if it isn't a limit but, for example,
+ * an object's lock.
+ * @param {Pool} pool @returns {string}
+ */
 export function reasonOf({ pool, waits_for: full, next_at: nextAt }) {
   if (!full) return "";
   const name = full === pool ? "" : ` in ${full}`;
   return nextAt ? `the rate limit${name}` : `a free slot${name}`;
 }
 
-/** What a rule allows, in words, beside the number of calls at the same time.
- * @param {{ rate?: string, burst?: number, queue?: number, weight?: number, rank?: number, idle?: string }} rule @returns {string} */
+/**
+ * Describes a rule's settings other than its concurrency limit.
+ * @param {{ rate?: string, burst?: number, queue?: number, weight?: number, rank?: number, idle?: string }} rule @returns {string}
+ */
 export function termsOf({ rate, burst, queue, weight, rank, idle }) {
   return [
     rate && `${rate.replace("/", " starts per ")}${burst ? `, burst of ${burst}` : ""}`,

@@ -1,20 +1,26 @@
-// Rows of a SQL result, from its text as it arrives. Pure.
+// An incremental parser for streamed SQL results.
 
 const ROWS = '"rows":[';
 
-/** Numbers that JavaScript would round stay texts. @param {string} text @returns {Record<string, any>} */
+/**
+ * Parses JSON, keeping integers as strings if JavaScript would round them.
+ * @param {string} text @returns {Record<string, any>}
+ */
 const parsed = (text) =>
   /\d{16}/.test(text)
     ? JSON.parse(text, (_, value, /** @type {any} */ ...[context]) => (Number.isInteger(value) && !Number.isSafeInteger(value) ? context?.source ?? value : value))
     : JSON.parse(text);
 
-/** Returns a function that takes pieces of `{"columns":[…],"rows":[{…},…]}`, and returns the rows that each of them completes.
- * @returns {(piece: string) => { columns: string[], rows: Record<string, any>[], isComplete: boolean }} */
+/**
+ * Returns a function that accepts successive chunks of `{"columns":[…],"rows":[{…},…]}` and returns
+ * the newly completed rows.
+ * @returns {(piece: string) => { columns: string[], rows: Record<string, any>[], isComplete: boolean }}
+ */
 export function rowReader() {
   /** @type {string[] | null} */
   let columns = null;
   let text = "";
-  let at = 0; // what is before has been looked at
+  let at = 0; // The offset at which scanning resumes.
   let [begun, depth, isQuoted, isComplete] = [0, 0, false, false];
   return (piece) => {
     text += piece;
@@ -42,7 +48,7 @@ export function rowReader() {
         isComplete = true;
       }
     }
-    // A row that isn't whole yet stays.
+    // Keep an incomplete row in the buffer.
     const kept = depth > 0 ? begun : Math.min(at, text.length);
     text = text.slice(kept);
     at -= kept;

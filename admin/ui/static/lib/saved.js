@@ -1,7 +1,9 @@
-// Invocations that were saved as files, also by another cluster. Pure.
+// Loads exported invocations, which may come from another cluster.
 
-/** Reads a saved invocation. `saved_at` tells it from one of this cluster.
- * @param {string} text @returns {any} @throws {Error} It is something else. */
+/**
+ * Parses an exported invocation. `saved_at` distinguishes it from a live one.
+ * @param {string} text @returns {any} @throws {Error} If the file isn't an exported invocation.
+ */
 export function readSaved(text) {
   let found;
   try {

@@ -1,12 +1,15 @@
-// Schedules as people write them, and as the admin API takes them. Pure.
+// Converts schedules between form fields and the admin API's format.
 
 export const PLANS = ["cron", "every", "at"];
 export const OVERLAPS = ["skip", "queue-one", "queue-all", "cancel", "kill", "allow"];
 
 /** @typedef {{ call: string, input: string, plan: string, when: string, zone: string, overlap: string }} Draft
- *   `input`: JSON, as it was typed. `plan`: how `when` is written, one time a line. */
+ *   `input` is raw JSON text. `plan` is the syntax of `when`, which has one entry per line. */
 
-/** What a form shows of a schedule. @param {any} definition  Of the admin API. @param {string} input @returns {Draft} */
+/**
+ * Returns the form's initial values for a schedule.
+ * @param {any} definition  The schedule from the admin API. @param {string} input @returns {Draft}
+ */
 export function draftOf(definition, input) {
   const plan = PLANS.find((name) => definition?.[name]) ?? "cron";
   return {
@@ -15,9 +18,11 @@ export function draftOf(definition, input) {
   };
 }
 
-/** The body of a request for a draft. Fields that the form doesn't show stay as they are. The input stays as
- * it was typed, because numbers may be larger than JSON.parse can read.
- * @param {Draft} draft @param {any} [definition] @returns {string} */
+/**
+ * Builds the request body for a draft, preserving fields that the form doesn't show. The input is
+ * inserted verbatim, because JSON.parse would round large numbers.
+ * @param {Draft} draft @param {any} [definition] @returns {string}
+ */
 export function bodyOf({ call, input, plan, when, zone, overlap }, definition = {}) {
   const { input: _, [draftOf(definition, "").plan]: __, ...others } = definition;
   const times = when.split("\n").map((line) => line.trim()).filter(Boolean);
@@ -25,7 +30,10 @@ export function bodyOf({ call, input, plan, when, zone, overlap }, definition = 
   return input.trim() ? `{"input":${input.trim()},${body.slice(1)}` : body;
 }
 
-/** How runs went, in a few words: "17 succeeded, 2 failed". @param {{ status: string }[]} runs @returns {string} */
+/**
+ * Summarizes the outcomes of runs, such as "17 succeeded, 2 failed".
+ * @param {{ status: string }[]} runs @returns {string}
+ */
 export function runsText(runs) {
   const groups = Object.entries(Object.groupBy(runs, ({ status }) => status));
   return groups.map(([status, group = []]) => `${group.length} ${status}`).join(", ") || "no runs yet";

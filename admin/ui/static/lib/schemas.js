@@ -1,4 +1,4 @@
-// Examples of values that fit a JSON schema. Pure.
+// Generates example inputs from JSON schemas, and code snippets that call a handler.
 
 const DEPTH_MAX = 6;
 /** @type {Record<string, string>} */
@@ -11,9 +11,11 @@ const FORMATS = {
   uri: "https://example.com/",
 };
 
-/** A value that fits a schema, as far as it can be told without its rules for content.
+/**
+ * Returns an example with the schema's structure. It may not satisfy every constraint.
  * @param {any} schema
- * @returns {unknown} */
+ * @returns {unknown}
+ */
 export const example = (schema) => value(schema, schema, 0);
 
 /** @param {any} schema @param {any} root @param {number} depth @returns {unknown} */
@@ -53,7 +55,10 @@ function resolve(root, reference) {
   return names.reduce((found, name) => found?.[name.replaceAll("~1", "/").replaceAll("~0", "~")], root);
 }
 
-/** The same call for a terminal. @param {string} url @param {string} body @param {Record<string, string>} headers */
+/**
+ * Formats a call as a curl command.
+ * @param {string} url @param {string} body @param {Record<string, string>} headers
+ */
 export function curl(url, body, headers) {
   const quote = (/** @type {string} */ text) => `'${text.replaceAll("'", `'\\''`)}'`;
   const lines = [`curl ${quote(url)}`, ...Object.entries(headers).map(([name, value]) => `-H ${quote(`${name}: ${value}`)}`)];
@@ -61,8 +66,11 @@ export function curl(url, body, headers) {
   return lines.join(" \\\n  ");
 }
 
-/** The same call as a program that needs no further packages. JSON strings are strings of both languages.
- * @param {string} url @param {string} body @param {Record<string, string>} headers */
+/**
+ * Formats a call as Python and TypeScript code without dependencies. A JSON string is a valid
+ * literal in both languages.
+ * @param {string} url @param {string} body @param {Record<string, string>} headers
+ */
 export function programs(url, body, headers) {
   const all = JSON.stringify({ ...headers, ...(body && { "content-type": "application/json" }) });
   const text = JSON.stringify(body);

@@ -1,10 +1,13 @@
-// Finds times and invocation ids in sentences of the server, so that pages can show and link them. Pure.
+// Finds timestamps and invocation ids in server messages, so that pages can format and link them.
 
 const FOUND = /(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z)|(inv_[0-9A-Za-z]{20,60})/g;
 
 /** @typedef {{ kind: "text" | "time" | "invocation", text: string }} Piece */
 
-/** Splits a sentence. @param {string} sentence @returns {Piece[]} */
+/**
+ * Splits a message into plain text, timestamps and invocation ids.
+ * @param {string} sentence @returns {Piece[]}
+ */
 export function pieces(sentence) {
   /** @type {Piece[]} */
   const found = [];
@@ -18,9 +21,9 @@ export function pieces(sentence) {
   return found;
 }
 
-/** Leaves out ids that follow a name, and those of awakeables. @param {string} sentence */
+/** Removes parenthesized invocation ids and awakeable ids. @param {string} sentence */
 export const withoutIds = (sentence) =>
   sentence.replace(/ \(inv_[0-9A-Za-z]+\)/g, "").replace(/\bawakeable (sign|prom)_[0-9A-Za-z_-]+/g, "an awakeable");
 
-/** Begins a sentence with a capital letter. @param {string} sentence */
+/** Capitalizes the first letter. @param {string} sentence */
 export const capital = (sentence) => sentence.charAt(0).toUpperCase() + sentence.slice(1);

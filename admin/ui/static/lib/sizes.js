@@ -1,4 +1,4 @@
-// Sizes and counts as people read them. Pure.
+// Human-readable sizes and counts.
 
 const UNITS = ["KiB", "MiB", "GiB", "TiB"];
 
@@ -14,15 +14,24 @@ export function bytes(size) {
   return `${value < 10 ? value.toFixed(1) : Math.round(value)} ${UNITS[unit]}`;
 }
 
-/** A number with separators: 12,431. Browsers would take 40 ms to load their formats. @param {number} count @returns {string} */
+/**
+ * Adds thousands separators, as in 12,431. This avoids Intl, which takes 40 ms to load.
+ * @param {number} count @returns {string}
+ */
 export function grouped(count) {
   const [whole, ...decimals] = String(Math.round(count * 1000) / 1000).split(".");
   return [whole.replace(/\B(?=(\d{3})+$)/g, ","), ...decimals].join(".");
 }
 
-/** A count with its noun: "1 call", "3 calls". @param {number} count @param {string} noun @param {string} [plural] @returns {string} */
+/**
+ * Formats a count with a singular or plural noun: "1 call", "3 calls".
+ * @param {number} count @param {string} noun @param {string} [plural] @returns {string}
+ */
 export const counted = (count, noun, plural = `${noun}s`) => `${grouped(count)} ${count === 1 ? noun : plural}`;
 
-/** Some names, and how many others there are. @param {string[]} names @param {number} [max] @returns {string} */
+/**
+ * Lists the first few names, followed by "and N more".
+ * @param {string[]} names @param {number} [max] @returns {string}
+ */
 export const someOf = (names, max = 6) =>
   names.length <= max + 1 ? names.join(", ") : `${names.slice(0, max).join(", ")} and ${grouped(names.length - max)} more`;

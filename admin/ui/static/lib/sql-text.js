@@ -1,4 +1,4 @@
-// SQL as coloured pieces, and the names that can stand at the caret. Pure.
+// SQL syntax highlighting and autocompletion.
 
 const WORDS = new Set(
   `all and as asc between by case cast count cross date_bin desc describe distinct else end except exists explain false filter from full group
@@ -18,8 +18,11 @@ export const pieces = (text) => [...text.matchAll(TOKEN)].map(([all, comment, st
 
 /** @typedef {{ table: string, column: string }} Column */
 
-/** Returns names that complete the word before the caret: columns of the tables in the statement first, then tables.
- * @param {string} text @param {number} caret @param {Column[]} columns @returns {{ name: string, begun: number }[]}  `begun`: letters that are there. */
+/**
+ * Returns completions for the word before the caret. Columns of the statement's tables come first,
+ * followed by table names.
+ * @param {string} text @param {number} caret @param {Column[]} columns @returns {{ name: string, begun: number }[]}  `begun` is the length of the typed prefix.
+ */
 export function completions(text, caret, columns) {
   const [begun] = /[A-Za-z_][\w$]*$/.exec(text.slice(0, caret)) ?? [""];
   if (!begun) return [];

@@ -1,14 +1,20 @@
-// Edits of an object's state, which always replace all of it. Pure.
+// Builds edits of an object's state. An edit always replaces the entire state.
 
 /** @typedef {{ name: string, size: number, value?: string, value_base64?: string }} Entry
- * @typedef {Record<string, string | number[]>} NewState  As the admin API takes it: text, or bytes. */
+ * @typedef {Record<string, string | number[]>} NewState  Each value is text or a list of bytes. */
 
-/** The whole state as the admin API takes it. @param {Entry[]} entries @returns {NewState} */
+/**
+ * Converts state entries to the format that the admin API accepts.
+ * @param {Entry[]} entries @returns {NewState}
+ */
 export function whole(entries) {
   return Object.fromEntries(entries.map(({ name, value, value_base64: base64 }) => [name, value ?? octets(base64 ?? "")]));
 }
 
-/** The state with one value set; null removes it. @param {Entry[]} entries @param {string} name @param {string | null} value */
+/**
+ * Returns the state with one value replaced, or removed if `value` is null.
+ * @param {Entry[]} entries @param {string} name @param {string | null} value
+ */
 export function withValue(entries, name, value) {
   const state = whole(entries);
   if (value === null) delete state[name];
@@ -16,7 +22,10 @@ export function withValue(entries, name, value) {
   return state;
 }
 
-/** Whether the entries are what a new state says. @param {Entry[]} entries @param {NewState} state */
+/**
+ * Whether the stored entries are equal to `state`.
+ * @param {Entry[]} entries @param {NewState} state
+ */
 export function isSame(entries, state) {
   const found = whole(entries);
   const names = Object.keys(found);

@@ -1,4 +1,4 @@
-// The statuses of invocations: their words, shapes and colours. Pure.
+// The label, icon and colour of each invocation status.
 
 /** @typedef {{ word: string, icon: string, tone: "bad" | "warn" | "good" | "busy" | "calm" }} Look */
 
@@ -18,9 +18,11 @@ const LOOKS = {
 };
 const CANCELLED_CODE = 409;
 
-/** The status that people see: completed invocations have that of their result.
+/**
+ * Returns the status to display, which for a completed invocation is its outcome.
  * @param {{ status: string, result?: { kind: string, outcome?: string, code?: number, message?: string } }} invocation
- * @returns {string} */
+ * @returns {string}
+ */
 export function statusOf({ status, result }) {
   if (status !== "completed") return status;
   if (result?.outcome) return result.outcome;
@@ -36,7 +38,7 @@ export function lookOf(status) {
   return LOOKS[status] ?? { word: status, icon: "ready", tone: "calm" };
 }
 
-/** The lists of the page of invocations. `statuses`: as the admin API names them. */
+/** The views on the invocations page. `statuses` uses the admin API's names. */
 export const VIEWS = [
   { name: "attention", title: "Needs attention", statuses: "" },
   { name: "flight", title: "In flight", statuses: "pending,ready,running,backing-off,suspended,paused" },

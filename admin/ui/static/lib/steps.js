@@ -1,12 +1,12 @@
-// Steps of an invocation, made from the entries of its journal. Pure.
+// Converts an invocation's journal entries to the steps and phases of its timeline.
 
 import { duration } from "./times.js";
 
 /** @typedef {{
  *   index: number, kind: string, icon: string, name: string, note: string, began: number, ended: number | null,
  *   completion: number | null, child: string | null, failure: { code: number, message: string } | null, isWait: boolean,
- *   count?: number, ordinal?: string, isOnce?: boolean }} Step  `index`: of the journal. `completion`: index of the entry with the result.
- *   `isWait`: nothing works meanwhile. `ordinal`: distinguishes steps with the same name. */
+ *   count?: number, ordinal?: string, isOnce?: boolean }} Step  `index` and `completion` are the journal indexes of the command and its result.
+ *   `isWait` is true if the step only waits. `ordinal` distinguishes steps with the same name. */
 
 const KINDS = {
   Input: { kind: "input", icon: "input", note: "input" },
@@ -25,7 +25,7 @@ const KINDS = {
 };
 const STATE = /^(Get|Set|Clear).*State/;
 const WAITS = new Set(["sleep", "call", "promise"]);
-// Shorter runs of equal steps are easier to read row by row.
+// Fewer repetitions of a step are easier to read as separate rows.
 const FOLDED_MIN = 11;
 // A node delays the entry that starts a step by up to this long, to record it together with the result.
 const RUN_HOLD_MS = 50; // as in core/limits.py
@@ -45,7 +45,7 @@ function describe(entry) {
   return { kind: isSignal ? "signal" : "other", icon: "promise", note: isSignal ? "signal received" : type, name: entry.signal_name ?? "" };
 }
 
-/** Returns the steps of a journal, in its order. @param {any[]} journal @returns {Step[]} */
+/** Returns the steps in journal order. @param {any[]} journal @returns {Step[]} */
 export function stepsOf(journal) {
   /** @type {Step[]} */
   const steps = [];
@@ -68,7 +68,7 @@ export function stepsOf(journal) {
       continue;
     }
     const { kind, icon, note, name } = describe(entry);
-    // The last one is the result; the others only report the id of the called invocation.
+    // The last completion is the result. Any others only report the callee's invocation id.
     const result = kind === "send" ? undefined : ids[ids.length - 1];
     const began = kind === "step" ? Math.max(readyAt, at - RUN_HOLD_MS) : at;
     /** @type {Step} */
@@ -90,8 +90,10 @@ export function durationOf({ kind, began, ended }) {
   return kind === "step" && ms >= 1 && ms <= RUN_HOLD_MS ? `≤${duration(ms)}` : duration(ms);
 }
 
-/** A `once` step is recorded right after an empty step, "NAME begins". Removes that one from the steps so far.
- * @param {Step} step @param {Step[]} steps */
+/**
+ * Removes the empty "NAME begins" marker step that is recorded just before a `once` step.
+ * @param {Step} step @param {Step[]} steps
+ */
 function absorbAnnouncement(step, steps) {
   const position = steps.findLastIndex(({ kind }) => kind !== "signal"); // a signal can arrive between the two
   const previous = steps[position];
@@ -110,9 +112,12 @@ function addOrdinals(steps, isFromStart) {
   }
 }
 
-/** Folds a long run of equal steps into one with a `count`, unless it contains the open step.
- * @param {Step[]} steps @param {number} [open]  Its index.
- * @param {(index: number) => boolean} [standsOut]  Whether a step needs a row of its own. @returns {Step[]} */
+/**
+ * Collapses a long run of identical steps into one with a `count`, unless it contains the open
+ * step.
+ * @param {Step[]} steps @param {number} [open]  The index of the open step.
+ * @param {(index: number) => boolean} [standsOut]  Whether a step needs a separate row. @returns {Step[]}
+ */
 export function folded(steps, open = -1, standsOut = () => false) {
   /** @type {Step[][]} */
   const groups = [];
@@ -131,10 +136,10 @@ export function folded(steps, open = -1, standsOut = () => false) {
 }
 
 /** @typedef {{ kind: string, began: number, ended: number, failure: any, step: number | null }} Phase
- *   `kind`: as the admin API names it. `step`: the index of the one that failed. */
+ *   `kind` comes from the admin API, and `step` is the index of the failed step. */
 
 /** Returns the phases of an invocation: its attempts, and the times between them.
- * @param {any} times  As the admin API returns them; null: only the failures are known.
+ * @param {any} times  The admin API's `times` response, or null to show only failures.
  * @param {any[]} events @param {Step[]} steps @param {number | null} [growsTo]  The end of the last phase, if it isn't over.
  * @returns {Phase[]} */
 export function phasesOf(times, events, steps, growsTo = null) {
@@ -145,7 +150,7 @@ export function phasesOf(times, events, steps, growsTo = null) {
   if (times && growsTo !== null && phases.length) phases[phases.length - 1].ended = growsTo;
   return phases.map((/** @type {Phase} */ phase, /** @type {number} */ index) => {
     if (phase.kind !== "failed") return { ...phase, failure: null, step: null };
-    // An attempt that fails as the one before leaves no event of its own.
+    // No event is recorded if an attempt fails in the same way as the previous one.
     const next = phases.slice(index + 1).find((/** @type {Phase} */ { kind }) => kind === "failed" || kind === "work")?.began ?? Infinity;
     const failure = failures.findLast(({ at }) => at <= Math.max(phase.ended, next - 1))?.failure ?? null;
     const isUnderWay = (/** @type {Step} */ step) => step.began <= phase.ended && (step.ended === null || step.ended >= phase.ended);

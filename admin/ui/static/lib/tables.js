@@ -1,4 +1,4 @@
-// Results of SQL as text for other programs, and what of them can be drawn. Pure.
+// Links, CSV export and charts for SQL results.
 
 /** @typedef {{ columns: string[], rows: Record<string, any>[] }} Table */
 
@@ -10,8 +10,11 @@ const MINUTE = 60_000;
 /** @param {unknown} value @returns {string} */
 export const text = (value) => (value === undefined || value === null ? "" : typeof value === "object" ? JSON.stringify(value) : String(value));
 
-/** The page for a value: its parts, and its query. Ids name one, keys do beside the name of their service, and times name what was called around them.
- * @param {Record<string, any>} row @param {string} name @returns {{ parts: string[], query?: Record<string, string> } | null} */
+/**
+ * Returns the page that a cell links to, or null. An id links to its resource, a key to its object
+ * if the row includes the service, and a timestamp to the invocations created around that time.
+ * @param {Record<string, any>} row @param {string} name @returns {{ parts: string[], query?: Record<string, string> } | null}
+ */
 export function pageOf(row, name) {
   const value = text(row[name]);
   const [, prefix] = ID.exec(value) ?? [];
@@ -24,8 +27,11 @@ export function pageOf(row, name) {
   return { parts: ["invocations"], query: { created_after: after, created_before: before } };
 }
 
-/** Comma-separated values; those that a spreadsheet would run as a formula begin with an apostrophe.
- * @param {Table} table @returns {string} */
+/**
+ * Formats a result as CSV. Values that look like formulas get a leading apostrophe, to prevent CSV
+ * injection.
+ * @param {Table} table @returns {string}
+ */
 export function csv({ columns, rows }) {
   const cell = (/** @type {unknown} */ value) => {
     const plain = typeof value === "number" ? String(value) : text(value).replace(/^[=+\-@\t\r]/, "'$&");
@@ -34,9 +40,12 @@ export function csv({ columns, rows }) {
   return [columns, ...rows.map((row) => columns.map((name) => row[name]))].map((line) => line.map(cell).join(",")).join("\r\n");
 }
 
-/** What a chart of the table shows: the first column along, the first one with numbers up. Null: nothing.
+/**
+ * Returns chart data with the first column as labels and the next numeric column as values, or null
+ * if the result can't be charted.
  * @param {Table} table
- * @returns {{ kind: "line" | "bars", label: string, value: string, points: { label: string, value: number }[] } | null} */
+ * @returns {{ kind: "line" | "bars", label: string, value: string, points: { label: string, value: number }[] } | null}
+ */
 export function chart({ columns, rows }) {
   if (rows.length < 2 || rows.length > POINTS_MAX || columns.length < 2) return null;
   const value = columns.slice(1).find((name) => rows.every((row) => typeof row[name] === "number"));

@@ -1,13 +1,15 @@
-// Times and durations as people read them. Pure.
+// Formatting and parsing of times and durations.
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;
 const HOUR = 60 * MINUTE;
 const DAY = 24 * HOUR;
 
-/** A duration in at most two units: "<1 ms", "250 ms", "3.2 s", "2 h 4 min", "3 days 5 h".
+/**
+ * Formats a duration with at most two units: "<1 ms", "250 ms", "3.2 s", "2 h 4 min", "3 days 5 h".
  * @param {number} ms
- * @returns {string} */
+ * @returns {string}
+ */
 export function duration(ms) {
   if (ms < 0) return `-${duration(-ms)}`;
   if (ms < 1) return "<1 ms";
@@ -21,8 +23,10 @@ export function duration(ms) {
 
 const UNITS = { ms: 1, s: SECOND, m: MINUTE, h: HOUR, d: DAY };
 
-/** A duration of the admin API, such as "1d" or "1h 30m", as people read it.
- * @param {string} text @returns {string} */
+/**
+ * Reformats an admin API duration, such as "1d" or "1h 30m", for display.
+ * @param {string} text @returns {string}
+ */
 export function readable(text) {
   const parts = [...text.matchAll(/(\d+)\s*([a-z]+)\s*/g)];
   const isKnown = parts.map(([part]) => part).join("") === text && parts.every(([, , unit]) => unit in UNITS);
@@ -37,9 +41,11 @@ function units(ms, large, name, small, rest) {
   return `${Math.floor(ms / large)} ${name}${left ? ` ${left} ${rest}` : ""}`;
 }
 
-/** A duration in one unit, for lists.
+/**
+ * Formats a duration with a single unit, for use in lists.
  * @param {number} ms
- * @returns {string} */
+ * @returns {string}
+ */
 export function roughly(ms) {
   if (ms < MINUTE) return `${Math.max(0, Math.floor(ms / SECOND))} s`;
   if (ms < HOUR) return `${Math.floor(ms / MINUTE)} min`;
@@ -47,24 +53,31 @@ export function roughly(ms) {
   return ms < 2 * DAY ? "1 day" : `${Math.floor(ms / DAY)} days`;
 }
 
-/** A moment relative to now: "4 min ago", "in 9 h".
+/**
+ * Formats a time relative to now, such as "4 min ago" or "in 9 h".
  * @param {number} at
  * @param {number} now
- * @returns {string} */
+ * @returns {string}
+ */
 export function relative(at, now) {
   const distance = now - at;
   if (Math.abs(distance) < SECOND) return "now";
   return distance > 0 ? `${roughly(distance)} ago` : `in ${roughly(-distance + SECOND / 2)}`;
 }
 
-/** Offsets of zones by quarter of an hour: formatting each time would take most of the time of a long list.
- * @type {Map<string, number>} */
+/**
+ * Caches UTC offsets by zone and quarter hour. Calling Intl for every timestamp would dominate the
+ * rendering of a long list.
+ * @type {Map<string, number>}
+ */
 const offsets = new Map();
 const QUARTER = 15 * MINUTE;
 const OFFSETS_MAX = 10_000;
 
-/** How far the clocks of a zone are ahead of UTC, in ms. They change at full quarters only.
- * @param {number} at @param {string | undefined} zone */
+/**
+ * Returns a time zone's UTC offset in milliseconds. Offsets change only on the quarter hour.
+ * @param {number} at @param {string | undefined} zone
+ */
 function offset(at, zone) {
   if (zone === undefined) return -new Date(at).getTimezoneOffset() * MINUTE;
   const quarter = Math.floor(at / QUARTER) * QUARTER;
@@ -84,35 +97,44 @@ function offset(at, zone) {
   return found;
 }
 
-/** A moment in a time zone: "2026-12-22 14:03:11". `precise`: with milliseconds.
+/**
+ * Formats a time in a zone, such as "2026-12-22 14:03:11". `precise` adds milliseconds.
  * @param {number} at
- * @param {string | undefined} zone  An IANA name; undefined: the browser's.
+ * @param {string | undefined} zone  An IANA name, or undefined for the browser's zone.
  * @param {boolean} [precise]
- * @returns {string} */
+ * @returns {string}
+ */
 export function moment(at, zone, precise = false) {
   const text = new Date(at + offset(at, zone)).toISOString().replace("T", " ");
   return text.slice(0, precise ? -1 : -5);
 }
 
-/** The moment of a time such as "2026-12-22T14:03" in a zone. @param {string} text @param {string | undefined} zone @returns {number} */
+/**
+ * Parses a local time in a zone, such as "2026-12-22T14:03", into a timestamp.
+ * @param {string} text @param {string | undefined} zone @returns {number}
+ */
 export function instant(text, zone) {
   const wanted = Date.parse(`${text}Z`);
   return wanted - offset(wanted - offset(wanted, zone), zone);
 }
 
-/** The time of day, with the date unless it is today.
+/**
+ * Formats the time of day, including the date unless it is today.
  * @param {number} at
  * @param {number} now
  * @param {string | undefined} zone
- * @returns {string} */
+ * @returns {string}
+ */
 export function clock(at, now, zone) {
   const [date, time] = moment(at, zone).split(" ");
   return date === moment(now, zone).split(" ")[0] ? time : `${date} ${time.slice(0, 5)}`;
 }
 
-/** A range such as "5m", "1h" or "7d" in milliseconds, or null.
+/**
+ * Parses a range such as "5m", "1h" or "7d" into milliseconds, or returns null.
  * @param {string} text
- * @returns {number | null} */
+ * @returns {number | null}
+ */
 export function range(text) {
   const found = /^(\d{1,4})\s*(s|m|min|h|d)$/.exec(text.trim());
   const unit = new Map([["s", SECOND], ["m", MINUTE], ["min", MINUTE], ["h", HOUR], ["d", DAY]]).get(found?.[2] ?? "");

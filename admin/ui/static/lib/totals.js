@@ -1,4 +1,4 @@
-// Totals of unfinished invocations in a few words and numbers. Pure.
+// Summaries of unfinished invocations for the overview.
 
 import { headline } from "./cluster.js";
 import { counted, grouped } from "./sizes.js";
@@ -6,10 +6,12 @@ import { lookOf } from "./statuses.js";
 
 /** @typedef {{ status: string, count: number, is_more: boolean, oldest_at?: string, oldest?: string }} Total */
 
-/** The sum of some statuses; with a plus if counting ended before.
+/**
+ * Sums the counts of the given statuses. The text ends with "+" if a count is only a lower bound.
  * @param {Total[]} totals
  * @param {string[]} statuses
- * @returns {{ count: number, text: string, oldestAt: string | undefined }} */
+ * @returns {{ count: number, text: string, oldestAt: string | undefined }}
+ */
 export function sum(totals, statuses) {
   const chosen = totals.filter(({ status }) => statuses.includes(status));
   const count = chosen.reduce((all, each) => all + each.count, 0);
@@ -17,10 +19,13 @@ export function sum(totals, statuses) {
   return { count, text: `${grouped(count)}${chosen.some((each) => each.is_more) ? "+" : ""}`, oldestAt: times[0] };
 }
 
-/** The first line of the overview: the worst of problems, deadlocks, failures and paused invocations.
+/**
+ * Returns the overview's headline, which reports the most serious issue: a cluster problem, a
+ * deadlock, failures or paused invocations.
  * @param {{ severity: string, what: string }[]} problems
  * @param {any} overview
- * @returns {string} */
+ * @returns {string}
+ */
 export function verdict(problems, overview) {
   const critical = problems.find(({ severity }) => severity === "critical");
   if (critical) return headline(critical.what);

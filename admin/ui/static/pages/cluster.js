@@ -1,4 +1,4 @@
-// Nodes, partitions and snapshots: which node is sick, what leads where, and what can be restored.
+// The cluster page: node health, partition leaders and snapshots.
 
 import { useState } from "../vendor/libraries.js";
 import { headline } from "../lib/cluster.js";
@@ -13,7 +13,7 @@ import { may } from "../parts/session.js";
 
 const METADATA = "perdure/metadata";
 
-/** @typedef {{ title: string, text: string, button: string, target: string }} Change  A change that is asked for before. */
+/** @typedef {{ title: string, text: string, button: string, target: string }} Change  A change that requires confirmation. */
 
 export default function Cluster() {
   const data = useData("perdure/cluster", { every: 3000, topics: "cluster" });
@@ -77,7 +77,10 @@ function Confirm({ of, onClose, onDone }) {
   <//>`;
 }
 
-/** Partitions by nodes: who leads and who follows. @param {{ cluster: any, ask: ((change: Change) => void) | null }} props */
+/**
+ * A matrix of partitions and nodes, showing leaders and followers.
+ * @param {{ cluster: any, ask: ((change: Change) => void) | null }} props
+ */
 function Partitions({ cluster, ask }) {
   return html`<section aria-labelledby="partitions">
     <h2 id="partitions">Partitions</h2>
@@ -100,7 +103,7 @@ function Partitions({ cluster, ask }) {
   </section>`;
 }
 
-/** Where the cluster keeps what all nodes have to agree on. */
+/** The metadata members and their status. */
 function Metadata() {
   const found = useData(METADATA, { every: 15_000 }).value;
   if (!found) return null;
@@ -112,7 +115,7 @@ function Metadata() {
   </section>`;
 }
 
-/** What could be restored, and from when. */
+/** The snapshots that are available to restore. */
 function Snapshots() {
   const data = useData("perdure/snapshots", { every: 15_000 });
   const [error, setError] = useState("");

@@ -1,4 +1,5 @@
-// Compares an invocation with another one of its handler: the first difference is often the answer.
+// The comparison page for two invocations of a handler. Their first difference often explains a
+// bug.
 
 import { compare } from "../lib/comparisons.js";
 import { stepsOf } from "../lib/steps.js";
@@ -12,7 +13,7 @@ const ENTRIES = 1000;
 const CANDIDATES = 20;
 const detail = (/** @type {string} */ id) => path`perdure/invocations/${id}?limit=${ENTRIES}`;
 
-/** @param {{ parts: string[] }} props  The second id may be empty: then one is chosen. */
+/** @param {{ parts: string[] }} props  If the second id is missing, the user picks one. */
 export default function Compare({ parts }) {
   const [, one, other] = parts;
   const left = useData(detail(one), { every: 0 });

@@ -1,4 +1,4 @@
-// Deployments, newest first: which versions serve, which are still needed, and which fail.
+// The deployments page, which shows which versions are serving, still needed or failing.
 
 import { useState } from "../vendor/libraries.js";
 import { placeOf } from "../lib/services.js";
@@ -47,7 +47,7 @@ export default function Deployments({ parts }) {
   `;
 }
 
-/** @param {{ of: any, isComplete: boolean }} props  `isComplete`: all in-flight invocations were counted. */
+/** @param {{ of: any, isComplete: boolean }} props  `isComplete` is true if all in-flight invocations were counted. */
 function Deployment({ of, isComplete }) {
   const { use } = of;
   const isLatest = use.latest_of.length > 0;
@@ -73,7 +73,7 @@ function Deployment({ of, isComplete }) {
   </li>`;
 }
 
-/** The processes that have connected, by machine. @param {{ of: any[] }} props */
+/** The connected workers, grouped by machine. @param {{ of: any[] }} props */
 function Processes({ of }) {
   if (of.length === 0) return html`<p class="warn">No workers connected.</p>`;
   const machines = [...new Set(of.map(({ machine }) => machine))];

@@ -1,4 +1,4 @@
-// The manual of this release, from the node itself.
+// The manual for this release, served by the node.
 
 import { useEffect, useLayoutEffect, useMemo, useState } from "../vendor/libraries.js";
 import { find, partsOf } from "../lib/manual-search.js";

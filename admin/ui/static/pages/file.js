@@ -1,4 +1,4 @@
-// An invocation that was saved as a file, also by another cluster.
+// The viewer for an exported invocation, which may come from another cluster.
 
 import { useState } from "../vendor/libraries.js";
 import { readSaved } from "../lib/saved.js";

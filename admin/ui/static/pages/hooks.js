@@ -1,4 +1,4 @@
-// Hooks, which report what happens to invocations, and webhooks, at which other systems call handlers.
+// The page for hooks, which report invocation events, and incoming webhooks, which call handlers.
 
 import { useState } from "../vendor/libraries.js";
 import { path, send, useData } from "../parts/api.js";
@@ -63,7 +63,7 @@ export default function Hooks() {
   `;
 }
 
-/** Sends a test event, and shows the answer. @param {{ name: string }} props */
+/** Sends a test event and shows the response. @param {{ name: string }} props */
 function Test({ name }) {
   const [answer, setAnswer] = useState({ text: "", tone: "" });
   async function test() {
@@ -74,9 +74,12 @@ function Test({ name }) {
   return html`<span class=${`outcome ${answer.tone}`} role="status">${answer.text}</span><button type="button" class="in-row" onClick=${test}>Test</button>`;
 }
 
-/** @typedef {{ of: any, onClose: () => void, onDone: () => void }} FormProps  `of`: without a name, a new one. */
+/** @typedef {{ of: any, onClose: () => void, onDone: () => void }} FormProps  If `of` has no name, the form creates a new entry. */
 
-/** The fields of a form, and a function that sets one. @param {Record<string, string>} first */
+/**
+ * Returns a form's field values and a function that creates a setter for each field.
+ * @param {Record<string, string>} first
+ */
 function useFields(first) {
   const [fields, setFields] = useState(first);
   const set = (/** @type {string} */ name) => (/** @type {string} */ value) => setFields((former) => ({ ...former, [name]: value }));

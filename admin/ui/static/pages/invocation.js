@@ -1,4 +1,4 @@
-// One invocation: why it is in its state, who waits for whom, what can be done, and its steps.
+// The invocation page: its status and cause, wait chain, actions and steps.
 
 import { useState } from "../vendor/libraries.js";
 import { actionsFor, canInterrupt } from "../lib/actions.js";
@@ -60,8 +60,10 @@ export default function Invocation({ parts }) {
   `;
 }
 
-/** The promises and awakeables that the end of the chain waits for, which are often a descendant's.
- * @param {{ why: any, invocation: any, onDone: () => void }} props */
+/**
+ * The promises and awakeables at the end of the wait chain, which often belong to a descendant.
+ * @param {{ why: any, invocation: any, onDone: () => void }} props
+ */
 function Awaited({ why, invocation, onDone }) {
   const last = why?.chain[why.chain.length - 1];
   const awaited = (last?.reason?.waits_for ?? []).filter((/** @type {any} */ each) => each.kind === "awakeable" || each.kind === "promise");
@@ -87,7 +89,7 @@ function Subject({ of }) {
   </span>`;
 }
 
-/** Why an invocation is in its state. @param {{ of: any, why?: any }} props */
+/** The headline that explains an invocation's status. @param {{ of: any, why?: any }} props */
 export function Verdict({ of, why }) {
   if (of.status === "completed") {
     const took = duration(Date.parse(of.completed_at) - Date.parse(of.created_at));

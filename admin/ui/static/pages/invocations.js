@@ -1,4 +1,4 @@
-// Invocations, newest first: views, a filter, and pages that go on by "older".
+// The invocations page: a filterable, paginated list with the newest first.
 
 import { useEffect, useState } from "../vendor/libraries.js";
 import { PARAMETERS, completions, excluding, formatFilter, parseFilter } from "../lib/filters.js";
@@ -23,13 +23,13 @@ const RANGES = [["", "any time"], ["5m", "last 5 min"], ["1h", "last hour"], ["2
 const BETWEEN = "between";
 const HOUR = 3_600_000;
 
-/** The moment after a time of the admin API. @param {string} at */
+/** Adds one millisecond to an ISO timestamp. @param {string} at */
 const after1ms = (at) => new Date(Date.parse(at) + 1).toISOString();
 
-/** What is most likely wanted for all invocations of a view. @type {Record<string, string>} */
+/** The default bulk action for each view. @type {Record<string, string>} */
 const VERBS = { scheduled: "start", finished: "restart-as-new" };
 
-/** The request for a place's list. @param {URLSearchParams} query */
+/** Converts the page's query parameters to an admin API request. @param {URLSearchParams} query */
 function request(query) {
   const view = VIEWS.find(({ name }) => name === query.get("view")) ?? VIEWS[VIEWS.length - 1];
   const asked = new URLSearchParams({ order: "newest", limit: String(PAGE) });
@@ -43,8 +43,10 @@ function request(query) {
   return { view, asked };
 }
 
-/** A range of time begins at whole minutes, so that the address of the request stays the same.
- * @param {string | null} text */
+/**
+ * Returns the start of a relative range, rounded down to the minute to keep the request URL stable.
+ * @param {string | null} text
+ */
 function createdAfter(text) {
   const ms = range(text ?? "");
   return ms === null ? null : new Date(Math.floor((Date.now() - ms) / 60_000) * 60_000).toISOString();
@@ -88,7 +90,10 @@ function Filter({ query }) {
   </form>`;
 }
 
-/** When invocations were made: within a range up to now, or between two times. @param {{ query: URLSearchParams }} props */
+/**
+ * The creation time filter, with either a relative or an absolute range.
+ * @param {{ query: URLSearchParams }} props
+ */
 function Created({ query }) {
   const chosen = query.get("range") ?? "";
   const isBetween = query.has("created_after") || query.has("created_before");
@@ -117,8 +122,8 @@ export default function Invocations() {
   const { view, asked } = request(query);
   const after = createdAfter(query.get("range"));
   if (after) asked.set("created_after", after);
-  // Rows change where they are. Newer invocations wait until they are asked for, so that nothing jumps.
-  /** @param {Record<string, string>} [bounds]  Instead of those of the filter. */
+  // Rows update in place. Newer invocations are shown only on request, so the list doesn't jump.
+  /** @param {Record<string, string>} [bounds]  Overrides the filter's time range. */
   const listed = (bounds) => `perdure/invocations?${new URLSearchParams({ ...Object.fromEntries(asked), partial: "true", ...bounds })}`;
   const list = listed();
   const hasEnd = asked.has("created_before");
@@ -147,11 +152,11 @@ export default function Invocations() {
     choose(next);
   }
 
-  /** Alt + click on a service or a handler leaves it out. @param {MouseEvent} event */
+  /** Alt-clicking a service or handler excludes it from the list. @param {MouseEvent} event */
   function exclude(event) {
     const part = event.altKey && event.target instanceof Element ? event.target.closest(".target > :is(.service, .handler)") : null;
     if (!part) return;
-    event.preventDefault(); // browsers would save the link
+    event.preventDefault(); // Alt-click would otherwise download the link.
     const name = part.className === "service" ? "not_service" : "not_handler";
     change({ [name]: excluding(query.get(name), part.textContent ?? "") });
   }
@@ -209,7 +214,7 @@ export default function Invocations() {
   `;
 }
 
-/** Adds columns to the list. This browser remembers them. */
+/** The picker for optional columns, whose selection is saved in local storage. */
 function ColumnChoice() {
   const { columns } = settings.value;
   return html`<details class="column-choice wide"><summary>Columns</summary>

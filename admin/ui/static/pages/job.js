@@ -1,4 +1,4 @@
-// A job: one action for many invocations, with its progress.
+// The job page, which shows the progress of a bulk action.
 
 import { useState } from "../vendor/libraries.js";
 import { JOB_ACTIONS } from "../lib/actions.js";

@@ -1,4 +1,4 @@
-// Jobs, the latest first.
+// The list of bulk jobs, newest first.
 
 import { JOB_ACTIONS } from "../lib/actions.js";
 import { grouped } from "../lib/sizes.js";

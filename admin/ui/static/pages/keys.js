@@ -1,4 +1,4 @@
-// The keys of a service, or of one of its scopes, with what holds each of them.
+// The list of object keys in a service or scope, with their lock holders.
 
 import { useState } from "../vendor/libraries.js";
 import { bytes, grouped } from "../lib/sizes.js";

@@ -1,4 +1,4 @@
-// Limits: what runs and waits in each pool, why, and the rules and members that decide it.
+// The page for concurrency and rate limits: pool usage, rules and pool members.
 
 import { useState } from "../vendor/libraries.js";
 import { reasonOf, termsOf, treeOf } from "../lib/pools.js";
@@ -87,7 +87,7 @@ function InUse({ pools }) {
 
 const NUMBERS = ["concurrency", "burst", "queue", "weight"];
 
-/** @param {{ of: any, onClose: () => void, onDone: () => void }} props  `of`: without a pattern, a new rule. */
+/** @param {{ of: any, onClose: () => void, onDone: () => void }} props  If `of` has no pattern, the form creates a rule. */
 function RuleForm({ of, onClose, onDone }) {
   const [values, setValues] = useState(/** @type {Record<string, any>} */ (of));
   const field = (/** @type {string} */ name) => ({ value: String(values[name] ?? ""), set: (/** @type {string} */ text) => setValues({ ...values, [name]: text }) });
@@ -108,7 +108,7 @@ function RuleForm({ of, onClose, onDone }) {
   <//>`;
 }
 
-/** @param {{ of: any, onClose: () => void, onDone: () => void }} props  `of`: without handlers, a new member. */
+/** @param {{ of: any, onClose: () => void, onDone: () => void }} props  If `of` has no handlers, the form adds a member. */
 function MemberForm({ of, onClose, onDone }) {
   const [handlers, setHandlers] = useState(of.handlers ?? "");
   const [pool, setPool] = useState(of.pool ?? "");

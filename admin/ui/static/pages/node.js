@@ -1,4 +1,4 @@
-// One node: whether it is well, what it leads and holds, and what keeps it from being removed.
+// The node page: its health, its partitions, and anything that blocks its removal.
 
 import { concerning, verdict } from "../lib/cluster.js";
 import { capital } from "../lib/sentences.js";
@@ -11,7 +11,7 @@ import { html } from "../parts/html.js";
 import { address } from "../parts/place.js";
 import { may } from "../parts/session.js";
 
-/** What a node does with log records, by the state of its storage. */
+/** Describes the node's log records in each storage state. */
 const STORAGE = new Map([
   ["provisioning", "not stored yet"], ["read_write", "stored"], ["read_only", "read-only"], ["data_loss", "lost"], ["disabled", "not stored"],
 ]);

@@ -1,4 +1,4 @@
-// One object or workflow: who holds it, its state, its queue, promises and invocations.
+// The page for an object or workflow: its lock holder, state, queue, promises and invocations.
 
 import { bytes, counted } from "../lib/sizes.js";
 import { ApiError, path, useData } from "../parts/api.js";

@@ -1,4 +1,4 @@
-// Objects and workflows: the services that have keys.
+// The list of keyed services, which are objects and workflows.
 
 import { KINDS } from "../lib/services.js";
 import { someOf } from "../lib/sizes.js";

@@ -1,4 +1,4 @@
-// What is wrong right now: the verdict, four numbers, what fails, who waits, and each service.
+// The overview page: a health headline, key counts, failures, queues and services.
 
 import { useComputed, useState } from "../vendor/libraries.js";
 import { curve, percent, percentile, steps, total } from "../lib/history.js";
@@ -28,7 +28,7 @@ const MINUTES_MIN = 20;
 const HEIGHT = 56;
 const STEP = 10;
 const CURVE_HEIGHT = 24;
-// Fewer minutes would be a stroke without a meaning.
+// A sparkline with fewer points would be meaningless.
 const POINTS_MIN = 3;
 
 const NUMBERS = [
@@ -66,14 +66,17 @@ export default function Overview() {
   `;
 }
 
-/** How many minutes charts show: a node that has started just now knows less than an hour. @param {string} since @param {number} minute */
+/**
+ * Returns how many minutes to chart, which is less than an hour if the node started recently.
+ * @param {string} since @param {number} minute
+ */
 const minutesSince = (since, minute) => Math.min(Math.max(Math.ceil((minute - Date.parse(since)) / MINUTE) + 1, MINUTES_MIN), MINUTES);
 
 /** @param {string | number} at @param {number} minute */
 const time = (at, minute) => clock(new Date(at).getTime(), minute, zone()).slice(0, 5);
 
 /** @param {{ of: typeof NUMBERS[0], statuses: import("../lib/totals.js").Total[], points: any[], minute: number }} props
- *   `points`: the numbers of the last hour. */
+ *   `points` holds the last hour's counts. */
 function Number({ of, statuses, points, minute }) {
   const wanted = VIEWS.find(({ name }) => name === of.view)?.statuses.split(",") ?? [];
   const { count, text, oldestAt } = sum(statuses, wanted);
@@ -85,7 +88,10 @@ function Number({ of, statuses, points, minute }) {
   </a></li>`;
 }
 
-/** A number over the last hour, with gaps where it isn't known. @param {{ values: (number | null)[], since: string }} props */
+/**
+ * A sparkline of the last hour, with gaps for missing data.
+ * @param {{ values: (number | null)[], since: string }} props
+ */
 function Curve({ values, since }) {
   const known = values.filter((value) => value !== null);
   const [least, most] = [Math.min(...known), Math.max(...known)];
@@ -100,8 +106,10 @@ function Curve({ values, since }) {
   </svg>`;
 }
 
-/** How many invocations ended each minute of the last hour, and how many of them failed.
- * @param {{ of: any, minute: number }} props  `of`: a history of the admin API. */
+/**
+ * A chart of completed and failed invocations per minute over the last hour.
+ * @param {{ of: any, minute: number }} props  `of` is the admin API's history response.
+ */
 function LastHour({ of, minute }) {
   const count = minutesSince(of.since, minute);
   const columns = steps(of.points, minute, MINUTE, count);
@@ -136,7 +144,10 @@ function Deadlocks({ of }) {
   </section>`;
 }
 
-/** Failures in groups: each opens as the list of its invocations. @param {{ of: any[], isComplete: boolean, deployments: any[], onDone: () => void }} props */
+/**
+ * Grouped failures, each linking to its list of invocations.
+ * @param {{ of: any[], isComplete: boolean, deployments: any[], onDone: () => void }} props
+ */
 function Failures({ of, isComplete, deployments, onDone }) {
   const isFormer = (/** @type {any} */ group) => group.deployments.length > 0 &&
     !deployments.some(({ id, use }) => group.deployments.includes(id) && use.latest_of.includes(group.service));
@@ -164,8 +175,10 @@ function Failures({ of, isComplete, deployments, onDone }) {
   </section>`;
 }
 
-/** Services with what ended within the last hour and what is unfinished, trouble first.
- * @param {{ of: any[], handlers: any[] }} props */
+/**
+ * Each service's in-flight and recently completed invocations, with unhealthy services first.
+ * @param {{ of: any[], handlers: any[] }} props
+ */
 function Services({ of, handlers }) {
   const names = [...new Set([...of.map(({ service }) => service), ...handlers.map(({ service }) => service)])].filter(Boolean);
   if (names.length === 0) return html`<${Empty} title="No invocations yet."><a href="services">Call a handler</a><//>`;
@@ -175,7 +188,7 @@ function Services({ of, handlers }) {
     const trouble = (counts["backing-off"] ?? 0) + (counts.paused ?? 0) + ended.failed;
     return { service, counts, ended, trouble };
   });
-  // Without localeCompare, for which browsers would load 20 ms of tables.
+  // Avoid localeCompare, whose collation tables take 20 ms to load.
   rows.sort((one, other) => other.trouble - one.trouble || (one.service < other.service ? -1 : 1));
   return html`<section aria-labelledby="services">
     <h2 id="services">Services</h2>
@@ -183,7 +196,7 @@ function Services({ of, handlers }) {
       <thead><tr><th>Service</th><th>In flight</th><th class="end wide">Last hour</th><th class="end wide">Failed</th><th class="end wide">p95</th></tr></thead>
       <tbody>${drawn.map(({ service, counts, ended }) => {
         const p95 = percentile(ended.durations, 0.95);
-        const isOwn = service.startsWith("perdure."); // it has no page
+        const isOwn = service.startsWith("perdure."); // Built-in services have no page.
         return html`<tr key=${service}>
           <td><a class="row-link" href=${isOwn ? address(["invocations"], { service }) : address(["services", service])}>${service}</a>${isOwn && html` <span class="tag">built in</span>`}</td>
           <td><div class="counts">${Object.entries(counts).map(([status, count]) => {

@@ -1,4 +1,4 @@
-// One partition: which node leads it and which follow, where its log is, and whether all copies are equal.
+// The partition page: its leader, followers, log placement and replica consistency.
 
 import { useState } from "../vendor/libraries.js";
 import { counted, grouped } from "../lib/sizes.js";
@@ -73,7 +73,10 @@ function Log({ of, canCompare }) {
   </section>`;
 }
 
-/** Compares all copies of the log, and the tables that were made from it. @param {{ partition: number }} props */
+/**
+ * Verifies that all replicas of the log and tables are identical.
+ * @param {{ partition: number }} props
+ */
 function Comparison({ partition }) {
   const target = path`perdure/logs/${partition}/verify`;
   const [isAsked, ask] = useState(false);

@@ -1,4 +1,4 @@
-// One schedule: when it runs next, how its runs went, and what can be done.
+// The schedule page: upcoming runs, run history and actions.
 
 import { useState } from "../vendor/libraries.js";
 import { lookOf } from "../lib/statuses.js";
@@ -81,7 +81,10 @@ function Run({ of }) {
   </tr>`;
 }
 
-/** Runs a schedule for times that have passed. @param {{ target: string, onClose: () => void, onDone: () => void }} props */
+/**
+ * The dialog for running a schedule over a past date range.
+ * @param {{ target: string, onClose: () => void, onDone: () => void }} props
+ */
 function Backfill({ target, onClose, onDone }) {
   const [from, setFrom] = useState("");
   const [to, setTo] = useState("");

@@ -1,4 +1,4 @@
-// Schedules: what runs when, and how the latest runs went.
+// The list of schedules, with their timing and recent outcomes.
 
 import { useState } from "../vendor/libraries.js";
 import { useData } from "../parts/api.js";

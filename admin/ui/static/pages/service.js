@@ -1,4 +1,4 @@
-// A service: its handlers, its settings and its newest invocations.
+// The service page: its handlers, settings and newest invocations.
 
 import { content, handlerKind, KINDS } from "../lib/services.js";
 import { readable } from "../lib/times.js";
@@ -12,7 +12,7 @@ import { Playground } from "../parts/playground.js";
 import { may } from "../parts/session.js";
 import { Slowness } from "../parts/slowness.js";
 
-/** What a duration is for, its field, and what zero means. */
+/** Each duration setting's label, API field and display text for zero. */
 const SETTINGS = [
   ["Journal retention", "journal_retention", "none"],
   ["Idempotency retention", "idempotency_retention", "none"],

@@ -1,4 +1,4 @@
-// The registered services, with how they do.
+// The list of registered services, with their traffic and health.
 
 import { percent, percentile, total } from "../lib/history.js";
 import { KINDS } from "../lib/services.js";
@@ -15,7 +15,7 @@ const MINUTE = 60_000;
 const HOUR = 60 * MINUTE;
 const NAMES_MAX = 6;
 
-/** Calls a minute, with a decimal if there are few. @param {number} rate */
+/** Formats calls per minute, with one decimal place for low rates. @param {number} rate */
 const rateText = (rate) => (rate === 0 ? "–" : rate < 0.1 ? "< 0.1" : rate < 10 ? rate.toFixed(1) : grouped(Math.round(rate)));
 
 export default function Services() {

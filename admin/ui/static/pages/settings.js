@@ -1,4 +1,4 @@
-// What this browser remembers, and the version of the node.
+// The settings page: browser preferences and the node's version.
 
 import { PAGES } from "../lib/pages.js";
 import { useData } from "../parts/api.js";

@@ -1,4 +1,4 @@
-// Sources: topics of Kafka and outboxes in PostgreSQL that call handlers, how far they were read, and why one waits.
+// The sources page: Kafka and PostgreSQL outbox subscriptions, their progress and any blockers.
 
 import { useState } from "../vendor/libraries.js";
 import { grouped } from "../lib/sizes.js";
@@ -72,7 +72,7 @@ export default function Sources() {
 /** @param {{ of: any, canChange: boolean, onDone: () => void }} props */
 function Subscription({ of, canChange, onDone }) {
   const target = path`perdure/subscriptions/${of.id}`;
-  const isTable = of.source.startsWith("postgres:"); // it has only one part
+  const isTable = of.source.startsWith("postgres:"); // An outbox table has a single partition.
   const reasons = of.problem ? [of.problem] : of.waiting.map((/** @type {any} */ { part, waits_for }) => (isTable ? waits_for : `${part}: ${waits_for}`));
   return html`<tr>
     <td class="message-cell name-cell"><strong>${of.source.replace(/^\w+:\/\//, "")}</strong><p class="muted">${of.sink.replace("service://", "")}</p>${reasons[0] && html`<p class="narrow">${reasons[0]}</p>`}</td>
@@ -88,7 +88,7 @@ function Subscription({ of, canChange, onDone }) {
   </tr>`;
 }
 
-/** Lines of `name=value` as an object. @param {string} text */
+/** Parses `name=value` lines into an object. @param {string} text */
 function settings(text) {
   const pairs = text.split("\n").map((line) => line.trim()).filter(Boolean).map((line) => {
     const at = line.indexOf("=");

@@ -1,4 +1,4 @@
-// SQL over invocations, journals and state. Only this page needs the extra `sql`.
+// The SQL console. This is the only page that requires the `sql` extra.
 
 import { useEffect, useRef, useState } from "../vendor/libraries.js";
 import { rowReader } from "../lib/row-reader.js";
@@ -27,7 +27,7 @@ const RECIPES = [
   ["State size by service", "select service_name, sum(value_length) as bytes from state group by 1 order by 2 desc"],
 ];
 
-/** How a result that isn't complete ended. */
+/** The note shown for each way in which a result can be incomplete. */
 const ENDS = { all: "", running: "so far", stopped: "query stopped", full: "truncated: add a LIMIT", broken: "incomplete result" };
 
 /** @typedef {import("../lib/tables.js").Table & { began: number, ms: number, end: keyof typeof ENDS }} Result */
@@ -41,7 +41,7 @@ export default function Sql() {
   const [isRunning, setRunning] = useState(false);
   const [columns, setColumns] = useState(/** @type {import("../lib/sql-text.js").Column[]} */ ([]));
   useEffect(() => {
-    // Without the extra `sql`, the first statement says so.
+    // Ignore errors here. If the `sql` extra is missing, the first query reports it.
     send("POST", "query", { query: COLUMNS }).then(({ rows }) => setColumns(rows), () => {});
   }, []);
 
@@ -78,7 +78,10 @@ export default function Sql() {
     if (running.current === abort) setRunning(false);
   }
 
-  /** Runs what the field has, even if it isn't drawn yet. @param {KeyboardEvent} event */
+  /**
+   * Handles shortcuts. The query is read from the textarea, because the last render may be stale.
+   * @param {KeyboardEvent} event
+   */
   function onKey(event) {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) run(/** @type {HTMLTextAreaElement} */ (event.target).value);
     else if (event.key === "Escape") stop();

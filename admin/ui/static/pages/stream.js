@@ -1,4 +1,4 @@
-// One stream that belongs to no invocation, live.
+// A live view of a standalone stream.
 
 import { useData } from "../parts/api.js";
 import { Empty, Heading, Missing } from "../parts/basics.js";
@@ -8,7 +8,7 @@ import { Stream } from "../parts/stream.js";
 /** @param {{ parts: string[] }} props */
 export default function StreamPage({ parts }) {
   const name = parts[2];
-  // Names sort before all that they begin, so the first one with this prefix is the stream.
+  // An exact match sorts before any longer name, so the first result is enough.
   const data = useData(`perdure/streams?limit=1&prefix=${encodeURIComponent(name)}`, { every: 10_000 });
   const found = data.value?.streams[0];
   return html`

@@ -1,4 +1,4 @@
-// Streams that belong to no invocation, and the workers that are called when they grow.
+// The list of standalone streams and stream subscriptions.
 
 import { useState } from "../vendor/libraries.js";
 import { bytes, grouped } from "../lib/sizes.js";

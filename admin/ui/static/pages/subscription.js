@@ -1,4 +1,4 @@
-// One subscription to streams: what its worker does, how far it is, and what can be done.
+// The stream subscription page: its consumer's status, progress and actions.
 
 import { grouped } from "../lib/sizes.js";
 import { path, useData } from "../parts/api.js";

@@ -1,4 +1,4 @@
-// The connected workers: where they run, how busy they are, and whether they respond.
+// The list of connected workers, with their location, load and responsiveness.
 
 import { useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing } from "../parts/basics.js";

@@ -1,4 +1,4 @@
-// Buttons that change an invocation. Each says beside itself what came of it.
+// Action buttons for an invocation, with the outcome displayed next to them.
 
 import { useState } from "../vendor/libraries.js";
 import { ACTIONS } from "../lib/actions.js";
@@ -8,10 +8,10 @@ import { html } from "./html.js";
 import { address } from "./place.js";
 import { may, session } from "./session.js";
 
-/** @typedef {{ text: string, tone: string, link?: string, code?: string }} Outcome  `code`: of an error. */
+/** @typedef {{ text: string, tone: string, link?: string, code?: string }} Outcome  `code` is an error code. */
 
 /** @param {{ id: string, names: string[], onDone: () => void, isSmall?: boolean, from?: number }} props
- *   `names`: of actions. `from`: the journal index of the step to begin with. */
+ *   `names` lists the actions to offer. `from` is the journal index to rerun from. */
 export function Actions({ id, names, onDone, isSmall = false, from }) {
   const [asked, ask] = useState(/** @type {string | null} */ (null));
   const [busy, setBusy] = useState(/** @type {string | null} */ (null));
@@ -39,7 +39,7 @@ export function Actions({ id, names, onDone, isSmall = false, from }) {
 
   if (!may("invocations")) return null;
   const known = names.filter((name) => ACTIONS[name]);
-  // Where the label is red, what can't be taken back needs its word.
+  // If the cluster's label is red, the user must type it to confirm an irreversible action.
   const word = (asked === "kill" || asked === "purge") && session.value?.colour === "red" ? session.value.label : "";
   return html`<div class=${isSmall ? "actions small" : "actions"}>
     ${known.map((name) => {

@@ -1,4 +1,4 @@
-// Requests to the admin API, and data that stays up to date while the page is seen.
+// The admin API client, and a hook that keeps data fresh while the page is visible.
 
 import { signal, useLayoutEffect, useRef, useState } from "../vendor/libraries.js";
 import { withKeptKey } from "../lib/addresses.js";
@@ -9,16 +9,19 @@ import { settings } from "./settings.js";
 const ROOT = new URL("..", document.baseURI);
 const POLL_MS = 4000;
 const RETRY_MS = 2000;
-// With hints, intervals are only for what other nodes lead.
+// While hints are arriving, polling is needed only for partitions that other nodes lead.
 const WATCHED_POLL_MS = 10_000;
-// So long after the scripts run, the page is drawn without the data that it still awaits.
+// How long the first render waits for preloaded data.
 const EARLY_MS = 200;
 const JSON_ONLY = { accept: "application/json" };
 
-/** Since when the node gives no response; null while it does. @type {import("../vendor/libraries.js").Signal<number | null>} */
+/**
+ * The time at which the node stopped responding, or null if it is reachable.
+ * @type {import("../vendor/libraries.js").Signal<number | null>}
+ */
 export const silentSince = signal(null);
 
-/** An error that the admin API responded with. */
+/** An error response from the admin API. */
 export class ApiError extends Error {
   /** @param {number} status @param {string} message @param {string} code */
   constructor(status, message, code) {
@@ -28,25 +31,32 @@ export class ApiError extends Error {
   }
 }
 
-/** The path of a request from its segments, each percent-encoded.
+/**
+ * A template tag that builds a request path, percent-encoding each interpolated value.
  * @param {TemplateStringsArray} texts
- * @param {...(string | number)} values */
+ * @param {...(string | number)} values
+ */
 export const path = (texts, ...values) =>
   String.raw({ raw: texts }, ...values.map((value) => encodeURIComponent(String(value))));
 
-/** Sends a request as it is. @param {string} method @param {string} target @param {RequestInit} [options] */
+/**
+ * Sends a request and returns the raw response.
+ * @param {string} method @param {string} target @param {RequestInit} [options]
+ */
 export async function request(method, target, options) {
   const response = await fetch(new URL(withKeptKey(target), ROOT), { method, ...options });
   silentSince.value = null;
   return response;
 }
 
-/** Sends a request and returns the decoded response; null if it has no body.
+/**
+ * Sends a request and returns the decoded response, or null if it has no body.
  * @param {string} method
  * @param {string} target  Without a leading slash.
  * @param {string} [body]  JSON.
  * @param {AbortSignal} [abort]
- * @returns {Promise<any>} */
+ * @returns {Promise<any>}
+ */
 export async function sendText(method, target, body, abort) {
   const headers = { ...JSON_ONLY, ...(body !== undefined && { "content-type": "application/json" }) };
   return decoded(await request(method, target, { headers, body, signal: abort })).then(({ value }) => value);
@@ -55,7 +65,11 @@ export async function sendText(method, target, body, abort) {
 /** Sends a value as JSON. @param {string} method @param {string} target @param {unknown} [body] @param {AbortSignal} [abort] */
 export const send = (method, target, body, abort) => sendText(method, target, body === undefined ? undefined : JSON.stringify(body), abort);
 
-/** Reads a response as text and as JSON. A former text has no new value. @param {Response} response @param {string} [former] */
+/**
+ * Reads a response as text and JSON. If the text equals `former`, it isn't parsed and `value` is
+ * null.
+ * @param {Response} response @param {string} [former]
+ */
 async function decoded(response, former) {
   const text = await response.text();
   if (response.ok && text === former) return { text, value: null };
@@ -71,8 +85,10 @@ async function decoded(response, former) {
   return { text, value };
 }
 
-/** Sends a value as JSON and passes on the text of the response as it arrives.
- * @param {string} target @param {unknown} body @param {AbortSignal} abort @param {(piece: string) => void} onPiece */
+/**
+ * Posts a value as JSON, and passes each chunk of the response to `onPiece`.
+ * @param {string} target @param {unknown} body @param {AbortSignal} abort @param {(piece: string) => void} onPiece
+ */
 export async function stream(target, body, abort, onPiece) {
   const headers = { ...JSON_ONLY, "content-type": "application/json" };
   const response = await request("POST", target, { headers, body: JSON.stringify(body), signal: abort });
@@ -86,7 +102,10 @@ export async function stream(target, body, abort, onPiece) {
   }
 }
 
-/** Changes something. `isDone`: already, and not only accepted. @param {string} target @returns {Promise<{ value: any, isDone: boolean }>} */
+/**
+ * Sends a PATCH request. `isDone` is false if the change was accepted but hasn't been applied yet.
+ * @param {string} target @returns {Promise<{ value: any, isDone: boolean }>}
+ */
 export async function patch(target) {
   const response = await request("PATCH", target, { headers: JSON_ONLY });
   const { value } = await decoded(response);
@@ -98,17 +117,23 @@ export const get = (target, abort) => send("GET", target, undefined, abort);
 
 /** @typedef {{ text: string, value: any }} Read */
 
-/** Reads data, with its text. A former text has no new value.
- * @param {string} target @param {AbortSignal} [abort] @param {string} [former] @returns {Promise<Read>} */
+/**
+ * Sends a GET request, and returns the result of `decoded`.
+ * @param {string} target @param {AbortSignal} [abort] @param {string} [former] @returns {Promise<Read>}
+ */
 const read = async (target, abort, former) => decoded(await request("GET", target, { headers: JSON_ONLY, signal: abort }), former);
 
-/** What the head of the page names, by target: browsers load it together with the scripts.
- * @type {Map<string, { reading: Promise<Read>, found: Read | null }>} */
+/**
+ * The requests that the HTML preloads in parallel with the scripts, keyed by target.
+ * @type {Map<string, { reading: Promise<Read>, found: Read | null }>}
+ */
 const early = new Map();
 
-/** Draws the first page with the data that its head names, unless that takes long.
+/**
+ * Renders the first page once its preloaded data has arrived, or after a short timeout.
  * @template Page
- * @param {Promise<Page>} loading @param {(page: Page, valueOf: (target: string) => any) => void} draw */
+ * @param {Promise<Page>} loading @param {(page: Page, valueOf: (target: string) => any) => void} draw
+ */
 export async function drawWithData(loading, draw) {
   const links = /** @type {NodeListOf<HTMLLinkElement>} */ (document.querySelectorAll("link[rel=preload]"));
   const all = [...links].map(async ({ href }) => {
@@ -123,23 +148,25 @@ export async function drawWithData(loading, draw) {
   early.clear();
 }
 
-/** @typedef {{ value: any, error: Error | null, isStale?: boolean, reload: () => void }} Data  `isStale`: the value is the previous target's. */
+/** @typedef {{ value: any, error: Error | null, isStale?: boolean, reload: () => void }} Data  `isStale` is true if the value belongs to the previous target. */
 
 /** @typedef {{ target: string | null, value: any, error: Error | null }} State */
 
-/** Loads data, and again when it has changed, while the page is seen and live.
- *
- * While another target loads, `value` is the former one if `keeps` is set, else null.
- * @param {string | null} target  Null: nothing.
+/**
+ * Fetches data, and refreshes it while the page is visible and live updates are on. While a new
+ * target is loading, `value` is null, or the previous value if `keeps` is set.
+ * @param {string | null} target  Null disables fetching.
  * @param {{ every?: number, keeps?: boolean, topics?: string }} [options]
- *   `every`: the interval without hints; 0: load once. `topics`: of hints, with commas.
- * @returns {Data} */
+ *   `every` is the polling interval without hints, or 0 to load once.
+ *   `topics` is a comma-separated list of the hints that trigger a refresh.
+ * @returns {Data}
+ */
 export function useData(target, { every = POLL_MS, keeps = false, topics = "" } = {}) {
   const first = early.get(target ?? "");
   const [state, setState] = useState(/** @type {State} */ ({ target, value: first?.found?.value ?? null, error: null }));
   const reload = useRef(() => {});
   const isLive = settings.value.live;
-  // Before the browser paints, so that the answer comes sooner.
+  // A layout effect runs before the browser paints, so the request starts sooner.
   useLayoutEffect(() => {
     if (target === null) return undefined;
     const wanted = target;
@@ -147,11 +174,11 @@ export function useData(target, { every = POLL_MS, keeps = false, topics = "" } 
     let timer = 0;
     let loadedAt = 0;
     let isLoading = false;
-    let soonest = Infinity; // what has changed during a request is read so long after it
+    let soonest = Infinity; // The refresh delay if a hint arrives during a request.
     let pause = 0;
     let isHinted = false;
     let reading = first?.reading;
-    let former = first?.found?.text ?? ""; // equal responses draw nothing
+    let former = first?.found?.text ?? ""; // An unchanged response doesn't cause a render.
     async function load() {
       clearTimeout(timer);
       if (isLoading) return;

@@ -45,15 +45,18 @@ export function CurrentFailure({ invocation, times }) {
 const Counts = ({ failed, interrupted }) => html`${failed > 0 && html`<span class="bad">, ${grouped(failed)} failed</span>`}${
   interrupted > 0 && html`<span class="interrupted">, ${grouped(interrupted)} interrupted</span>`}`;
 
-/** The first row of a timeline: the invocation's attempts, and what was between them.
- * @param {{ timeline: Timeline, toggle: (row: string) => void }} props */
+/**
+ * The timeline's first row, which shows the invocation's attempts and the waits between them.
+ * @param {{ timeline: Timeline, toggle: (row: string) => void }} props
+ */
 export function Attempts({ timeline, toggle }) {
   const { invocation, phases, histories, open, scale, view } = timeline;
   const isOpen = open === ATTEMPTS;
   const history = useHistory(invocation, isOpen ? histories.handler?.completion_id : undefined) ?? histories.handler;
   const counts = countsOf(histories.handler);
   const failed = Math.max(counts.failed, phases.filter(({ kind }) => kind === "failed").length);
-  // A worker retries a step within one attempt of the handler, so a second count of the same failures would differ.
+  // A worker retries a step within a single handler attempt, so counting step failures here too
+  // would show a conflicting number.
   const isCountedBySteps = histories.steps.size > 0 && phases.every(({ kind, failure }) => kind !== "failed" || failure?.command_name);
   return html`<tr class=${isOpen ? "open" : ""}>
       <td class="step-name">
@@ -77,7 +80,10 @@ export function Attempts({ timeline, toggle }) {
     </div></td></tr>`}`;
 }
 
-/** Follows a step's name, if any of its attempts has failed or was interrupted. @param {{ step: Step, timeline: Timeline }} props */
+/**
+ * The counts of failed and interrupted attempts, shown after a step's name.
+ * @param {{ step: Step, timeline: Timeline }} props
+ */
 export function StepCounts({ step, timeline: { histories } }) {
   const { failed } = countsOf(histories.steps.get(step.index));
   const interrupted = interruptionsOf(step, histories).length;
@@ -117,7 +123,7 @@ export function StepAttempts({ step, timeline: { invocation, histories, explaine
 }
 
 /** Shows attempts newest first, with the latest failure open. An interruption within a step has no number.
- * @param {{ attempts: any[], isCollapsed: boolean }} props  `isCollapsed`: the page already shows that failure. */
+ * @param {{ attempts: any[], isCollapsed: boolean }} props  Set `isCollapsed` if the page already shows that failure. */
 function AttemptList({ attempts, isCollapsed }) {
   const [chosen, choose] = useState(/** @type {number | null} */ (null));
   const open = chosen ?? (isCollapsed ? 0 : attempts.findLast(({ outcome }) => outcome === "failed")?.number);

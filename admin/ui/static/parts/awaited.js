@@ -1,4 +1,4 @@
-// What an invocation is waiting for, where the loaded part of its journal doesn't show it.
+// Shows what an invocation is waiting for, if that isn't in the loaded part of its journal.
 
 import { useEffect, useMemo, useState } from "../vendor/libraries.js";
 import { visible } from "../lib/json-text.js";
@@ -11,9 +11,11 @@ import { Icon } from "./icons.js";
 /** @param {any} invocation @returns {any[]} */
 const awaitedBy = ({ reason }) => reason?.waits_for ?? [];
 
-/** Loads the awaited commands that precede the loaded entries, of which the server names at most 16.
+/**
+ * Loads awaited commands that precede the loaded entries. The server reports at most 16.
  * @param {any} invocation @param {any[]} journal
- * @returns {{ commands: any[], isPending: boolean }} */
+ * @returns {{ commands: any[], isPending: boolean }}
+ */
 export function useOlderAwaited(invocation, journal) {
   const first = invocation.saved_at ? 0 : journal[0]?.index ?? 0;
   const indexes = awaitedBy(invocation).map(({ index }) => index).filter((index) => index < first).sort((a, b) => a - b);

@@ -1,4 +1,4 @@
-// Small parts that many pages have: headings, statuses, times, texts to copy, messages.
+// Small shared components: headings, statuses, times, copy buttons and messages.
 
 import { computed, useEffect, useLayoutEffect, useMemo, useRef, useState } from "../vendor/libraries.js";
 import { lookOf, statusOf } from "../lib/statuses.js";
@@ -11,13 +11,14 @@ import { now, zone } from "./settings.js";
 /** @typedef {import("../vendor/libraries.js").ComponentChildren} Children */
 
 const SAID_MS = 10_000;
-/** The last change of the page after which a heading has taken the focus. */
+/** The most recent navigation for which a heading received focus. */
 let focusedVisit = 0;
 
-/** The heading of a page: the answer to its question. It takes the focus after a change of page.
- *
- * Screen readers say another answer, at most every ten seconds.
- * @param {{ title: string, children: Children }} props  `title`: of the browser's tab. */
+/**
+ * A page's heading, which summarizes its content and receives focus after navigation. Changes are
+ * announced to screen readers at most every ten seconds.
+ * @param {{ title: string, children: Children }} props  `title` is the document title.
+ */
 export function Heading({ title, children }) {
   const heading = useRef(/** @type {HTMLElement | null} */ (null));
   const region = useRef(/** @type {HTMLElement | null} */ (null));
@@ -25,7 +26,7 @@ export function Heading({ title, children }) {
   useEffect(() => {
     document.title = title ? `${title} – perdure` : "perdure";
   }, [title]);
-  // At once, and never from a field: people type while a page loads.
+  // Move focus before painting, but never out of an input, since users type while a page loads.
   useLayoutEffect(() => {
     const { activeElement: active, body } = document;
     const isNew = visits.peek() > focusedVisit;
@@ -34,7 +35,7 @@ export function Heading({ title, children }) {
   }, []);
   useEffect(() => {
     const answer = heading.current?.textContent ?? "";
-    const text = answer.replace(/\d+/g, "#"); // a time that passes is no other answer
+    const text = answer.replace(/\d+/g, "#"); // Ignore numbers, so that a ticking time isn't announced.
     if (text === said.current.text) return undefined;
     const isFirst = !said.current.text;
     const timer = setTimeout(() => {
@@ -46,17 +47,20 @@ export function Heading({ title, children }) {
   return html`<h1 tabindex="-1" ref=${heading}>${children}</h1><p class="hidden" aria-live="polite" ref=${region}></p>`;
 }
 
-/** The status of an invocation as shape, word and colour. @param {{ of: any }} props */
+/** An invocation's status as an icon, label and colour. @param {{ of: any }} props */
 export function Status({ of }) {
   const { word, icon, tone } = lookOf(statusOf(of));
   return html`<span class=${`status ${tone}`}><${Icon} name=${icon} />${word}</span>`;
 }
 
-/** A text that follows the clock. Only the text itself is drawn again, and only when it is another one.
- * @param {(now: number) => string} read @param {unknown[]} inputs  What `read` depends on. */
+/**
+ * Returns a signal derived from the current time. Only its text node is updated, and only when the
+ * text changes.
+ * @param {(now: number) => string} read @param {unknown[]} inputs  The dependencies of `read`.
+ */
 export const useClock = (read, inputs) => useMemo(() => computed(() => read(now.value)), inputs);
 
-/** A moment relative to now, with the exact time on hover. @param {{ at?: string }} props */
+/** A relative time, with the exact time in a tooltip. @param {{ at?: string }} props */
 export function Ago({ at = "" }) {
   const time = Date.parse(at);
   const text = useClock((present) => relative(time, present), [at]);
@@ -70,7 +74,10 @@ export function At({ at }) {
   return html`<time datetime=${at} title=${moment(time, zone(), true)}>${clock(time, now.peek(), zone())}</time>`;
 }
 
-/** How long something took, or takes until now. @param {{ from?: string, to?: string }} props */
+/**
+ * An elapsed time, which keeps counting if `to` is omitted.
+ * @param {{ from?: string, to?: string }} props
+ */
 export function Took({ from = "", to }) {
   const began = Date.parse(from);
   const text = useClock((present) => duration((to ? Date.parse(to) : Math.max(present, began)) - began), [from, to]);
@@ -87,8 +94,11 @@ export function Target({ of, link = true }) {
     : html`<span class="target">${text}</span>`;
 }
 
-/** Copies a text; also over plain http, where browsers offer no clipboard.
- * @param {string} text */
+/**
+ * Copies text to the clipboard, with a fallback for plain HTTP, where the Clipboard API is
+ * unavailable.
+ * @param {string} text
+ */
 export async function copy(text) {
   if (navigator.clipboard) return navigator.clipboard.writeText(text);
   const area = document.createElement("textarea");
@@ -99,7 +109,7 @@ export async function copy(text) {
   area.remove();
 }
 
-/** A button that copies a text. @param {{ text: string | (() => string), what: string }} props */
+/** A copy-to-clipboard button. @param {{ text: string | (() => string), what: string }} props */
 export function Copy({ text, what }) {
   const [isDone, setDone] = useState(false);
   useEffect(() => {
@@ -112,37 +122,49 @@ export function Copy({ text, what }) {
   </button>`;
 }
 
-/** An identifier: shortened to its end, whole when copied. @param {{ id: string, what?: string }} props */
+/**
+ * A truncated identifier, with a button that copies it in full.
+ * @param {{ id: string, what?: string }} props
+ */
 export function Id({ id, what = "id" }) {
   return html`<span class="id"><code title=${id}>${id}</code><${Copy} text=${id} what=${what} /></span>`;
 }
 
-/** An error of the admin API, with the page of the manual that says what to do.
- * @param {{ error: Error & { code?: string } }} props */
+/**
+ * An admin API error, with a link to its page in the manual.
+ * @param {{ error: Error & { code?: string } }} props
+ */
 export function Trouble({ error: { message, code } }) {
   return html`<p class="message bad" role="alert">${message}${code && html` <a href=${address(["docs", "errors", code])}>Learn more</a>`}</p>`;
 }
 
-/** What a page shows instead of data: that it loads, or why it can't.
- * @param {{ data: import("./api.js").Data, what: string }} props */
+/**
+ * A loading indicator, or the error that prevented the data from loading.
+ * @param {{ data: import("./api.js").Data, what: string }} props
+ */
 export function Missing({ data, what }) {
   if (data.error) return html`<${Trouble} error=${data.error} />`;
   return html`<p class="loading" role="status">Loading ${what} …</p>`;
 }
 
-/** Says that rows are missing, because partitions have no leader. @param {{ of?: number[], what: string }} props */
+/**
+ * Warns that results are incomplete because some partitions have no leader.
+ * @param {{ of?: number[], what: string }} props
+ */
 export function NotShown({ of = [], what }) {
   if (of.length === 0) return null;
   return html`<p class="message bad" role="status">${of.length === 1 ? `Partition ${of[0]} has` : `${of.length} partitions have`} no leader, so these ${what} are incomplete.</p>`;
 }
 
-/** A text for when there is nothing to list. @param {{ title: string, children?: Children }} props */
+/** The empty state of a list. @param {{ title: string, children?: Children }} props */
 export function Empty({ title, children }) {
   return html`<div class="empty"><p class="empty-title">${title}</p>${children}</div>`;
 }
 
-/** Problems of the cluster with their consequences and advice, the worst first.
- * @param {{ of: { severity: string, what: string, advice: string, consequences?: { what: string }[] }[] }} props */
+/**
+ * Cluster problems with their consequences and advice, most severe first.
+ * @param {{ of: { severity: string, what: string, advice: string, consequences?: { what: string }[] }[] }} props
+ */
 export function Problems({ of }) {
   if (of.length === 0) return null;
   return html`<ul class="problems">

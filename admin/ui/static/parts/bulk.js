@@ -1,4 +1,5 @@
-// Changes many invocations: a preview first, then a job that everybody can watch and stop.
+// The bulk action dialog. It previews the affected invocations, and then starts a job that other
+// users can also monitor and stop.
 
 import { useEffect, useState } from "../vendor/libraries.js";
 import { JOB_ACTIONS } from "../lib/actions.js";
@@ -13,7 +14,7 @@ const TYPED_FROM = 100;
 const VERBS = ["resume", "pause", "start", "retry", "restart-as-new", "cancel", "kill", "purge"];
 
 /** @param {{ filter?: Record<string, string>, ids?: string[], verb?: string, onClose: () => void }} props
- *   `filter`: of the admin API's list. `ids`: instead of a filter. */
+ *   Pass either `filter`, with the admin API's list parameters, or `ids`. */
 export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose }) {
   const [verb, setVerb] = useState(first);
   const [known, setPreview] = useState({ verb, preview: /** @type {any} */ (null) });
@@ -50,7 +51,7 @@ export function Bulk({ filter = {}, ids = [], verb: first = "resume", onClose })
 
   const { title, question } = JOB_ACTIONS[verb];
   const isDanger = verb === "kill" || verb === "purge";
-  // The count may have run out of time before the first match.
+  // Counting may have timed out before it found the first match.
   const mayMatch = preview?.count > 0 || preview?.has_more;
   const isTyped = mayMatch && (isDanger || preview.count > TYPED_FROM || preview.has_more);
   const number = String(preview?.count);

@@ -1,4 +1,4 @@
-// Who called an invocation, up to the first caller.
+// The chain of callers that led to an invocation.
 
 import { useEffect, useState } from "../vendor/libraries.js";
 import { send } from "./api.js";
@@ -19,13 +19,13 @@ export function Callers({ of: { id, invoked_by: source, invoked_by_id: caller, i
       for (let wanted = next; wanted && !seen.has(wanted) && further.length < CALLERS_MAX; ) {
         seen.add(wanted);
         const { invocations: [each] } = await send("POST", "perdure/invocations/lookup", { ids: [wanted] }, abort.signal);
-        if (!each) break; // removed meanwhile
+        if (!each) break; // The caller is no longer retained.
         if (each.id !== next) further.push(each);
         wanted = each.invoked_by_id;
       }
       if (further.length > 0) setFound({ id, further });
     }
-    if (caller) follow(caller).catch(() => {}); // the page says itself that the node is silent
+    if (caller) follow(caller).catch(() => {}); // The frame already reports an unreachable node.
     return () => abort.abort();
   }, [id, caller]);
   if (caller === id) return "a rerun";

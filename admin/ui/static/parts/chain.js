@@ -1,4 +1,4 @@
-// Who waits for whom, or whose failure caused whose: from an invocation to the root cause.
+// The chain of waits or failures that leads from an invocation to the root cause.
 
 import { useEffect } from "../vendor/libraries.js";
 import { ACTIONS, actionsFor } from "../lib/actions.js";
@@ -12,8 +12,11 @@ import { Sentence } from "./sentence.js";
 
 const SEARCH_POLL_MS = 1000;
 
-/** What ends the waiting: cancelling one that holds a key in a circle, or helping the last of the chain.
- * @param {any} link @param {Set<string>} circle @param {any[]} links @returns {string[]} */
+/**
+ * Returns the actions that would unblock the chain: cancelling a lock holder in a deadlock, or
+ * getting the last invocation running.
+ * @param {any} link @param {Set<string>} circle @param {any[]} links @returns {string[]}
+ */
 function remedies(link, circle, links) {
   if (circle.has(link.id)) return link.status === "pending" ? [] : ["cancel"];
   if (link.status === "completed") return []; // rerunning a call doesn't help a caller that has failed

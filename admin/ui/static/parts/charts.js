@@ -1,12 +1,14 @@
-// Charts: a line over time, and bars. Their numbers stand beside them in a table or as text.
+// Line and bar charts. Pages also show the same data as a table or as text.
 
 import { grouped } from "../lib/sizes.js";
 import { html } from "./html.js";
 
 const WIDTH = 600;
 
-/** A line over equal distances; gaps where there is no number.
- * @param {{ values: (number | null)[], label: string, height?: number, max?: number }} props */
+/**
+ * A line chart of evenly spaced values, with gaps for nulls.
+ * @param {{ values: (number | null)[], label: string, height?: number, max?: number }} props
+ */
 export function Line({ values, label, height = 40, max }) {
   const top = max ?? Math.max(...values.map((each) => each ?? 0), 1);
   const step = values.length > 1 ? WIDTH / (values.length - 1) : 0;

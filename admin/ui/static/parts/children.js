@@ -15,21 +15,26 @@ const POLL_MS = 2000;
 const COUNTING_POLL_MS = 500;
 const STALE_MS = 5000;
 const ENTRIES_MAX = 200; // as in admin/api/invocations/children.py
-/** Fewer children are easier to see in their rows. */
+/** With fewer children than this, the rows are clear enough without a summary. */
 const COUNTED_MIN = 10;
 const EXAMPLES = 3;
 const QUIET_REASONS = ["succeeded", "cancelled", "killed", "working"];
 const TROUBLED = ["backing-off", "paused", "failed"];
 
-/** The call rows of one invocation that are near the screen, and what is known about them.
+/**
+ * For each run, the call rows near the viewport and the child statuses loaded for them.
  * @typedef {{ shown: Set<number>, timer: number, entries: import("../vendor/libraries.js").Signal<string>,
  *   children: import("../vendor/libraries.js").Signal<Map<number, any>>,
- *   problems: import("../vendor/libraries.js").Signal<any[]> }} Rows  `problems`: as the counts report them. */
+ *   problems: import("../vendor/libraries.js").Signal<any[]> }} Rows  `problems` comes from the counts response.
+ */
 
 /** @type {Map<string, Rows>} */
 const rowsByRun = new Map();
 
-/** An error for display, with only the label of an encrypted one. @param {string} error */
+/**
+ * Formats an error for display, replacing encrypted parts with their labels.
+ * @param {string} error
+ */
 const errorText = (error) => visible(error.replace(TOKEN, "[encrypted $1]"));
 
 /** @param {any} invocation */
@@ -42,14 +47,16 @@ function rowsOf(invocation) {
   return rows;
 }
 
-/** Rows appear together, so they are requested together. Those that have just appeared come first.
- * @param {Rows} rows */
+/**
+ * Batches rows that appear together into one request, preferring the most recent ones.
+ * @param {Rows} rows
+ */
 function requestSoon(rows) {
   clearTimeout(rows.timer);
   rows.timer = setTimeout(() => (rows.entries.value = [...rows.shown].slice(-ENTRIES_MAX).sort((a, b) => a - b).join(",")));
 }
 
-/** A child or a link of a chain in the form that `Status` takes. @param {any} child */
+/** Adapts a child or a chain link for the `Status` component. @param {any} child */
 export const withOutcome = ({ status = "unknown", reason }) => ({ status: status === "completed" ? reason.code : status });
 
 /** The id of the invocation that a step has started or joined, if it is known.
@@ -60,7 +67,7 @@ export const childOf = (invocation, step) => step.child ?? rowsOf(invocation).ch
  * @param {any} invocation @returns {number[]} */
 export function useTroubledCalls(invocation) {
   const { children, problems } = rowsOf(invocation);
-  // As a string, so that a poll without news doesn't redraw the table.
+  // Compare as a string, so that an unchanged poll result doesn't re-render the table.
   const indexes = useMemo(() => computed(() => JSON.stringify([
     ...[...children.value].filter(([, child]) => TROUBLED.includes(withOutcome(child).status)).map(([index]) => index),
     ...problems.value.flatMap(({ examples }) => examples.map((/** @type {any} */ { index }) => index)),
@@ -117,7 +124,10 @@ function CallState({ rows, step }) {
   </div></td></tr>`;
 }
 
-/** What the caller's own journal says about a call that has returned. @param {import("../lib/steps.js").Step} step */
+/**
+ * Derives a completed call's status from the caller's journal.
+ * @param {import("../lib/steps.js").Step} step
+ */
 function resultOf({ note, completion, failure }) {
   if (note !== "call" || completion === null) return null;
   return { status: "completed", reason: failure ? { code: "failed", error: failure.message } : { code: "succeeded" } };
@@ -125,7 +135,7 @@ function resultOf({ note, completion, failure }) {
 
 /** The counts of a fan-out, and the children that need attention.
  * @param {{ invocation: any, isCut: boolean, within: string }} props
- *   `isCut`: the page lacks some of the journal. `within`: as in a timeline. */
+ *   `isCut` is true if the journal is only partly loaded. For `within`, see `Timeline` in steps.js. */
 export function Children({ invocation, isCut, within }) {
   const [every, setEvery] = useState(COUNTING_POLL_MS);
   const mayHaveMany = !invocation.saved_at && invocation.command_count > COUNTED_MIN;
@@ -149,7 +159,7 @@ export function Children({ invocation, isCut, within }) {
   </section>`;
 }
 
-/** Children with the same error. @param {{ of: any, within: string }} props */
+/** A group of children that have the same error. @param {{ of: any, within: string }} props */
 function Problem({ of, within }) {
   const [showsAll, setShowsAll] = useState(false);
   const examples = showsAll ? of.examples : of.examples.slice(0, EXAMPLES);

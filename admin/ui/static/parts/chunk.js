@@ -1,4 +1,4 @@
-// A part of a long table. Far from what is seen, an empty space of the same height replaces its rows.
+// Virtual scrolling for long tables. Chunks far from the viewport are replaced with spacers.
 
 import { useEffect, useMemo, useRef, useState } from "../vendor/libraries.js";
 import { html } from "./html.js";
@@ -7,8 +7,8 @@ const NEAR = "1000px 0px";
 const ROW_PX = 38;
 
 /** @param {{ rows: any[], columns: number, isShort: boolean, isPinned?: boolean, input: any, children: (row: any) => any }} props
- *   `isShort`: the table is, so its rows are there from the beginning. `input`: what else the rows depend on.
- *   `isPinned`: its rows stay even when they are out of sight. */
+ *   `isShort` renders the rows immediately, and `isPinned` keeps them rendered off screen.
+ *   `input` holds any other values that the rows depend on. */
 export function Chunk({ rows, columns, isShort, isPinned, input, children }) {
   const body = useRef(/** @type {HTMLElement | null} */ (null));
   const [isInReach, setNear] = useState(isShort);

@@ -1,4 +1,4 @@
-// The handle at the end of a column's head: it changes the width of the column, which this browser remembers.
+// The resize handle in a column header. Widths are saved in local storage.
 
 import { useRef } from "../vendor/libraries.js";
 import { html } from "./html.js";
@@ -13,7 +13,7 @@ export function WidthHandle({ name, title }) {
   const drag = useRef({ x: 0, width: 0 });
   const width = settings.value.widths[name];
 
-  /** @param {number | null} wanted  Null: as usual. */
+  /** @param {number | null} wanted  Null restores the default width. */
   function set(wanted) {
     const { [name]: _, ...others } = settings.peek().widths;
     choose({ widths: wanted === null ? others : { ...others, [name]: Math.min(Math.max(Math.round(wanted), LEAST), MOST) } });

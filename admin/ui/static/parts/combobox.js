@@ -1,12 +1,13 @@
-// A text field with choices below it, for mouse, keys and screen readers.
+// An accessible combobox: a text field with a list of suggestions.
 
 import { useLayoutEffect, useRef, useState } from "../vendor/libraries.js";
 import { html } from "./html.js";
 
 /** @param {{ field: Record<string, any>, text: string, onText: (text: string) => void, choices: any[] | null, list: string,
  *     onChoose: (choice: any) => void, children: (choice: any) => any, none?: string, prefers?: boolean, onOpen?: () => void }} props
- *   `field`: attributes of the input. `choices`: null while they are unknown. `list`: the name of their list.
- *   `none`: what an empty list says. `prefers`: Enter takes the first choice, and the field is left then. */
+ *   `field` holds the input's attributes. `choices` is null while loading. `list` labels the list,
+ *   and `none` is shown if it is empty. With `prefers`, Enter selects the first choice and
+ *   blurs the field. */
 export function Combobox({ field, text, onText, choices, list, onChoose, children, none = "", prefers = false, onOpen }) {
   const first = prefers ? 0 : -1;
   const [marked, mark] = useState({ text, index: first });
@@ -39,7 +40,7 @@ export function Combobox({ field, text, onText, choices, list, onChoose, childre
       event.preventDefault();
       take(choices[chosen]);
     } else if (event.key === "Enter" && prefers && choices === null) {
-      awaitFor(text); // people type faster than the node answers
+      awaitFor(text); // The user may press Enter before the choices have loaded.
     } else if (event.key === "ArrowDown" || event.key === "ArrowUp") {
       event.preventDefault();
       const step = event.key === "ArrowDown" ? 1 : -1;

@@ -1,14 +1,15 @@
-// Decodes encrypted values with a service of the user's. The browser asks it, so the node never sees them decoded.
+// Decrypts values with the user's decoder service. The browser calls it directly, so the node never
+// sees the plaintext.
 
 import { signal } from "../vendor/libraries.js";
 import { session } from "./session.js";
 
-/** Whether values are decoded as they are shown, until the page is closed. */
+/** Whether displayed values are decoded. This choice isn't persisted. */
 export const isDecoding = signal(false);
 
 /** @typedef {{ size: number, value?: string, value_base64?: string, is_cut?: boolean, is_hidden?: boolean }} Payload */
 
-/** Returns the decoded value. @param {Payload} payload @param {string} [href]  Of all its bytes. @returns {Promise<Payload>} */
+/** Returns the decoded value. @param {Payload} payload @param {string} [href]  The URL of the untruncated value. @returns {Promise<Payload>} */
 export async function decode({ value, value_base64: base64 = "", is_cut: isCut }, href) {
   const shown = value === undefined ? Uint8Array.from(atob(base64), (each) => each.charCodeAt(0)) : new TextEncoder().encode(value);
   const body = isCut && href ? await (await fetch(new URL(href, document.baseURI))).arrayBuffer() : shown;

@@ -1,4 +1,4 @@
-// A new version beside the one before it, and the way back.
+// Compares a new version with the previous one, and offers a rollback.
 
 import { useState } from "../vendor/libraries.js";
 import { changes, percent } from "../lib/history.js";
@@ -13,7 +13,7 @@ import { may } from "./session.js";
 const TakeBack = lazy(() => import("./take-back.js"), "TakeBack");
 const UNUSED = { latest_of: [], unfinished: 0, failing: 0 };
 
-/** Deployments with their use, oldest first; null while they load. */
+/** Loads deployments and their usage, oldest first. `all` is null while they are loading. */
 export function useDeployments() {
   const data = useData("v3/deployments", { every: 10_000, topics: "registry" });
   const uses = useData("perdure/deployments", { every: 10_000, topics: "registry" });
@@ -28,7 +28,7 @@ export function useDeployments() {
 }
 
 /** @param {{ all: any[], handlers: any[], failures: any[], onDone: () => void, isOnlyBad?: boolean }} props
- *   `all`: deployments with their use. `handlers`: rows of the history. `failures`: groups of the overview. */
+ *   `all`, `handlers` and `failures` are the arguments of `changes` in lib/history.js. */
 export function DeployWatch({ all, handlers, failures, onDone, isOnlyBad = false }) {
   const [taken, takeBack] = useState(/** @type {import("../lib/history.js").Change | null} */ (null));
   const found = changes(all, handlers, failures).filter(({ isBad }) => isBad || !isOnlyBad);

@@ -1,4 +1,4 @@
-// Dialogs: they take the focus, give it back, and close with Esc.
+// A modal dialog, which closes on Esc and then restores focus.
 
 import { useLayoutEffect, useRef } from "../vendor/libraries.js";
 import { html } from "./html.js";
@@ -6,7 +6,7 @@ import { html } from "./html.js";
 /** @param {{ title: string, onClose: () => void, children: import("./basics.js").Children, class?: string }} props */
 export function Dialog({ title, onClose, children, class: look = "" }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
-  // At once: keys that follow belong to the dialog.
+  // Open before painting, so that the very next keystroke goes to the dialog.
   useLayoutEffect(() => {
     const opener = /** @type {HTMLElement | null} */ (document.activeElement);
     dialog.current?.showModal();

@@ -1,4 +1,4 @@
-// Saves an invocation with its journal as a file, with or without its values.
+// Exports an invocation and its journal to a file, optionally including payloads.
 
 import { useState } from "../vendor/libraries.js";
 import { get, path, request } from "./api.js";
@@ -7,7 +7,7 @@ import { html } from "./html.js";
 
 const PAGE = 500;
 const FRAME_HEADER_BYTES = 8; // type, flags and, at offset 4, the length of the payload
-const CHUNK_BYTES = 3 * 8192; // few enough to pass as arguments, and whole groups of base64
+const CHUNK_BYTES = 3 * 8192; // Small enough to spread as arguments, and needs no base64 padding.
 
 /** Reads a page of frames. @param {string} id @param {number} first */
 async function readFrames(id, first) {
@@ -28,7 +28,8 @@ async function readReplay(id, run) {
   const describe = () => get(path`perdure/invocations/${id}?limit=1`);
   let page = await readFrames(id, 0);
   const pages = [page.text];
-  // Read after the first page, this covers every entry that its start message announces.
+  // Fetch the length after the first page, so that it covers every entry that the start message
+  // announces.
   const { journal_length = 0 } = await describe();
   for (let count = page.count; page.count && count <= journal_length; count += page.count) {
     page = await readFrames(id, count);
@@ -38,7 +39,10 @@ async function readReplay(id, run) {
   return { pages };
 }
 
-/** Reads an invocation with all of its journal. @param {string} id @param {boolean} hasValues @param {(count: number) => void} onRead */
+/**
+ * Fetches an invocation with its entire journal.
+ * @param {string} id @param {boolean} hasValues @param {(count: number) => void} onRead
+ */
 async function read(id, hasValues, onRead) {
   const first = await get(path`perdure/invocations/${id}?limit=${PAGE}`);
   const journal = [...first.journal];

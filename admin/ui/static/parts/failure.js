@@ -9,8 +9,10 @@ import { html } from "./html.js";
 import { address } from "./place.js";
 import { session } from "./session.js";
 
-/** Returns texts for display. Their encrypted parts are decoded, or else reduced to their labels.
- * @param {string[]} stored @returns {{ texts: string[], isEncrypted: boolean, error: string }} */
+/**
+ * Prepares messages for display, decoding encrypted parts or replacing them with their labels.
+ * @param {string[]} stored @returns {{ texts: string[], isEncrypted: boolean, error: string }}
+ */
 export function useTexts(stored) {
   const [decoded, setDecoded] = useState({ parts: new Map(), error: "" });
   const tokens = stored.flatMap((text) => [...text.matchAll(TOKEN)].map((match) => match[2]));
@@ -31,13 +33,19 @@ export function useTexts(stored) {
   return { texts, isEncrypted: tokens.length > 0, error: isWanted ? decoded.error : "" };
 }
 
-/** A text that was truncated before its encryption may end within a character. @param {import("./decoder.js").Payload} payload */
+/**
+ * Decodes leniently, since text that was truncated before encryption may end mid-character.
+ * @param {import("./decoder.js").Payload} payload
+ */
 const textOf = ({ value, value_base64: base64 = "" }) => value ?? new TextDecoder().decode(Uint8Array.from(atob(base64), (each) => each.charCodeAt(0)));
 
 /** @param {string[]} lines */
 const shown = (lines) => lines.map(visible).join("\n");
 
-/** `isBrief`: the message is left to the stack trace, if there is one. @param {{ of: any, isBrief?: boolean }} props */
+/**
+ * Shows a failure. With `isBrief`, the message is omitted if there is a stack trace.
+ * @param {{ of: any, isBrief?: boolean }} props
+ */
 export function Failure({ of, isBrief = false }) {
   const { texts: [message, trace, logs], isEncrypted, error } = useTexts([of.message ?? "", of.stacktrace ?? "", of.logs ?? ""]);
   return html`<div class="failure">

@@ -1,25 +1,29 @@
-// A field that leaves only the rows with a text. The text is in the address, so that the search can link to a single row.
+// A text filter for lists. Its value is stored in the URL, so that search results can link to a
+// row.
 
 import { useState } from "../vendor/libraries.js";
 import { html } from "./html.js";
 import { Icon } from "./icons.js";
 import { change, place } from "./place.js";
 
-/** Fewer rows are seen at once. */
+/** Lists up to this long don't need a filter. */
 const LONG = 10;
-/** A browser needs a second to draw a thousand rows with buttons. */
+/** Rendering a thousand rows with buttons takes about a second, so start with fewer. */
 const DRAWN = 100;
 
-/** What the field says. */
+/** Returns the current filter text. */
 export const filterText = () => place.value.query.get("find") ?? "";
 
-/** Rows with the text of the field. @template Row @param {Row[]} rows @param {(row: Row) => unknown[]} textsOf @returns {Row[]} */
+/**
+ * Returns the rows that contain the filter text, ignoring case.
+ * @template Row @param {Row[]} rows @param {(row: Row) => unknown[]} textsOf @returns {Row[]}
+ */
 export function filtered(rows, textsOf) {
   const wanted = filterText().toLowerCase();
   return wanted ? rows.filter((row) => textsOf(row).some((text) => String(text ?? "").toLowerCase().includes(wanted))) : rows;
 }
 
-/** @param {{ count: number, what: string }} props  `count`: of all rows. `what`: the field asks for. */
+/** @param {{ count: number, what: string }} props  `count` is the unfiltered row count, and `what` is the label. */
 export function Filter({ count, what }) {
   const text = filterText();
   if (count <= LONG && !text) return null;
@@ -28,11 +32,13 @@ export function Filter({ count, what }) {
       onInput=${(/** @type {any} */ event) => change({ find: event.target.value }, { replace: true })} /></div></div>`;
 }
 
-/** For a list of which the field leaves nothing. */
+/** Shown when no rows match the filter. */
 export const NoMatch = () => html`<p class="muted">No results for “${filterText()}”.</p>`;
 
-/** The first rows of a list, and a button for the others.
- * @param {{ rows: any[], children: (rows: any[]) => any }} props */
+/**
+ * Renders the first rows of a list, with a "Show more" button.
+ * @param {{ rows: any[], children: (rows: any[]) => any }} props
+ */
 export function Long({ rows, children }) {
   const [count, show] = useState(DRAWN);
   return html`${children(rows.slice(0, count))}

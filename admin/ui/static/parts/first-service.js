@@ -1,4 +1,4 @@
-// What a new installation shows: how its first service is started and registered.
+// The empty state of a new installation, which explains how to start and register a service.
 
 import { useState } from "../vendor/libraries.js";
 import { Copy, Empty } from "./basics.js";

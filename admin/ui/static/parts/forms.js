@@ -1,4 +1,4 @@
-// Buttons and dialogs that send a change, and say beside themselves why it was refused.
+// Buttons and form dialogs that submit a change and display any error inline.
 
 import { useState } from "../vendor/libraries.js";
 import { send } from "./api.js";
@@ -7,7 +7,7 @@ import { Dialog } from "./dialog.js";
 import { html } from "./html.js";
 
 /** @param {{ title: string, method?: string, target: string, body?: unknown, question?: string, look?: string, onDone: () => void }} props
- *   `question`: asked before. */
+ *   `question` is an optional confirmation prompt. */
 export function Act({ title, method = "POST", target, body, question = "", look = "", onDone }) {
   const [isAsked, ask] = useState(false);
   const [isBusy, setBusy] = useState(false);
@@ -66,8 +66,10 @@ export function FormDialog({ title, button, onSubmit, onClose, children }) {
   <//>`;
 }
 
-/** A field with its name. Several lines if `rows` is set, a choice with `options`.
- * @param {{ title: string, value: string, set: (value: string) => void, rows?: number, options?: string[], [name: string]: any }} props */
+/**
+ * A labelled input. It is a textarea if `rows` is set, and a select if `options` is set.
+ * @param {{ title: string, value: string, set: (value: string) => void, rows?: number, options?: string[], [name: string]: any }} props
+ */
 export function Field({ title, value, set, rows, options, ...attributes }) {
   const onInput = (/** @type {any} */ event) => set(event.target.value);
   if (options) return html`<label class="field">${title}<select value=${value} onChange=${onInput} ...${attributes}>${options.map((each) => html`<option value=${each}>${each}</option>`)}</select></label>`;
@@ -76,5 +78,5 @@ export function Field({ title, value, set, rows, options, ...attributes }) {
     : html`<input type="text" autocomplete="off" spellcheck=${false} value=${value} onInput=${onInput} ...${attributes} />`}</label>`;
 }
 
-/** Words of a field that takes several, with spaces or commas. @param {string} text @returns {string[]} */
+/** Splits a list that is separated by spaces or commas. @param {string} text @returns {string[]} */
 export const words = (text) => text.split(/[\s,]+/).filter(Boolean);

@@ -1,4 +1,4 @@
-// What surrounds every page: navigation, search, the state of the connection.
+// The layout around every page: navigation, search and connection status.
 
 import { useEffect, useMemo } from "../vendor/libraries.js";
 import { silentSince, useData } from "./api.js";
@@ -26,7 +26,7 @@ function Navigation() {
   </nav>`;
 }
 
-/** The cluster, with the label that distinguishes it from others. */
+/** The cluster's name and label, and the node that is serving the UI. */
 function Where() {
   const found = session.value;
   if (!found) return html`<p class="where"></p>`;
@@ -38,7 +38,7 @@ function Where() {
   </p>`;
 }
 
-/** Who is signed in, if anyone. */
+/** The signed-in user, if any, with a sign-out button. */
 export function Account() {
   const { has_cookie: isSignedIn, user } = session.value ?? {};
   return isSignedIn && html`<span class="muted">Signed in as ${user} </span>
@@ -76,7 +76,7 @@ function Silence() {
   </p>`;
 }
 
-/** What keeps the cluster from working, on pages that don't show it themselves. */
+/** A banner for a critical cluster problem, on pages that don't already show it. */
 function Problem() {
   const { problem } = session.value ?? {};
   if (!problem || ["", "cluster"].includes(place.value.parts[0])) return null;
@@ -90,7 +90,8 @@ export function Frame({ children }) {
     if (data.value) session.value = data.value;
   }, [data.value]);
   const isRequired = /** @type {any} */ (data.error)?.status === 401;
-  // A link also signs in at an open port. `SignIn` removes its key from the URL, so this holds until the next navigation.
+  // Sign-in links work even if authentication is optional. `SignIn` removes the key from the URL,
+  // so remember that there was one until the next navigation.
   const hasLink = useMemo(() => /^#(sign-in|refused)=./.test(location.hash), [place.value]);
   return html`
     <a class="skip" href="#main">Skip to content</a>

@@ -1,4 +1,4 @@
-// Whether one invocation of a handler takes several calls, and the form for that.
+// Displays and edits a handler's debouncing and batching settings.
 
 import { useState } from "../vendor/libraries.js";
 import { readable } from "../lib/times.js";
@@ -9,7 +9,10 @@ import { may } from "./session.js";
 
 const KINDS = { off: "Off (run every call)", last: "Debounce (last call only)", batch: "Batch (all calls as an array)" };
 
-/** A fact about a handler of a plain service. @param {{ service: string, handler: string }} props */
+/**
+ * An entry in the details of a plain service's handler.
+ * @param {{ service: string, handler: string }} props
+ */
 export function Gathering({ service, handler }) {
   const data = useData("perdure/gatherings");
   const [isOpen, open] = useState(false);
@@ -22,7 +25,7 @@ export function Gathering({ service, handler }) {
   </dd></div>`;
 }
 
-/** @param {any} of  A gathering of the admin API, or an empty one. @returns {string} */
+/** @param {any} of  The settings from the admin API, or an empty object. @returns {string} */
 function describe(of) {
   const common = of.by ? `, grouped by ${of.by}` : "";
   if (of.quiet) return `Debounce${common}: run ${readable(of.quiet)} after the last call, at most ${readable(of.at_most)} after the first`;

@@ -1,13 +1,15 @@
-// Templates: `html` makes elements of Preact from tagged text, without a build step. Some parts are loaded later.
+// The `html` template tag, which creates Preact elements without a build step, and lazy loading.
 
 import { h, htm, useEffect, useState } from "../vendor/libraries.js";
 
 export const html = htm.bind(h);
 
-/** Makes a component of one that a module exports. It is loaded when it is first shown, as a dialog is.
+/**
+ * Returns a component that imports its implementation on first render, for example for a dialog.
  * @param {() => Promise<any>} load
  * @param {string} name
- * @returns {(props: any) => any} */
+ * @returns {(props: any) => any}
+ */
 export function lazy(load, name) {
   /** @type {any} */
   let Loaded = null;

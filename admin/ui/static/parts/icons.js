@@ -1,4 +1,4 @@
-// Icons: one stroke width, one size, drawn on 16 by 16. Their shapes differ, not only their colours.
+// Icons on a 16×16 grid with a uniform stroke. They are distinguishable by shape, not just colour.
 
 import { html } from "./html.js";
 
@@ -46,7 +46,10 @@ const PATHS = {
   live: "M8 6.500a1.500 1.500 0 1 1 0 3a1.500 1.500 0 0 1 0-3ZM4.500 4.500a5 5 0 0 0 0 7M11.500 4.500a5 5 0 0 1 0 7",
 };
 
-/** An icon beside a text that says the same. @param {{ name: string, class?: string }} props */
+/**
+ * A decorative icon. It is hidden from screen readers, so it must accompany equivalent text.
+ * @param {{ name: string, class?: string }} props
+ */
 export function Icon({ name, class: look = "" }) {
   return html`<svg class=${`icon ${look}`} viewBox="0 0 16 16" aria-hidden="true"><path d=${PATHS[name] ?? PATHS.step} /></svg>`;
 }

@@ -23,7 +23,7 @@ export function usePreviews(rows) {
   useEffect(() => {
     if (isLoading || wanted.length === 0) return;
     setLoading(true);
-    // A list is still useful without previews, and it reports a node that doesn't respond.
+    // Ignore errors: previews are optional, and the list itself reports an unreachable node.
     get(`perdure/input-previews?ids=${wanted.map(({ id }) => id).join(",")}`).catch(() => ({ previews: {} })).then(({ previews }) => {
       const next = new Map(rows.map(inputKey).filter((key) => known.has(key)).map((key) => [key, known.get(key)]));
       for (const row of wanted) next.set(inputKey(row), previews[row.id]);

@@ -12,7 +12,7 @@ import { address } from "./place.js";
 import { session } from "./session.js";
 
 const TRANSIENT = new Set(["busy", "no-worker", "worker-unresponsive", "timed-out"]);
-// The steps table marks all the others.
+// The report lists only the first few mismatches. The rest are marked in the steps table.
 const SUSPECTS_MAX = 3;
 
 /** @typedef {import("../lib/inspection.js").Command} Command
@@ -41,7 +41,10 @@ export function Report({ inspector }) {
 /** @param {{ children: import("./basics.js").Children }} props */
 const Note = ({ children }) => html`<div class="caution" role="status"><${Icon} name="failing" /><p>${children}</p></div>`;
 
-/** Why the latest request has produced nothing readable, and what to do. @param {{ inspector: Inspector }} props */
+/**
+ * Explains why the latest inspection produced no readable report, and what to do about it.
+ * @param {{ inspector: Inspector }} props
+ */
 function Problem({ inspector }) {
   const { error, unavailable, isEncrypted, index } = inspector;
   if (error) return html`<${Trouble} error=${error} />`;
@@ -67,7 +70,10 @@ function Stack({ of: { kind, title, frames, task_count: taskCount = 1 } }) {
   </section>`;
 }
 
-/** A line of the program, with the source around it. @param {{ of: CodeLocation, isOpen: boolean }} props */
+/**
+ * A stack frame with the surrounding source code.
+ * @param {{ of: CodeLocation, isOpen: boolean }} props
+ */
 function Frame({ of: { file, line, function: name, source = [] }, isOpen }) {
   const where = html`<code class="frame-place">${visible(file)}:${line}</code> in <code class="frame-place">${visible(name)}</code>`;
   if (source.length === 0) return html`<p class="frame muted">${where} (source not available)</p>`;

@@ -18,19 +18,23 @@ const NO_PERMISSION = "Inspecting requires the `inspect` permission, which you d
 const PAGE = 200; // as many journal entries as the page shows at first
 
 /** @typedef {{ from: number, to: number, progress: string, response: any, decoded?: import("../lib/inspection.js").Report }} Result
- *   A response with a report, which may be encrypted. `progress` is the invocation's at the time of the request.
+ *   A response with a report, which may be encrypted. `progress` is the invocation's progress at the time of the request.
  * @typedef {{ results: Result[], isBusy: boolean, error: Error | null, unavailable: any, index?: number }} State
  *   `index` is the step for which the latest request was made, if any.
  * @typedef {ReturnType<typeof useInspector>} Inspector */
 
-/** The inspections of one run of an invocation. @param {any} invocation */
+/** Manages the inspection state for one run of an invocation. @param {any} invocation */
 export function useInspector(invocation) {
   const [state, setState] = useState(/** @type {State} */ ({ results: [], isBusy: false, error: null, unavailable: null }));
   const update = (/** @type {Partial<State>} */ changes) => setState((former) => ({ ...former, ...changes }));
   const { results } = state;
   const isDecoded = isDecoding.value && Boolean(session.value?.decoder_url);
 
-  /** Adds the page with a step to the results, or else replaces them with the newest page. @param {number} [index] */
+  /**
+   * Loads the report page that contains step `index`. Without an index, starts over with the newest
+   * page.
+   * @param {number} [index]
+   */
   async function inspect(index) {
     const length = journalLength(invocation);
     const newest = Math.max(length - PAGE, 0);
@@ -68,7 +72,7 @@ export function useInspector(invocation) {
   );
 }
 
-/** A sentence with commands in backticks. @param {{ text: string }} props */
+/** Renders a message, formatting text in backticks as code. @param {{ text: string }} props */
 export const Advice = ({ text }) => text.split("`").map((part, position) => (position % 2 ? html`<code>${part}</code>` : part));
 
 /** The button that inspects an invocation, and the report. @param {{ id: string, inspector: Inspector }} props */

@@ -1,4 +1,4 @@
-// Invocations as rows: status, target, labels, input, why, age, and columns by choice. The same on every page that lists some.
+// The shared table of invocations: status, target, labels, input, reason, age and optional columns.
 
 import { encodeLabel } from "../lib/filters.js";
 import { visible } from "../lib/json-text.js";
@@ -29,7 +29,7 @@ function Tags({ of: { labels = {}, moved } }) {
   </div>`;
 }
 
-/** Columns that people can add: a name, a title, and what a row has there. */
+/** The optional columns, each with a function that renders its cell. */
 export const COLUMNS = [
   { name: "id", title: "ID", show: (/** @type {any} */ row) => html`<code title=${row.id}>${row.id.slice(0, 10)}…${row.id.slice(-4)}</code>` },
   { name: "caller", title: "Called by", show: (/** @type {any} */ row) => (row.invoked_by_id === row.id ? "a rerun" : row.invoked_by_id
@@ -44,20 +44,23 @@ export const COLUMNS = [
   { name: "expires", title: "Retained until", show: (/** @type {any} */ row) => html`<${Ago} at=${row.expires_at} />` },
 ];
 
-/** The short reason for the state of an invocation. @param {{ of: any }} props */
+/** A short explanation of an invocation's status. @param {{ of: any }} props */
 function Why({ of }) {
   if (of.reason.code === "succeeded") return html`in <${Took} from=${of.created_at} to=${of.completed_at} />`;
   return html`<${Sentence} text=${of.reason.short} isShort=${true} />`;
 }
 
-/** The head of a column. @param {{ name: string, title: string, look: string, isAdjustable: boolean }} props */
+/**
+ * A column header.
+ * @param {{ name: string, title: string, look: string, isAdjustable: boolean }} props
+ */
 function Head({ name, title, look, isAdjustable }) {
   const width = isAdjustable ? settings.value.widths[name] : undefined;
   return html`<th class=${look} style=${{ width: width && `${width}px` }}>${title}${isAdjustable && html`<${WidthHandle} name=${name} title=${title} />`}</th>`;
 }
 
 /** @param {{ rows: any[], label: string, columns?: string[], isAdjustable?: boolean, chosen?: Set<string>, onChoose?: (id: string, isChosen: boolean) => void }} props
- *   `columns`: names of those that are added. `isAdjustable`: people can change the widths. */
+ *   `columns` lists the optional columns to show. `isAdjustable` makes the columns resizable. */
 export function InvocationTable({ rows, label, columns = [], isAdjustable = false, chosen, onChoose }) {
   const added = COLUMNS.filter(({ name }) => columns.includes(name));
   const widths = isAdjustable ? settings.value.widths : {};

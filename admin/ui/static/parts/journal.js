@@ -1,4 +1,5 @@
-// The journal of an invocation: its newest entries, and older ones when they are asked for.
+// Loads an invocation's journal, starting with the newest entries and fetching older ones on
+// demand.
 
 import { useEffect, useRef, useState } from "../vendor/libraries.js";
 import { joined } from "../lib/journal.js";
@@ -6,8 +7,10 @@ import { get, path } from "./api.js";
 
 const PAGE = 1000;
 
-/** Reads the entries from one index up to another one.
- * @param {string} id @param {number} from @param {number} to @param {AbortSignal} [abort] @returns {Promise<any[]>} */
+/**
+ * Fetches the entries in the range `[from, to)`.
+ * @param {string} id @param {number} from @param {number} to @param {AbortSignal} [abort] @returns {Promise<any[]>}
+ */
 async function between(id, from, to, abort) {
   const found = [];
   for (let next = from; next !== undefined && next < to; ) {
@@ -18,9 +21,11 @@ async function between(id, from, to, abort) {
   return found;
 }
 
-/** Keeps what was loaded while the invocation goes on.
- * @param {any} invocation  With the newest entries of its journal.
- * @returns {{ journal: any[], isLoading: boolean, error: string, loadFrom: (index: number) => void }} */
+/**
+ * Accumulates journal entries, so that older ones stay loaded as the invocation progresses.
+ * @param {any} invocation  Must include the newest journal entries.
+ * @returns {{ journal: any[], isLoading: boolean, error: string, loadFrom: (index: number) => void }}
+ */
 export function useJournal({ id, journal: newest }) {
   const [journal, setJournal] = useState(/** @type {any[]} */ (newest));
   const [isLoading, setLoading] = useState(false);
@@ -28,7 +33,10 @@ export function useJournal({ id, journal: newest }) {
   const abort = useRef(new AbortController());
   useEffect(() => () => abort.current.abort(), []);
 
-  /** Goes back from a run of entries, page by page. @param {any[]} run @param {number} index */
+  /**
+   * Loads earlier pages, from the start of `run` back to `index`.
+   * @param {any[]} run @param {number} index
+   */
   async function load(run, index) {
     setLoading(true);
     setError("");
@@ -36,7 +44,7 @@ export function useJournal({ id, journal: newest }) {
       for (let first = run[0].index; first > index; first = run[0].index) {
         const page = await between(id, Math.max(index, first - PAGE), first, abort.current.signal);
         const whole = joined(page, run);
-        if (page.length === 0 || !whole) break; // removed meanwhile
+        if (page.length === 0 || !whole) break; // The journal has been deleted.
         run = whole;
         setJournal((known) => joined(known, whole) ?? known);
       }
@@ -49,7 +57,7 @@ export function useJournal({ id, journal: newest }) {
   useEffect(() => {
     const whole = joined(journal, newest);
     if (whole) setJournal((known) => joined(known, newest) ?? known);
-    else load(newest, journal[journal.length - 1].index + 1); // much was recorded since the last look
+    else load(newest, journal[journal.length - 1].index + 1); // Fill the gap since the last poll.
   }, [newest]);
   return { journal, isLoading, error, loadFrom: (index) => void load(journal, index) };
 }

@@ -1,4 +1,4 @@
-// The list of keys, in a dialog and on the page of settings.
+// The list of keyboard shortcuts, shown in a dialog and on the settings page.
 
 import { Dialog } from "./dialog.js";
 import { html } from "./html.js";

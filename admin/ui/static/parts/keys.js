@@ -1,4 +1,4 @@
-// Keys: `?` lists them. Nothing that ends or removes something has one.
+// Keyboard shortcuts, which `?` lists. Destructive actions have no shortcut.
 
 import { PAGES } from "../lib/pages.js";
 import { address, change, go, place } from "./place.js";
@@ -9,7 +9,10 @@ const FAILURES = "[data-rows] tr:has(.status.bad) a.target, .timeline .row-butto
 const PAIR_MS = 2000;
 let gAt = -Infinity;
 
-/** Moves the focus to the next or the previous element that fits. @param {string} selector @param {boolean} isNext */
+/**
+ * Moves focus to the next or previous element that matches a selector.
+ * @param {string} selector @param {boolean} isNext
+ */
 function move(selector, isNext) {
   const all = /** @type {HTMLElement[]} */ ([...document.querySelectorAll(selector)]);
   const current = document.activeElement;
@@ -19,7 +22,7 @@ function move(selector, isNext) {
   next[isNext ? 0 : next.length - 1]?.focus();
 }
 
-/** Closes the open step, or goes to the list that the page belongs to. */
+/** Closes the open step, or navigates to the parent list. */
 function back() {
   const { parts, query } = place.value;
   if (query.has("step")) change({ step: "" }, { replace: true });
@@ -50,13 +53,13 @@ const ACTIONS = {
   "?": () => (isHelpOpen.value = true),
 };
 
-/** Starts to react to keys. */
+/** Installs the global keyboard handler. */
 export function listen() {
   document.addEventListener("keydown", (event) => {
     const target = /** @type {HTMLElement} */ (event.target);
     const isTyping = target.matches("input, textarea, select, [contenteditable]") || target.closest("dialog");
     if (!settings.value.keys || isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
-    // When keys were pressed counts, not when a busy page gets to them.
+    // Use event timestamps, because a busy page may handle the keystrokes late.
     const page = event.timeStamp - gAt < PAIR_MS && PAGES.find(({ key }) => key === event.key);
     gAt = event.key === "g" ? event.timeStamp : -Infinity;
     const act = page ? () => go(page.path || "./") : ACTIONS[event.key];

@@ -1,7 +1,6 @@
-// Hints of the node that something has changed, so that pages read it again at once.
-//
-// One stream serves the whole page, and only while it is seen: browsers open six connections to a
-// host, all tabs together. Without a stream, data is read at intervals.
+// Live updates: subscribes to the node's change hints, so that pages can refresh promptly. Browsers
+// allow only six connections per host across all tabs, so each tab shares one event stream and
+// closes it while hidden. Without a stream, pages fall back to polling.
 
 import { signal } from "../vendor/libraries.js";
 import { concerns } from "../lib/hints.js";
@@ -12,7 +11,7 @@ const OPENED_MS = 2000;
 const AGAIN_MS = 30_000;
 const GATHERED_MS = 50;
 
-/** Whether hints arrive now. */
+/** Whether the event stream is connected. */
 export const isWatching = signal(false);
 
 /** @type {Map<() => void, string[]>} */
@@ -31,7 +30,7 @@ function close() {
   clearTimeout(again);
 }
 
-/** Opens the stream for the topics that the page needs now. */
+/** Opens or reopens the stream for the currently subscribed topics. */
 function open() {
   const topics = [...new Set([...listeners.values()].flat())].sort().join(",");
   const wanted = topics && settings.value.live && !document.hidden ? topics : "";
@@ -65,8 +64,10 @@ function openSoon() {
   change = setTimeout(open, GATHERED_MS);
 }
 
-/** Calls a function when one of the topics has changed; returns what ends that.
- * @param {string[]} topics @param {() => void} listener @returns {() => void} */
+/**
+ * Subscribes to changes in the given topics, and returns a function that unsubscribes.
+ * @param {string[]} topics @param {() => void} listener @returns {() => void}
+ */
 export function watch(topics, listener) {
   if (topics.length === 0) return () => {};
   listeners.set(listener, topics);

@@ -1,4 +1,4 @@
-// The pages of a list of invocations that follow its first one, which is the only one that is polled.
+// Pagination for lists of invocations. Only the first page is polled.
 
 import { useEffect, useState } from "../vendor/libraries.js";
 import { get } from "./api.js";
@@ -17,7 +17,8 @@ export function useOlder(target, first, rowsMin) {
   const [stored, store] = useState(start);
   const older = stored.target === target ? stored : start;
   const last = (first?.cursor && older.page) || first;
-  // A search that runs out of time doesn't always get equally far, so rows that it no longer reaches are retained.
+  // A time-limited search may cover less ground than last time, so keep the rows it no longer
+  // reaches.
   const newest = first?.invocations ?? [];
   const reached = first?.looked_until ?? newest.at(-1)?.created_at ?? "";
   const known = new Set(newest.map(({ id }) => id));

@@ -1,11 +1,14 @@
-// A list that the node returns page by page.
+// A list with cursor-based pagination.
 
 import { useState } from "../vendor/libraries.js";
 import { get } from "./api.js";
 import { html } from "./html.js";
 
-/** The first page stays up to date, and a button loads the following ones. Give it its target as `key`.
- * @param {{ first: any, target: string, rows: string, next: string, show: any }} props  `rows`, `next`: fields of a page. */
+/**
+ * Shows the live first page, with a button that loads more. Pass `target` as the `key` too, so that
+ * changing it resets the list.
+ * @param {{ first: any, target: string, rows: string, next: string, show: any }} props  `rows` and `next` are the names of a page's row and cursor fields.
+ */
 export function Paged({ first, target, rows, next, show: Show }) {
   const [more, setMore] = useState(/** @type {any[]} */ ([]));
   const { [next]: after } = more.at(-1) ?? first;

@@ -1,4 +1,4 @@
-// Values of callers and handlers: data, shown as text and never run.
+// The payload viewer. Payloads are untrusted, so they are never rendered as markup.
 
 import { useEffect, useMemo, useState } from "../vendor/libraries.js";
 import { find, parseTree, summary, visible } from "../lib/json-text.js";
@@ -16,7 +16,7 @@ const OPEN_DEPTH = 3;
 const SHOWN_ENTRIES = 100;
 const SEARCHED_BYTES_MIN = 1000;
 const FOUND_MAX = 100;
-/** How the bytes of pictures begin, in base64. */
+/** The magic numbers of image formats, in base64. */
 const PICTURES = [["iVBORw0KGgo", "image/png"], ["/9j/", "image/jpeg"], ["R0lGOD", "image/gif"], ["UklGR", "image/webp"]];
 
 /** @param {{ node: import("../lib/json-text.js").Node, depth: number }} props */
@@ -43,8 +43,10 @@ function Node({ node, depth }) {
     <span class="json-mark">${last}</span>`;
 }
 
-/** A value without parts; ids and addresses are links, and times say what they are on hover.
- * @param {{ of: import("../lib/json-text.js").Leaf }} props */
+/**
+ * A scalar value. Ids and URLs become links, and timestamps get a tooltip.
+ * @param {{ of: import("../lib/json-text.js").Leaf }} props
+ */
 function Leaf({ of }) {
   const { page, url, at } = meaning(of);
   const text = visible(of.text);
@@ -54,7 +56,10 @@ function Leaf({ of }) {
   return html`<span class=${look} title=${at === undefined ? undefined : `${moment(at, zone())}, ${relative(at, now.peek())}`}>${text}</span>`;
 }
 
-/** Entries of a tree that contain a text, each with its path to copy. @param {{ tree: import("../lib/json-text.js").Node, text: string }} props */
+/**
+ * Search results within a JSON value, each with a copyable path.
+ * @param {{ tree: import("../lib/json-text.js").Node, text: string }} props
+ */
 function Matches({ tree, text }) {
   const found = useMemo(() => find(tree, text, FOUND_MAX), [tree, text]);
   if (found.length === 0) return html`<p class="muted">No matching keys or values.</p>`;
@@ -62,7 +67,7 @@ function Matches({ tree, text }) {
     "text" in node ? html`<${Leaf} of=${node} />` : visible(summary(node, 60))}</li>`)}</ul>`;
 }
 
-/** Bytes as text, or as a picture if one wants to see it. @param {{ base64: string }} props */
+/** A hex dump, with an optional preview for images. @param {{ base64: string }} props */
 function Bytes({ base64 }) {
   const [isSeen, see] = useState(false);
   const [, type] = PICTURES.find(([beginning]) => base64.startsWith(beginning)) ?? [];
@@ -70,8 +75,10 @@ function Bytes({ base64 }) {
     ${type && html`<button type="button" class="link" onClick=${() => see(!isSeen)}>${isSeen ? "Show bytes" : "Show image"}</button>`}`;
 }
 
-/** A value as the admin API returns it. `href`: address of its bytes.
- * @param {{ payload: import("./decoder.js").Payload, title: string, href?: string }} props */
+/**
+ * Displays a payload from the admin API. `href` is the URL of its raw bytes.
+ * @param {{ payload: import("./decoder.js").Payload, title: string, href?: string }} props
+ */
 export function Payload({ payload: stored, title, href }) {
   const [decoded, setDecoded] = useState(/** @type {import("./decoder.js").Payload | null} */ (null));
   const [error, setError] = useState("");
@@ -111,7 +118,7 @@ export function Payload({ payload: stored, title, href }) {
   </section>`;
 }
 
-/** Bytes as people compare them: 16 in a line, with their characters. @param {string} base64 */
+/** Formats a hex dump with 16 bytes per line and an ASCII column. @param {string} base64 */
 function hex(base64) {
   const found = Uint8Array.from(atob(base64).slice(0, 4096), (each) => each.charCodeAt(0));
   const lines = [];

@@ -1,4 +1,4 @@
-// The address of the page: what it names, and how to get elsewhere without loading anew.
+// Client-side navigation: tracks the current URL and changes it without reloading.
 
 import { decodePart, encodePart } from "../lib/addresses.js";
 import { signal } from "../vendor/libraries.js";
@@ -14,13 +14,15 @@ function read() {
 }
 
 export const place = signal(read());
-/** Counts changes of the page, so that its heading can take the focus. */
+/** Counts navigations, so that each new page's heading can receive focus. */
 export const visits = signal(0);
 
-/** The address of a page from its parts, relative to the base.
+/**
+ * Builds a relative URL from path segments and query parameters.
  * @param {(string | number)[]} parts
  * @param {Record<string, string | number | undefined | null>} [query]
- * @returns {string} */
+ * @returns {string}
+ */
 export function address(parts, query = {}) {
   const path = parts.map((part) => encodePart(String(part))).join("/");
   const chosen = Object.entries(query).filter(([, value]) => value !== undefined && value !== null && value !== "");
@@ -28,9 +30,11 @@ export function address(parts, query = {}) {
   return (path || "./") + (search && `?${search}`);
 }
 
-/** Goes to another page, or replaces the address of this one.
+/**
+ * Navigates to a URL, optionally replacing the current history entry.
  * @param {string} target
- * @param {{ replace?: boolean }} [options] */
+ * @param {{ replace?: boolean }} [options]
+ */
 export function go(target, { replace = false } = {}) {
   const url = new URL(target, document.baseURI);
   const isSamePage = url.pathname === location.pathname;
@@ -42,9 +46,11 @@ export function go(target, { replace = false } = {}) {
   }
 }
 
-/** Changes some parameters of the address and keeps the page.
+/**
+ * Updates query parameters while staying on the current page.
  * @param {Record<string, string | number | undefined | null>} changes
- * @param {{ replace?: boolean }} [options] */
+ * @param {{ replace?: boolean }} [options]
+ */
 export function change(changes, options) {
   const { parts, query } = place.value;
   go(address(parts, { ...Object.fromEntries(query), ...changes }), options);

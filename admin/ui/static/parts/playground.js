@@ -1,4 +1,4 @@
-// Calls a handler from the page: with its last input or an example, and the way to the invocation.
+// A form for calling a handler, prefilled with its last input or an example.
 
 import { useState } from "../vendor/libraries.js";
 import { curl, example, programs } from "../lib/schemas.js";
@@ -11,14 +11,14 @@ import { address, place } from "./place.js";
 import { choose, settings } from "./settings.js";
 
 const INVOCATION_HEADER = "x-restate-id";
-// Inputs that the browser remembers, and characters of one.
+// Limits on the number and length of the inputs saved in local storage.
 const INPUTS_MAX = 20;
 const INPUT_CHARACTERS_MAX = 20_000;
 
-/** A key that no other call has; also over plain http, where browsers have no randomUUID. */
+/** Generates a random idempotency key. `randomUUID` is unavailable over plain HTTP. */
 const freshKey = () => [...crypto.getRandomValues(new Uint8Array(12))].map((each) => each.toString(16).padStart(2, "0")).join("");
 
-/** Remembers the input of a handler. @param {string} name @param {string} input */
+/** Saves a handler's most recent input. @param {string} name @param {string} input */
 function remember(name, input) {
   const others = Object.entries(settings.value.inputs).filter(([each]) => each !== name);
   const own = input.length <= INPUT_CHARACTERS_MAX ? [[name, input]] : [];
@@ -38,7 +38,7 @@ export function Playground({ service, handler, onCalled }) {
   const [error, setError] = useState("");
   const [isBusy, setBusy] = useState(false);
   const version = useData("version", { every: 0 });
-  // The input of an earlier invocation, if the address names one.
+  // Prefill from an earlier invocation's input if the URL specifies one.
   const earlier = place.value.query.get("from");
   const input = useData(earlier && path`perdure/invocations/${earlier}/journal/0?bytes=1000000`, { every: 0 }).value?.payload;
   const name = `${service.name}/${handler.name}`;
@@ -110,7 +110,7 @@ export function Playground({ service, handler, onCalled }) {
   </section>`;
 }
 
-/** JSON in one line, or the text as it is. @param {string} text */
+/** Collapses multi-line input into a single line. @param {string} text */
 function compact(text) {
   return text.split("\n").map((line) => line.trim()).join(" ");
 }

@@ -1,4 +1,4 @@
-// The keys with most invocations behind them, and what holds each of them.
+// The objects with the longest queues, and the invocation that holds each lock.
 
 import { grouped } from "../lib/sizes.js";
 import { Took } from "./basics.js";

@@ -1,4 +1,4 @@
-// Registers a deployment in two steps: a trial that shows what would change, then the change.
+// The dialog for registering a deployment, which previews the changes with a dry run first.
 
 import { useState } from "../vendor/libraries.js";
 import { get, send } from "./api.js";
@@ -7,7 +7,10 @@ import { html } from "./html.js";
 
 /** @typedef {{ name: string, isNew: boolean, handlers: string[], added: string[], missing: string[] }} Change */
 
-/** What a registration changes, by service. @param {any[]} before @param {any[]} after @returns {Change[]} */
+/**
+ * Returns the handlers that a registration would add or remove, by service.
+ * @param {any[]} before @param {any[]} after @returns {Change[]}
+ */
 function changes(before, after) {
   const names = (/** @type {any} */ service) => service.handlers.map((/** @type {any} */ each) => each.name);
   return after.map((service) => {

@@ -1,4 +1,4 @@
-// Completes by hand what invocations wait for: awakeables, and promises of workflows.
+// The dialog for manually resolving or rejecting an awakeable or a workflow promise.
 
 import { useState } from "../vendor/libraries.js";
 import { parseTree } from "../lib/json-text.js";
@@ -7,14 +7,16 @@ import { Dialog } from "./dialog.js";
 import { html } from "./html.js";
 import { may } from "./session.js";
 
-/** The path of an awakeable at the admin API. @param {string} id */
+/** Returns an awakeable's admin API path. @param {string} id */
 export const awakeable = (id) => path`perdure/call/restate/awakeables/${id}`;
 
-/** The address of a promise at the admin API, before its verb and with its scope.
- * @param {string} service @param {string} key @param {string} name @param {string} [scope] */
+/**
+ * Returns a promise's admin API path, including its scope but not the verb.
+ * @param {string} service @param {string} key @param {string} name @param {string} [scope]
+ */
 export const promise = (service, key, name, scope) => path`perdure/promises/${service}/${key}/${name}` + (scope ? path`?scope=${scope}` : "");
 
-/** @param {{ target: string, what: string, onDone: () => void }} props  `target`: its path. */
+/** @param {{ target: string, what: string, onDone: () => void }} props  `target` is the admin API path. */
 export function Resolve({ target, what, onDone }) {
   const [isOpen, open] = useState(false);
   const [text, setText] = useState("");

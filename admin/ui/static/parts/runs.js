@@ -1,4 +1,4 @@
-// The latest runs of a schedule as a strip, the newest at the right.
+// A status strip of a schedule's recent runs, with the newest on the right.
 
 import { runsText } from "../lib/schedules.js";
 import { clock } from "../lib/times.js";

@@ -1,4 +1,4 @@
-// Creates or changes a schedule. It shows the next runs while one types.
+// The form for creating or editing a schedule, with a live preview of upcoming runs.
 
 import { useEffect, useState } from "../vendor/libraries.js";
 import { parseTree, partOf } from "../lib/json-text.js";
@@ -12,9 +12,9 @@ const WAIT_MS = 250;
 const SHOWN = 10;
 const EXAMPLES = new Map([["cron", "0 2 * * *"], ["every", "15m"], ["at", "2027-01-01T09:00:00Z"]]);
 
-/** @typedef {{ next: string[], zone: string, error: string }} Preview  `zone`: of the times; the field may hold half a name. */
+/** @typedef {{ next: string[], zone: string, error: string }} Preview  `zone` is stored here because the field may hold a partly typed name. */
 
-/** @param {{ name?: string, definition?: any, onClose: () => void, onDone: (name: string) => void }} props  `name`: of a schedule that exists. */
+/** @param {{ name?: string, definition?: any, onClose: () => void, onDone: (name: string) => void }} props  `name` is set when editing an existing schedule. */
 export function ScheduleForm({ name: known = "", definition, onClose, onDone }) {
   const [name, setName] = useState(known);
   const [draft, setDraft] = useState(draftOf(definition, ""));

@@ -1,4 +1,4 @@
-// The one search box: ids, keys, services, handlers and pages, the exact ones first.
+// The global search box for ids, keys, services, handlers and pages. Exact matches come first.
 
 import { useEffect, useState } from "../vendor/libraries.js";
 import { PAGES } from "../lib/pages.js";
@@ -16,22 +16,25 @@ const NEWEST = 6;
 
 /** @typedef {import("../lib/places.js").Hit} Hit */
 
-/** The address of what was found. @param {Hit} hit */
+/** Returns the URL of a search result. @param {Hit} hit */
 function addressOf(hit) {
   if (hit.kind === "page") return PAGES.find((page) => page.name === hit.name)?.path || "./";
   const { parts, query } = placeOf(hit);
   return address(parts(hit), query?.(hit));
 }
 
-/** Looks a word up; a key brings its newest invocations, because most people look for one of them.
- * @param {string} text @param {AbortSignal} abort @returns {Promise<Hit[]>} */
+/**
+ * Runs a search. An object key also finds its newest invocations, which are usually what the user
+ * wants.
+ * @param {string} text @param {AbortSignal} abort @returns {Promise<Hit[]>}
+ */
 async function find(text, abort) {
   const word = encodeURIComponent(text);
   const [{ hits: all }, { invocations }] = await Promise.all([
     get(`perdure/find?q=${word}`, abort),
     get(`perdure/invocations?order=newest&limit=${NEWEST}&partial=true&key=${word}`, abort),
   ]);
-  const hits = all.filter((/** @type {Hit} */ hit) => placeOf(hit)); // a node of a later release has more kinds
+  const hits = all.filter((/** @type {Hit} */ hit) => placeOf(hit)); // A newer node may return unknown kinds.
   const newest = invocations.map((/** @type {any} */ each) => ({ kind: "invocation", name: each.target, invocation: each }));
   const pages = PAGES.filter((page) => page.name.toLowerCase().startsWith(text.toLowerCase())).map((page) => ({ kind: "page", name: page.name }));
   const manual = hits.filter((/** @type {Hit} */ { kind }) => kind === "error-code").map((/** @type {Hit} */ { name }) => ({ kind: "manual", name }));

@@ -1,4 +1,4 @@
-// Sentences of the server, with times in the chosen zone and links instead of ids.
+// Renders server messages, converting times to the user's zone and ids to links.
 
 import { TOKEN } from "../lib/failures.js";
 import { pieces } from "../lib/sentences.js";
@@ -6,8 +6,10 @@ import { At } from "./basics.js";
 import { html } from "./html.js";
 import { address } from "./place.js";
 
-/** A sentence as a heading. What follows its first colon stands below, less heavy.
- * @param {{ text: string, names?: Record<string, string> }} props */
+/**
+ * Renders a message as a heading. Any text after the first colon becomes a subheading.
+ * @param {{ text: string, names?: Record<string, string> }} props
+ */
 export function Headline({ text, names }) {
   const end = text.indexOf(": ") + 1;
   const whole = html`<${Sentence} text=${end ? text.slice(0, end) : text} names=${names} />`;
@@ -15,7 +17,7 @@ export function Headline({ text, names }) {
 }
 
 /** @param {{ text: string, names?: Record<string, string>, isShort?: boolean }} props
- * `names`: texts to show for ids. `isShort`: without links. */
+ * `names` maps ids to display names. `isShort` disables links. */
 export function Sentence({ text, names = {}, isShort = false }) {
   return pieces(text.replace(TOKEN, "[encrypted $1]")).map((piece) => {
     if (piece.kind === "time") return html`<${At} at=${piece.text} />`;

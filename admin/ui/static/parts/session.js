@@ -1,16 +1,21 @@
-// The node that serves the pages, and what its user may do.
+// The current session: details of the node, and the user's permissions.
 
 import { signal } from "../vendor/libraries.js";
 
-/** The session as the admin API returns it; null until it is loaded. */
+/** The session from the admin API, or null until it has loaded. */
 export const session = signal(/** @type {any} */ (null));
 
-/** Whether the user may change something. @param {string} right  A right of the session. */
+/**
+ * Whether the user has a permission. This is assumed until the session has loaded.
+ * @param {string} right  The permission's name.
+ */
 export const may = (right) => session.value === null || session.value.rights.includes(right);
 
-/** Links to other tools, with their words in braces filled in; those that lack a value are left out.
+/**
+ * Expands the link templates for external tools, omitting those with a missing placeholder value.
  * @param {Record<string, string | undefined>} values
- * @returns {{ name: string, url: string }[]} */
+ * @returns {{ name: string, url: string }[]}
+ */
 export function linksFor(values) {
   return (session.value?.links ?? []).flatMap((/** @type {{ name: string, url: string }} */ { name, url }) => {
     const isFitting = [...url.matchAll(/\{(\w+)\}/g)].every(([, word]) => values[word]);

@@ -1,4 +1,4 @@
-// What a person has chosen for this browser: theme, time zone, density, keys. Kept in its storage.
+// User preferences, such as the theme, time zone, density and shortcuts, saved in local storage.
 
 import { effect, signal } from "../vendor/libraries.js";
 
@@ -20,29 +20,32 @@ function read() {
 
 export const settings = signal(read());
 
-/** Changes some settings. @param {Partial<typeof DEFAULTS>} changes */
+/** Updates and saves the given settings. @param {Partial<typeof DEFAULTS>} changes */
 export function choose(changes) {
   settings.value = { ...settings.value, ...changes };
   try {
     localStorage.setItem(STORE, JSON.stringify(settings.value));
   } catch {
-    // Without storage, a choice lasts until the page is closed.
+    // If storage is unavailable, settings last until the page is closed.
   }
 }
 
-/** Removes everything that this browser has stored. */
+/** Clears all saved settings. */
 export function forgetAll() {
   localStorage.removeItem(STORE);
   settings.value = { ...DEFAULTS };
 }
 
-/** The time zone for Intl; undefined: the browser's. @returns {string | undefined} */
+/**
+ * Returns the time zone for Intl, or undefined for the browser's default.
+ * @returns {string | undefined}
+ */
 export const zone = () => settings.value.zone || undefined;
 
-/** Whether the list of keys is open. */
+/** Whether the keyboard shortcut dialog is open. */
 export const isHelpOpen = signal(false);
 
-/** The current time, each second while the page is seen. */
+/** The current time, updated every second while the page is visible. */
 export const now = signal(Date.now());
 setInterval(() => document.hidden || (now.value = Date.now()), 1000);
 

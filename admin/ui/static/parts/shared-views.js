@@ -1,4 +1,4 @@
-// Filters and statements that everybody who uses this cluster can open.
+// Saved filters and SQL queries, which are shared with all users of the cluster.
 
 import { useState } from "../vendor/libraries.js";
 import { path, send, useData } from "./api.js";
@@ -6,7 +6,7 @@ import { Dialog } from "./dialog.js";
 import { html } from "./html.js";
 
 /** @param {{ kind: string, content: string, onTake: (content: string) => void }} props
- *   `kind`: begins the names of these views at the admin API, where all kinds are in one list. */
+ *   `kind` is used as a name prefix, because the admin API stores all views in one list. */
 export function SharedViews({ kind, content, onTake }) {
   const data = useData("perdure/views", { every: 30_000 });
   const [name, setName] = useState(/** @type {string | null} */ (null));

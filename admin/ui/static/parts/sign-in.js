@@ -1,4 +1,4 @@
-// Signs in with an API key, or at an issuer of the access file. The node answers with a cookie that scripts can't read.
+// Sign-in with an API key or with an issuer from the access file. The node sets an HttpOnly cookie.
 
 import { useEffect, useState } from "../vendor/libraries.js";
 import { send, useData } from "./api.js";
@@ -6,7 +6,10 @@ import { Heading } from "./basics.js";
 import { html } from "./html.js";
 import { choose } from "./settings.js";
 
-/** Returns what a link of `perdure auth login` or a refusal at an issuer has brought, and removes it from the address. */
+/**
+ * Reads and clears the URL fragment, which may hold a key from `perdure auth login` or an error
+ * from an issuer.
+ */
 function takeBrought() {
   const brought = new URLSearchParams(location.hash.slice(1));
   const [key, refusal] = [brought.get("sign-in"), brought.get("refused")];
@@ -14,7 +17,7 @@ function takeBrought() {
   return { key, refusal };
 }
 
-/** @param {{ isRequired: boolean }} props  False if the port is open, or the browser already has a session. */
+/** @param {{ isRequired: boolean }} props  `isRequired` is false if authentication is optional or the browser already has a session. */
 export function SignIn({ isRequired }) {
   const [key, setKey] = useState("");
   const [error, setError] = useState("");
@@ -66,7 +69,7 @@ export function SignIn({ isRequired }) {
     </form>`;
 }
 
-/** Ends the session of this browser. */
+/** Signs out, and clears any saved handler inputs. */
 export async function signOut() {
   await send("DELETE", "perdure/session");
   choose({ inputs: {} });

@@ -1,4 +1,4 @@
-// What is slow: the percentiles of each handler and where that time goes, the slowest steps and invocations.
+// Latency percentiles and breakdowns by handler, with the slowest steps and invocations.
 
 import { KINDS, percent, percentile, slowestSteps, spentAt, total } from "../lib/history.js";
 import { grouped } from "../lib/sizes.js";
@@ -11,7 +11,7 @@ import { SpentBar } from "./time-spent.js";
 const SHARES = [["p50", 0.5], ["p95", 0.95], ["p99", 0.99]];
 const SLOWEST = 10;
 
-/** @param {{ rows: any[], service: string }} props  `rows`: of the history. */
+/** @param {{ rows: any[], service: string }} props  `rows` comes from the admin API's history. */
 export function Slowness({ rows, service }) {
   if (rows.length === 0) return null;
   const names = [...new Set(rows.map(({ handler }) => handler))].sort();

@@ -1,4 +1,4 @@
-// A field for SQL: coloured, with names of tables and columns to choose while one types.
+// The SQL editor, with syntax highlighting and completion of table and column names.
 
 import { useRef, useState } from "../vendor/libraries.js";
 import { completions, pieces } from "../lib/sql-text.js";
@@ -10,7 +10,11 @@ export function SqlEditor({ text, onText, columns, onKeyDown }) {
   const [caret, setCaret] = useState(-1);
   const found = caret < 0 ? [] : completions(text, caret, columns);
 
-  /** Writes a name in place of its beginning. The field, not what was last drawn, has all that was typed. @param {string} [name] */
+  /**
+   * Inserts a completion. This reads the textarea directly, because the last render may lag behind
+   * typing.
+   * @param {string} [name]
+   */
   function take(name) {
     const typed = /** @type {HTMLTextAreaElement} */ (field.current);
     const choices = completions(typed.value, typed.selectionStart, columns);

@@ -1,4 +1,4 @@
-// The state of an object: its values, and their edit with a comparison before it is saved.
+// The viewer and editor for an object's state, which shows the changes before saving them.
 
 import { useState } from "../vendor/libraries.js";
 import { parseTree, visible } from "../lib/json-text.js";
@@ -17,9 +17,10 @@ const LOOK_MS = 250;
  * @typedef {import("../lib/state-edits.js").NewState} NewState */
 
 /** @param {{ service: string, scope: string, of: any, onSaved: () => void }} props
- *   `scope`: of the object, "" if it has none. `of`: the state as the admin API returns it. */
+ *   `scope` is "" for an unscoped object. `of` is the state from the admin API. */
 export function StateEditor({ service, scope, of, onSaved }) {
-  // With the state as it was then: an edit on top of a later one would undo what nobody has seen.
+  // Capture the state when editing starts. Saving against a later version would overwrite changes
+  // that the user hasn't seen.
   const [edited, setEdited] = useState(/** @type {{ entry: Entry, of: any } | null} */ (null));
   const edit = (/** @type {Entry} */ entry) => setEdited({ entry, of });
   const [outcome, setOutcome] = useState({ text: "", tone: "" });
@@ -58,8 +59,10 @@ export function StateEditor({ service, scope, of, onSaved }) {
   </section>`;
 }
 
-/** Reads the state again, because the response to an edit can't say whether another writer came first.
- * @param {string} target @param {any} before @param {NewState} state */
+/**
+ * Polls for the outcome of an edit, because the response doesn't reveal a concurrent write.
+ * @param {string} target @param {any} before @param {NewState} state
+ */
 async function result(target, before, state) {
   for (let look = 0; look < LOOKS; look += 1) {
     const found = await get(target);

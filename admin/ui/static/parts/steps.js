@@ -1,5 +1,5 @@
-// The steps of an invocation as a table with a timeline in it; a step opens to show its values,
-// and a call shows the steps of the called invocation.
+// The table and timeline of an invocation's steps. A step expands to show its payloads, and a call
+// expands to show the callee's steps.
 
 import { computed, useEffect, useMemo, useState } from "../vendor/libraries.js";
 import { failureOf, historiesOf, interruptionsOf } from "../lib/failures.js";
@@ -24,7 +24,7 @@ import { change, place } from "./place.js";
 import { now } from "./settings.js";
 import { Strip, useZoom } from "./timeline.js";
 
-/** Journal entries that are shown at first. */
+/** The number of journal entries loaded initially. */
 export const NEWEST = 200;
 const OLDER = 1000;
 const CHUNK = 50;
@@ -39,15 +39,19 @@ const TIMES_MS = 10_000;
  * @typedef {{ invocation: any, end: number, scale: import("../lib/timeline.js").Stretch[], view: import("../lib/timeline.js").View,
  *   phases: Phase[], histories: import("../lib/failures.js").Histories, within: string,
  *   troubled: number[], explained?: number, open: string, canRestart: boolean, inspector: import("./inspector.js").Inspector }} Timeline
- *   `within`: the open steps of callers, as the address has them, such as "4.". `open`: the open row.
- *   `troubled`: calls whose children are failing. `explained`: the completion id of the failure at the top of the page. */
+ *   `within` is the path of the callers' open steps in the URL, such as "4.".
+ *   `open` is the expanded row, and `troubled` lists the calls whose children are failing.
+ *   `explained` is the completion id of the failure at the top of the page. */
 
 /** The key for `Steps`. A new run replaces the journal under the same id, so loaded entries must be dropped.
  * @param {any} invocation */
 export const runKey = ({ id, run_number: run }) => `${id} ${run ?? 1}`;
 
-/** The end of a timeline. While it grows, it moves on by a hundredth at a time, so that little is drawn.
- * @param {any} invocation @returns {number} */
+/**
+ * Returns the timeline's end. For an unfinished invocation, it advances in increments of about 1%
+ * to limit re-rendering.
+ * @param {any} invocation @returns {number}
+ */
 function useEnd({ created_at: created, completed_at: completed, saved_at: saved }) {
   const end = useMemo(() => computed(() => {
     const until = completed ?? saved;
@@ -63,7 +67,7 @@ const Choice = ({ name, count, isOn, set }) => count > 0 && html`<label class="c
   onChange=${(/** @type {any} */ event) => set(event.target.checked)} />${name}</label>`;
 
 /** @param {{ invocation: any, times?: any, within?: string, canRestart?: boolean }} props
- *   `times`: its phases, as the admin API returns them. `canRestart`: from a step. */
+ *   `times` holds the phases from the admin API. `canRestart` allows rerunning from a step. */
 export function Steps({ invocation, times, within = "", canRestart = false }) {
   const [showsState, setShowsState] = useState(false);
   const [isOnlyFailed, setOnlyFailed] = useState(false);
@@ -92,7 +96,7 @@ export function Steps({ invocation, times, within = "", canRestart = false }) {
     ...all.filter(({ failure }) => failure).map(({ index }) => index), ...phases.flatMap(({ step }) => step ?? []),
   ]), [all, phases, histories, troubled]);
   const wanted = text.trim().toLowerCase();
-  // Chunks begin at fixed places of the journal, so they stay the same when older steps arrive.
+  // Chunks are aligned to journal indexes, so they stay stable when older steps are loaded.
   const [count, chunks] = useMemo(() => {
     const argumentsOf = (/** @type {number} */ index) => argumentText(findings?.commands.get(index));
     const matching = all.filter(
@@ -189,7 +193,10 @@ function Row({ step, timeline }) {
     ${isOpen && html`<tr class="detail"><td colspan="4"><${Detail} step=${step} timeline=${timeline} /></td></tr>`}`;
 }
 
-/** What follows a step's name, to distinguish it from others. @param {{ step: Step }} props */
+/**
+ * The repeat count, ordinal and `once` tag that follow a step's name.
+ * @param {{ step: Step }} props
+ */
 function Qualifiers({ step: { count, ordinal, isOnce } }) {
   const text = count ? `× ${grouped(count)}${ordinal && ordinal !== "#1" ? ` from ${ordinal}` : ""}` : ordinal;
   return html`${text && html` <span class="muted ordinal">${text}</span>`}${isOnce && html` <span class="tag" title="Commits exactly once">once</span>`}`;
@@ -210,10 +217,13 @@ function Detail({ step, timeline }) {
   </div>`;
 }
 
-/** What the value of a step's command is. @param {Step} step */
+/** Returns the title for a command's payload. @param {Step} step */
 const inputOf = ({ kind }) => (kind === "output" ? "Result" : "Input");
 
-/** The values of a step in a file, if they were saved. @param {{ step: Step, journal: any[] }} props */
+/**
+ * A step's payloads from an exported file, if it includes them.
+ * @param {{ step: Step, journal: any[] }} props
+ */
 function SavedValues({ step, journal }) {
   const payloadOf = (/** @type {number | null} */ wanted) => journal.find(({ index }) => index === wanted)?.payload;
   const [input, result] = [payloadOf(step.index), payloadOf(step.completion)];
@@ -225,15 +235,18 @@ function SavedValues({ step, journal }) {
   `;
 }
 
-/** The phases of an invocation, and how long each kind took. Null while they load, and if it is gone.
- * @param {any} invocation */
+/**
+ * Loads an invocation's phases and time breakdown. Returns null while loading, or if it no longer
+ * exists.
+ * @param {any} invocation
+ */
 export function useTimes(invocation) {
   const { id, status } = invocation ?? {};
   const options = status === "completed" ? { every: 0 } : { every: TIMES_MS, topics: `invocation:${id}` };
   return useData(id ? path`perdure/invocations/${id}/times` : null, { ...options, keeps: true }).value;
 }
 
-/** The steps of a called invocation, on a scale of their own. @param {{ id: string, within: string }} props */
+/** A callee's steps, on a separate time scale. @param {{ id: string, within: string }} props */
 function Called({ id, within }) {
   const data = useData(path`perdure/invocations/${id}` + `?last=${NEWEST}`, { every: POLL_MS, topics: `invocation:${id}` });
   const times = useTimes(data.value);
@@ -242,7 +255,10 @@ function Called({ id, within }) {
   return isGone ? html`<p class="muted">The called invocation is no longer retained.</p>` : html`<${Missing} data=${data} what="the called invocation" />`;
 }
 
-/** The value of a journal entry, loaded when it is looked at. @param {{ id: string, index: number, title: string }} props */
+/**
+ * A journal entry's payload, fetched when it is first displayed.
+ * @param {{ id: string, index: number, title: string }} props
+ */
 function Entry({ id, index, title }) {
   const target = path`perdure/invocations/${id}/journal/${index}`;
   const data = useData(target, { every: 0 });

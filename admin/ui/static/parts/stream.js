@@ -1,4 +1,4 @@
-// The content of streams, live: what an invocation publishes while it runs.
+// A live view of streams, such as those that a running invocation publishes.
 
 import { useEffect, useState } from "../vendor/libraries.js";
 import { visible } from "../lib/json-text.js";
@@ -10,7 +10,7 @@ import { may } from "./session.js";
 
 const ROOT = new URL("..", document.baseURI);
 
-/** @param {{ id: string, isOver: boolean }} props  `id`: of the invocation. */
+/** @param {{ id: string, isOver: boolean }} props  `id` is the invocation id. */
 export function Streams({ id, isOver }) {
   const found = useData(path`perdure/invocations/${id}/streams`, { every: isOver ? 0 : 4000, topics: isOver ? "" : `invocation:${id}` }).value?.streams ?? [];
   return found.map((/** @type {any} */ each) => html`<${Stream} key=${each.name} of=${each} title=${each.name === id ? "Stream" : `Stream ${each.name.slice(id.length + 1)}`} />`);
@@ -27,7 +27,7 @@ export function Stream({ of, title }) {
     /** @type {EventSource | null} */
     let source = null;
     let isOver = false;
-    // A hidden page needs none of the few connections that a browser has.
+    // Disconnects while the tab is hidden, because browsers limit connections per host.
     function follow() {
       source?.close();
       source = null;

@@ -1,4 +1,4 @@
-// What the worker of a subscription to streams does now, as shape, word and colour.
+// A stream consumer's status as an icon, label and colour.
 
 import { html } from "./html.js";
 import { Icon } from "./icons.js";

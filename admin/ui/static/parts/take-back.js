@@ -1,4 +1,4 @@
-// Lets the former version of services take new calls again.
+// The rollback dialog, which routes new calls to the previous version.
 
 import { useState } from "../vendor/libraries.js";
 import { placeOf } from "../lib/services.js";

@@ -1,4 +1,4 @@
-// Where the time went, as one bar: waiting for a turn, work, waiting for others, back-off.
+// A stacked bar of the time spent queued, running, waiting and backing off.
 
 import { KINDS } from "../lib/history.js";
 import { duration } from "../lib/times.js";
@@ -13,7 +13,7 @@ export function SpentBar({ of }) {
   )}</span>`;
 }
 
-/** The bar with its numbers. @param {{ of: Record<string, number> }} props */
+/** The bar with a legend of durations. @param {{ of: Record<string, number> }} props */
 export function Spent({ of }) {
   return html`<div class="spent-time">
     <${SpentBar} of=${of} />

@@ -1,4 +1,4 @@
-// The time of an invocation from left to right: its phases, and the part that is seen. Keys, wheel and pinch zoom.
+// An invocation's timeline, which can be zoomed with the keyboard, the wheel or a pinch.
 
 import { useEffect, useRef, useState } from "../vendor/libraries.js";
 import { momentAt, moved, placeOf, seen, WHOLE, zoomed } from "../lib/timeline.js";
@@ -20,7 +20,7 @@ const DRAWN_MIN = 0.01;
 const BRIEF_MS = 10_000;
 const LABEL_MIN = 0.16;
 
-/** Phases as blocks. @param {{ phases: Phase[], scale: Scale, view: View }} props */
+/** Draws each phase as a block. @param {{ phases: Phase[], scale: Scale, view: View }} props */
 export function Phases({ phases, scale, view }) {
   return phases.map(({ kind, began, ended }) => {
     const place = seen(view, placeOf(scale, began), placeOf(scale, ended));
@@ -28,8 +28,10 @@ export function Phases({ phases, scale, view }) {
   });
 }
 
-/** The view of a timeline, and what changes it within an element.
- * @returns {{ view: View, show: (view: View) => void, area: { current: any } }} */
+/**
+ * Manages the timeline's viewport, and handles zoom gestures within an element.
+ * @returns {{ view: View, show: (view: View) => void, area: { current: any } }}
+ */
 export function useZoom() {
   const [view, show] = useState(WHOLE);
   const area = useRef(/** @type {HTMLElement | null} */ (null));
@@ -38,7 +40,10 @@ export function useZoom() {
     if (!element) return undefined;
     /** @type {Map<number, number>} */
     const fingers = new Map();
-    /** Where something is within the column of bars, from 0 to 1. @param {{ clientX: number, target: any }} event */
+    /**
+     * Returns the pointer's position along the track, from 0 to 1.
+     * @param {{ clientX: number, target: any }} event
+     */
     const shareOf = ({ clientX, target }) => {
       const track = target.closest?.(".bars")?.querySelector(".track");
       if (!track) return null;
@@ -82,8 +87,10 @@ export function useZoom() {
   return { view, show, area };
 }
 
-/** The whole time above the bars, with the part that they show. A drag chooses another part.
- * @param {{ phases: Phase[], scale: Scale, view: View, show: (view: View) => void }} props */
+/**
+ * A minimap of the entire timeline that highlights the viewport. Dragging selects a new range.
+ * @param {{ phases: Phase[], scale: Scale, view: View, show: (view: View) => void }} props
+ */
 export function Strip({ phases, scale, view, show }) {
   const [drag, setDrag] = useState(/** @type {View | null} */ (null));
   const isWhole = view.from === 0 && view.to === 1;
