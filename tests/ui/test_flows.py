@@ -423,7 +423,7 @@ def test_handler_is_called_again_with_an_earlier_input(
     visitor: Visitor, running: RunningShop
 ) -> None:
     page = visitor.open(f"invocations/{running.shop.sent['sold out']}")
-    page.get_by_role("link", name="Call again").click()
+    page.get_by_role("link", name="Edit and rerun").click()
     page.get_by_label("Input").and_(page.locator("textarea")).wait_for()
     page.wait_for_function("() => document.querySelector('textarea').value.includes('5000')")
     assert page.get_by_label("Key", exact=True).input_value() == "teapot"

@@ -163,7 +163,7 @@ function Facts({ of, times }) {
     )}</dl>
     ${times && html`<${Spent} of=${times} />`}
     <p class="links"><a href=${address(["compare", of.id])}>Compare</a>
-      <a href=${address(["services", of.service, of.handler], { from: of.id, key: of.key })}>Call again</a><button type="button" class="link" onClick=${() => save(true)}>Export</button>
+      <a href=${address(["services", of.service, of.handler], { from: of.id, key: of.key })}>Edit and rerun</a><button type="button" class="link" onClick=${() => save(true)}>Export</button>
       <a href=${path`../perdure/invocations/${of.id}`} target="_blank">JSON</a></p>
     ${isSaved && html`<${Export} id=${of.id} onClose=${() => save(false)} />`}
     ${links.length > 0 && html`<p class="links">${links.map(({ name, url }) => html`<a href=${url} target="_blank" rel="noreferrer">${name}</a>`)}</p>`}

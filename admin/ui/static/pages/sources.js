@@ -1,7 +1,7 @@
 // The sources page: Kafka and PostgreSQL outbox subscriptions, their progress and any blockers.
 
 import { useState } from "../vendor/libraries.js";
-import { grouped } from "../lib/sizes.js";
+import { counted, grouped } from "../lib/sizes.js";
 import { path, send, useData } from "../parts/api.js";
 import { Empty, Heading, Missing, NotShown } from "../parts/basics.js";
 import { Filter, filtered, Long, NoMatch } from "../parts/filter.js";
@@ -76,7 +76,7 @@ function Subscription({ of, canChange, onDone }) {
   const reasons = of.problem ? [of.problem] : of.waiting.map((/** @type {any} */ { part, waits_for }) => (isTable ? waits_for : `${part}: ${waits_for}`));
   return html`<tr>
     <td class="message-cell name-cell"><strong>${of.source.replace(/^\w+:\/\//, "")}</strong><p class="muted">${of.sink.replace("service://", "")}</p>${reasons[0] && html`<p class="narrow">${reasons[0]}</p>`}</td>
-    <td class="wide">${grouped(of.records)} records<p class="muted">${of.lag !== undefined && `${grouped(of.lag)} behind`}${of.parked > 0 && ` ${grouped(of.parked)} parked`}</p></td>
+    <td class="wide">${counted(of.records, "record")}<p class="muted">${of.lag !== undefined && `${grouped(of.lag)} behind`}${of.parked > 0 && ` ${grouped(of.parked)} parked`}</p></td>
     <td class="wide message-cell">${reasons.map((/** @type {string} */ each) => html`<p>${each}</p>`)}</td>
     <td class="end">${canChange && html`<span class="inline">
       ${of.parked_part !== undefined && html`<${Act} title="Retry parked" look="in-row" target=${path`perdure/subscriptions/${of.id}/parts/${of.parked_part}/parked/retry`} onDone=${onDone} />`}

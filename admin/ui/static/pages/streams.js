@@ -1,7 +1,7 @@
 // The list of standalone streams and stream subscriptions.
 
 import { useState } from "../vendor/libraries.js";
-import { bytes, grouped } from "../lib/sizes.js";
+import { bytes, counted, grouped } from "../lib/sizes.js";
 import { path, send, useData } from "../parts/api.js";
 import { Ago, Empty, Heading, Missing, NotShown } from "../parts/basics.js";
 import { Filter, filterText, NoMatch } from "../parts/filter.js";
@@ -45,7 +45,7 @@ function Subscriptions({ rows }) {
   return html`<table class="rows" data-rows aria-label="Subscriptions">
     <thead><tr><th>Subscription</th><th class="wide">Target</th><th>Consumer</th><th class="end">Behind</th></tr></thead>
     <tbody>${rows.map((row) => html`<tr key=${row.name}>
-      <td class="message-cell"><a class="row-link" href=${address(["streams", "subscriptions", row.name])}>${row.name}</a><p class="muted">${row.pattern ?? `${row.stream_count} streams`}</p></td>
+      <td class="message-cell"><a class="row-link" href=${address(["streams", "subscriptions", row.name])}>${row.name}</a><p class="muted">${row.pattern ?? counted(row.stream_count, "stream")}</p></td>
       <td class="wide muted message-cell">${row.url ?? row.wake_stream}</td>
       <td class="message-cell"><${SubscriptionStatus} of=${row.status} />${row.problem && html`<p class="muted">${row.problem}</p>`}</td>
       <td class="end number">${row.behind_count > 0 && html`${grouped(row.behind_count)}<p class="muted"><${Ago} at=${row.behind_since} /></p>`}</td>

@@ -1,6 +1,6 @@
 // The stream subscription page: its consumer's status, progress and actions.
 
-import { grouped } from "../lib/sizes.js";
+import { counted, grouped } from "../lib/sizes.js";
 import { path, useData } from "../parts/api.js";
 import { Ago, At, Empty, Heading, Missing } from "../parts/basics.js";
 import { Act } from "../parts/forms.js";
@@ -27,7 +27,7 @@ export default function Subscription({ parts }) {
     ["Unacknowledged since", found.behind_since && html`<${Ago} at=${found.behind_since} />`],
     ["Consumer", found.worker],
     ["Lease expires", found.lease_ends_at && html`<${At} at=${found.lease_ends_at} />`],
-    ["Called", `${grouped(found.wake_count)} times`],
+    ["Called", counted(found.wake_count, "time")],
     ["Created", html`<${Ago} at=${found.created_at} />`],
   ];
   return html`

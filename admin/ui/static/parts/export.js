@@ -1,6 +1,7 @@
 // Exports an invocation and its journal to a file, optionally including payloads.
 
 import { useState } from "../vendor/libraries.js";
+import { counted } from "../lib/sizes.js";
 import { get, path, request } from "./api.js";
 import { Dialog } from "./dialog.js";
 import { html } from "./html.js";
@@ -75,7 +76,7 @@ export function Export({ id, onClose }) {
     event.preventDefault();
     setProgress("Loading …");
     try {
-      const found = await read(id, hasValues, (count) => setProgress(`${count} entries`));
+      const found = await read(id, hasValues, (count) => setProgress(counted(count, "entry", "entries")));
       const link = document.createElement("a");
       link.href = URL.createObjectURL(new Blob([JSON.stringify(found, null, 2)], { type: "application/json" }));
       link.download = `${id}.json`;

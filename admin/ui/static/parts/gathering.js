@@ -1,6 +1,7 @@
 // Displays and edits a handler's debouncing and batching settings.
 
 import { useState } from "../vendor/libraries.js";
+import { counted } from "../lib/sizes.js";
 import { readable } from "../lib/times.js";
 import { path, send, useData } from "./api.js";
 import { Field, FormDialog } from "./forms.js";
@@ -29,7 +30,7 @@ export function Gathering({ service, handler }) {
 function describe(of) {
   const common = of.by ? `, grouped by ${of.by}` : "";
   if (of.quiet) return `Debounce${common}: run ${readable(of.quiet)} after the last call, at most ${readable(of.at_most)} after the first`;
-  if (of.within) return `Batch up to ${of.count} calls${common}: run ${readable(of.within)} after the first call`;
+  if (of.within) return `Batch up to ${counted(of.count, "call")}${common}: run ${readable(of.within)} after the first call`;
   return KINDS.off;
 }
 
