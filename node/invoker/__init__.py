@@ -1,1 +1,1 @@
-"""Runs invocations: one attempt at a time per invocation, many invocations at once."""
+"""The invoker, which runs invocations concurrently, each with one attempt at a time."""

@@ -1,14 +1,14 @@
-"""The service protocol of one attempt, without I/O.
+"""A sans-I/O implementation of the service protocol for one attempt.
 
-Input are journal entries and the service's bytes. Output are bytes for the service and effects for
-the log.
+It consumes journal entries and bytes from the service, and produces bytes for the service and
+effects for the log.
 
-A cursor moves forward over the journal. Entries that existed at the start are replayed unchanged,
-later ones are streamed as they are appended, and the attempt's own commands are not echoed. So the
-service gets entries in journal order, and none twice.
+A cursor advances through the journal. Entries that existed at the start are replayed unchanged,
+later entries are streamed as they are appended, and the attempt's own commands are skipped. The
+service therefore receives entries in journal order, without duplicates.
 
 Invariants: ``cursor <= journal length``; frames after a terminal frame are ignored; effects are
-returned in the order of their frames.
+returned in frame order.
 """
 
 from collections.abc import Mapping
@@ -92,7 +92,7 @@ _CONTENT = 0x0A
 
 
 class Behavior(Enum):
-    """The service's instruction for the invocation after an error."""
+    """What the service asks the node to do with the invocation after an error."""
 
     RETRY = "retry"
     PAUSE = "pause"
@@ -100,18 +100,17 @@ class Behavior(Enum):
 
 
 class Failed(msgspec.Struct, frozen=True, kw_only=True):
-    """A failed attempt, and how to retry it.
-
-    ``retry_after_ms``: the delay that the service asked for. It is kept exactly, and the failure
-    doesn't count against the retry policy. ``is_reached``: False if the SDK never saw the
-    invocation; the retry count that SDKs get leaves such failures out. ``is_connection_loss``: the
-    connection closed; the first few in a row are retried at once.
-    """
+    """A failed attempt, and how to retry it."""
 
     failure: AttemptFailure
     behavior: Behavior = Behavior.RETRY
+    # A retry delay requested by the service. It is used without jitter, and the failure doesn't
+    # count against the retry policy.
     retry_after_ms: int | None = None
+    # False if the request never reached the SDK. Such failures are excluded from the retry count
+    # that is sent to SDKs.
     is_reached: bool = True
+    # True if the connection closed. The first few consecutive losses are retried immediately.
     is_connection_loss: bool = False
 
 
@@ -122,7 +121,7 @@ class Suspended(msgspec.Struct, frozen=True):
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """The service ended the invocation, after its Output."""
+    """The service sent End, which completes the invocation with the preceding Output."""
 
 
 class Recalled(msgspec.Struct, frozen=True):
@@ -133,35 +132,36 @@ Terminal = Failed | Suspended | Ended | Recalled
 
 
 class Received(msgspec.Struct, frozen=True):
-    """The content of a chunk of bytes.
-
-    ``effects`` are to be recorded. ``flags``: whether the service asked for an ack of the effect at
-    the same index. ``terminal``: how the attempt ended, if it did.
-    """
+    """The result of parsing one chunk of the response."""
 
     effects: list[Effect]
+    # For each effect, whether the service requested an acknowledgement.
     flags: list[bool]
+    # How the attempt ended, or None if it is still running.
     terminal: Terminal | None
 
 
 class Attempt:
-    """The state of an attempt.
+    """The protocol state machine for one attempt.
 
-    ``journal_length`` and ``command_count`` are those at the start; ``kind`` is that of the
-    handler.
+    ``journal_length`` and ``command_count`` describe the journal when the attempt starts, and
+    ``kind`` is the handler's ``HandlerKind``.
     """
 
-    takes_reports = False  # the service is a worker
-    takes_attempt_counts = False  # the service may report failed attempts, even at an address
-    report: StepReport | None = None  # the latest one, until it is taken
-    step_attempts: tuple[AttemptReport, ...] = ()  # until they are taken
+    takes_reports = False  # True if the service is a worker.
+    # Whether the service may report failed step attempts, even if it isn't a worker.
+    takes_attempt_counts = False
+    report: StepReport | None = None  # the latest report; cleared by the consumer
+    step_attempts: tuple[AttemptReport, ...] = ()  # cleared by the consumer
     handler_report: AttemptReport | None = None  # details of the failure that ends this attempt
     pending_step = 0  # the completion id of the step whose retry delay ends this attempt
-    labels: Labels | None = ()  # after the effects so far; None until all nodes are upgraded
-    holds: tuple[Hold, ...] = ()  # until they are taken
-    permit_requests: tuple[str, ...] = ()  # step names, until they are taken
+    # The invocation's labels, including this attempt's changes. None until all nodes are upgraded.
+    labels: Labels | None = ()
+    holds: tuple[Hold, ...] = ()  # cleared by the consumer
+    permit_requests: tuple[str, ...] = ()  # step names; cleared by the consumer
     _timers: dict[int, int] | None = None  # wake-up times by completion id
-    has_reported_wait = False  # without a running step, and nothing has happened since
+    # True if the SDK reported a wait with no step running, and nothing has happened since.
+    has_reported_wait = False
 
     def __init__(
         self,
@@ -178,9 +178,9 @@ class Attempt:
         self.cursor = 0
         self._awaiting_on: pb.Future | Future | None = None
         self.is_waiting = False
-        """True if the service most likely does nothing until it is sent something."""
-        self._runs_open = 0  # whose completions are not sent yet
-        self.has_commands = self.has_calls = False  # among what this attempt has sent
+        """True if the service is probably idle until it receives another message."""
+        self._runs_open = 0  # runs whose completion hasn't been sent yet
+        self.has_commands = self.has_calls = False  # in this attempt only
         self._commands_received = command_count
         self._commands_recorded = command_count
         self._kind = kind
@@ -189,7 +189,7 @@ class Attempt:
         self._command_acks: dict[int, int] = {}  # journal index -> command index to acknowledge
         self._run_acks: dict[int, int] = {}  # journal index -> completion id to acknowledge
         self._has_ended = False
-        self._checked_type: int | None = None  # of the command that is being checked
+        self._checked_type: int | None = None  # the type of the command being validated
         self.takes_publications = False  # the service may publish to streams
         self.publications: list[ReceivedPublication] = []
 
@@ -202,7 +202,7 @@ class Attempt:
 
     @property
     def awaiting_on(self) -> Future | None:
-        """The future that the code reported to await, until its next command."""
+        """The future that the handler reported it is awaiting. Its next command clears this."""
         if isinstance(self._awaiting_on, pb.Future):
             self._awaiting_on = _decode_future(self._awaiting_on)
         return self._awaiting_on
@@ -241,9 +241,9 @@ class Attempt:
         return min(times, default=None)
 
     def send(self, entry: Entry) -> list[bytes]:
-        """Returns the bytes for the entry at the cursor, and advances the cursor.
+        """Encodes the entry at the cursor and advances the cursor.
 
-        There are none for a command of this attempt.
+        The attempt's own commands aren't echoed, so they produce at most an acknowledgement.
         """
         index = self.cursor
         self.cursor = index + 1
@@ -272,7 +272,7 @@ class Attempt:
     def _on_sent(self, type_code: int) -> None:
         if type_code == _RUN_COMPLETION and self._runs_open:
             self._runs_open -= 1
-        # The id of a call comes at once. Code that awaits the call's result keeps waiting.
+        # A call's invocation id arrives immediately, but the handler still awaits the result.
         if type_code != _CALL_INVOCATION_ID_COMPLETION:
             self.is_waiting = self.has_reported_wait = False
 
@@ -285,10 +285,10 @@ class Attempt:
     def confirm(
         self, effects: list[Effect], flags: list[bool], outcome: Recorded
     ) -> list[bytes] | None:
-        """Returns the bytes for journal entries that the attempt has just added itself.
+        """Returns the frames that confirm the effects this attempt has just recorded.
 
-        That is what ``on_recorded`` and ``send`` return together, but nothing is read from the
-        journal. Returns None if other entries come first, or between these.
+        This is equivalent to ``on_recorded`` followed by ``send``, but avoids reading the journal.
+        Returns None if other entries precede the new ones or are interleaved with them.
         """
         count = len(effects)
         first = outcome.journal_length - count
@@ -310,9 +310,9 @@ class Attempt:
         return parts
 
     def on_recorded(self, effects: list[Effect], flags: list[bool], outcome: Recorded) -> None:
-        """Notes which journal entries need an ack, now that the effects are in the journal.
+        """Marks the newly recorded journal entries that need an acknowledgement.
 
-        To be called before the cursor passes them.
+        This must be called before the cursor passes those entries.
         """
         if True not in flags:
             self._commands_recorded += count_commands(effects)[0]
@@ -334,7 +334,7 @@ class Attempt:
     def on_response(
         self, status: int, content_type: str | None, retry_after_ms: int | None
     ) -> Failed | None:
-        """Checks the response head; returns None if it is valid."""
+        """Validates the response status and content type. Returns the failure, if any."""
         expected = content_type_of(self.version)
         match status:
             case 502 | 504:
@@ -367,7 +367,7 @@ class Attempt:
         return self._end_with(fail(error))
 
     def on_bytes(self, data: bytes, resolver: Resolver) -> Received:
-        """Parses frames of the service. Frames after a terminal one are ignored."""
+        """Parses a chunk of the response. Anything after a terminal frame is ignored."""
         effects: list[Effect] = []
         flags: list[bool] = []
         if self._has_ended:
@@ -390,7 +390,7 @@ class Attempt:
         return Received(effects, flags, None)
 
     def on_end(self) -> Failed | None:
-        """Ends the response: a failure, unless a terminal frame came before."""
+        """Handles the end of the response, which is a failure unless a terminal frame arrived."""
         if self._has_ended:
             return None
         if self.reader.is_between_frames:
@@ -422,7 +422,7 @@ class Attempt:
             self.has_commands = True
             if call is not None:
                 self.has_calls = True
-            self._awaiting_on = None  # the code continued
+            self._awaiting_on = None  # The handler has resumed.
             self.has_reported_wait = False
             self.is_waiting = type_code in _USUALLY_AWAITED
             if type_code == _RUN_COMMAND:
@@ -563,7 +563,7 @@ def fail(
     command_index: int | None = None,
     command_type: int | None = None,
 ) -> Failed:
-    """Returns a failure that the server found, described by its error."""
+    """Builds a ``Failed`` for an error that the node detected itself."""
     code = error.http_status
     failure = AttemptFailure(
         code, error.message, "", error.code, command_index, command_type=command_type
@@ -579,34 +579,34 @@ def fail(
 
 @lru_cache
 def content_type_of(version: int) -> str:
-    """Returns the content type of requests and responses of an attempt."""
+    """Returns the request and response content type for a protocol version."""
     return f"application/vnd.restate.invocation.v{version}"
 
 
 @lru_cache
 def _command_ack(command_index: int) -> bytes:
-    """Returns the frame that acknowledges a command. Most attempts use the same numbers."""
+    """Encodes a command acknowledgement. Cached because most attempts use the same indexes."""
     ack = pb.CommandAckMessage(command_index=command_index)
     return encode_frame(MessageType.COMMAND_ACK, ack.SerializeToString())
 
 
 @lru_cache
 def _run_ack(completion_id: int) -> bytes:
-    """Returns the frame that acknowledges the result of a run. Most attempts use the same ids."""
+    """Encodes a run result's acknowledgement. Cached because most attempts use the same ids."""
     ack = pb.ProposeRunCompletionAckMessage(completion_id=completion_id)
     return encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, ack.SerializeToString())
 
 
 def _read_run_result(payload: bytes) -> CompleteRun:
-    """Returns the effect of a result that a service proposes.
+    """Converts a ProposeRunCompletion message into an effect.
 
     Raises:
-        AttemptError: it has none.
-        DecodeError: the message is malformed.
+        AttemptError: The message has no result.
+        DecodeError: The message is malformed.
     """
     size = len(payload) - 4
     if 0 < size <= _SHORT_BYTES and payload[1] < 0x80:
-        # Most results are short, and protobuf would take nine times as long.
+        # Fast path for short results, where the protobuf library would be nine times slower.
         id = payload[1]
         if payload.startswith(bytes((_COMPLETION_ID, id, _PROPOSED_VALUE, size))):
             head = bytes((_COMPLETION_ID, id, _VALUE, size + 2, _CONTENT, size))
@@ -640,7 +640,7 @@ def _parse_awaiting_on(payload: bytes) -> tuple[pb.Future | Future, bool]:
 
 
 _parse_short_awaiting_on = lru_cache(maxsize=1024)(_parse_awaiting_on)
-"""Most invocations of a handler wait for the same ids."""
+"""Cached because most invocations of a handler await the same ids."""
 
 
 def _parse_future(message: pb.Future, what: str) -> Future:

@@ -17,18 +17,18 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.proto.frames import MessageType, is_command
 from perdure.proto.step_reports import HANDLER, AttemptReport, decode_report
 
-# The SDK sends less. This leaves room for a codec's overhead, as truncated ciphertext is useless.
+# Twice the SDK's own limit, to allow for codec overhead: truncated ciphertext is useless.
 _TEXT_CHARACTERS_MAX = 2 * EVENT_TEXT_CHARACTERS_MAX
 _NAME_CHARACTERS_MAX = 256
 _REPORTS_PER_RECORD = 16
-# The search for an attempt's last entry gives up after this many results of calls and signals.
+# How far back to search the journal for the last entry that an attempt wrote.
 _ENTRIES_SEARCHED_MAX = 1_000
 
 
 def record_of_report(report: AttemptReport, worker: Worker | None) -> RecordAttempt:
     """Returns the effect for an attempt that the SDK has reported."""
     host, pid = report.host[:_NAME_CHARACTERS_MAX], report.pid
-    if worker is not None:  # without an id, it is this process
+    if worker is not None:  # A worker without an id runs in this process.
         host, pid = (
             (worker.machine, worker.pid) if worker.id else (socket.gethostname(), os.getpid())
         )
@@ -93,10 +93,10 @@ def restore_step_error(
 def find_interruption(
     store: PartitionStore, id: InvocationId, row: Invoked, leader_seen_at_ms: int
 ) -> RecordAttempt | None:
-    """Returns the effect for the attempt that an earlier leader was running, if there was one.
+    """Returns the effect that records an attempt interrupted by a leader change, if any.
 
-    The start of an attempt isn't logged, and most invoked invocations may only have been queued or
-    backing off. An attempt was running if it left a trace after the last one had ended.
+    Attempt starts aren't logged, and an invoked invocation may only have been queued or backing
+    off. We infer that an attempt was running if it left a trace after the previous attempt ended.
     """
     progress, idle_at_ms = row.progress, 0
     if event := store.events.get(id, index_suffix(max(progress.event_count - 1, 0))):

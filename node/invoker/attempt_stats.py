@@ -8,16 +8,15 @@ from perdure.core.summary import Summary, SummaryStatistics
 
 
 class AttemptEnd(StrEnum):
-    """The ways in which an attempt can end.
-
-    ``RETRIED`` and ``FAILED`` are failures; after ``FAILED`` no other attempt follows by itself.
-    ``ABORTED``: an operator or this node's shutdown ended it.
-    """
+    """The ways in which an attempt can end."""
 
     COMPLETED = "completed"
     SUSPENDED = "suspended"
+    # The attempt failed and will be retried.
     RETRIED = "retried"
+    # The attempt failed and won't be retried automatically.
     FAILED = "failed"
+    # The node cut the attempt short, for example at an operator's request or at shutdown.
     ABORTED = "aborted"
 
 
@@ -25,14 +24,13 @@ FAILURES = (AttemptEnd.RETRIED, AttemptEnd.FAILED)
 
 
 class AttemptStatistics(msgspec.Struct, frozen=True):
-    """Counters of attempts. ``responses`` counts response heads by HTTP status.
+    """A snapshot of the attempt counters."""
 
-    ``started`` minus the sum of ``ended`` are running.
-    """
-
+    # Subtracting the sum of ``ended`` gives the number of running attempts.
     started: int
     ended: dict[AttemptEnd, int]
     duration: SummaryStatistics
+    # The number of responses by HTTP status.
     responses: dict[int, int]
 
 
@@ -46,7 +44,7 @@ class AttemptStats:
         self._responses: dict[int, int] = {}
 
     def add_response(self, status: int) -> None:
-        """Counts a response head. Statuses have three digits, so there are few counters."""
+        """Counts a response. Status codes have three digits, which bounds the number of keys."""
         self._responses[status] = self._responses.get(status, 0) + 1
 
     def end(self, how: AttemptEnd, seconds: float) -> None:

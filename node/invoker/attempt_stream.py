@@ -55,15 +55,15 @@ from perdure.proto.step_reports import StepReport
 from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import RequestStream, StreamFailure
 
-if TYPE_CHECKING:  # most nodes trace nothing
+if TYPE_CHECKING:  # Loaded lazily, because most nodes don't use tracing.
     from perdure.node.tracing.attempt_spans import AttemptTrace
 
-# After the last frame of an attempt, further output of the service is discarded for this long.
+# How long to drain the response after an attempt's terminal frame before resetting the stream.
 DRAIN_MS = 5_000
 # Journal entries are sent in chunks of about this size, one HTTP/2 frame.
 ENTRY_CHUNK_BYTES = 16 * KIB
-# An object key is also sent in a header, for proxies that route by it. Longer ones are only in the
-# body, because many servers and proxies refuse a request with 8 KiB of headers.
+# The object key is also sent in a header, so that proxies can route by it. Longer keys are sent
+# only in the body, because many servers and proxies reject requests with 8 KiB of headers.
 KEY_HEADER_BYTES_MAX = 2 * KIB
 
 
@@ -158,7 +158,7 @@ class AttemptStream:
         self.delivered = 0
         self.server: str | None = None
         self.trace: AttemptTrace | None = None
-        self.token = ""  # lets the service write streams of the invocation
+        self.token = ""  # authorizes writes to the invocation's streams
         self._stream_writers: StreamWriters | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._hold_timer: asyncio.TimerHandle | None = None
@@ -184,7 +184,7 @@ class AttemptStream:
     # --- Requests -------------------------------------------------------------------------------
 
     def open(self, step_report: bytes | None = None) -> None:
-        """Opens the stream; sends Start and as much of the journal as the stream accepts.
+        """Opens the stream, then sends Start and as much of the journal as the stream accepts.
 
         ``step_report`` is passed to ``start_frame``.
         """
@@ -231,7 +231,7 @@ class AttemptStream:
         return is_queued and self.route.origin.is_connected
 
     def find_worker(self) -> str:
-        """Returns the id of the worker that has the attempt. Empty if there is none, or not yet."""
+        """Returns the id of the attempt's worker, or an empty string if none is assigned."""
         if isinstance(self._stream, RequestStream) and self._stream.process:
             self.worker = self._stream.process
         return self.worker
@@ -242,7 +242,7 @@ class AttemptStream:
 
     @property
     def is_only_waiting(self) -> bool:
-        """True if the handler has said what it is waiting for, and has no running step."""
+        """True if the handler has reported what it is waiting for, and has no running step."""
         return not self._has_steps and self.protocol.awaiting_on is not None
 
     @property
@@ -370,13 +370,13 @@ class AttemptStream:
             self._on_settled = callback
 
     def arm_timer(self) -> None:
-        """Starts the check for inactivity; called when the attempt has run for a while."""
+        """Starts the inactivity check. The invoker defers this, so short attempts need no timer."""
         if not self.is_closed and self._timer is None:
             self._timer = self._loop.call_later(0, self._check_time)
             if self.session.is_retry_unrecorded and not self._has_ended:
                 self.session.record_retry()
 
-    # --- Events of the stream ---------------------------------------------------------------------
+    # --- Stream events ----------------------------------------------------------------------------
 
     def on_response(self, status: int, headers: Headers) -> None:
         self._has_response = True
@@ -480,7 +480,7 @@ class AttemptStream:
     # --- Private ----------------------------------------------------------------------------------
 
     def _mark_active(self) -> None:
-        """Notes activity on the stream, and whether the attempt keeps the service busy."""
+        """Records activity on the stream and updates the attempt's busy state in the limiter."""
         self.last_activity = self._loop.time()
         limiter = self._limiter
         if self.protocol.is_waiting:
@@ -576,7 +576,7 @@ class AttemptStream:
         return held, size
 
     def _check_held(self) -> None:
-        """Records effects that were held for long enough; the timer may outlive them."""
+        """Proposes held effects whose delay has passed. The timer may date from an earlier batch."""
         self._hold_timer = None
         if not self._held_effects or self._has_ended:
             return
@@ -588,7 +588,7 @@ class AttemptStream:
         self._propose(held, [False] * len(held), size)
 
     def _terminate(self, terminal: Terminal, effects: list[Effect]) -> None:
-        """Ends the request after a terminal frame or a failure; finishes the attempt."""
+        """Closes the request and finishes the attempt after a terminal frame or a failure."""
         self._has_ended = True
         self._limiter.mark_idle(self)
         if self._held_effects:

@@ -1,8 +1,8 @@
-"""Calls AWS Lambda functions with botocore; the calls block.
+"""A blocking AWS Lambda client, built on botocore.
 
-Credentials and region endpoints come from the usual places of AWS tools: environment, profile,
-instance or container role. ``AWS_ENDPOINT_URL_LAMBDA`` selects another endpoint. Calls are not
-retried here, because attempts are.
+Credentials and endpoints come from the standard AWS sources: the environment, a profile, or an
+instance or container role. ``AWS_ENDPOINT_URL_LAMBDA`` overrides the endpoint. botocore's retries
+are disabled, because the invoker retries the whole attempt.
 """
 
 import threading
@@ -30,8 +30,9 @@ _FUNCTION_ERROR_LENGTH_MAX = 1_000
 
 
 class AwsOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options for calls of functions. ``profile`` None: the default profile."""
+    """Settings for the Lambda client."""
 
+    # None selects the default profile.
     profile: str | None = None
     external_id: str | None = None
     connect_timeout_ms: int = CONNECT_TIMEOUT_MS
@@ -39,28 +40,26 @@ class AwsOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LambdaRejected(msgspec.Struct, frozen=True):
-    """A refusal with the HTTP status for it: 429 for too many calls, 413 for a too large one."""
+    """Lambda rejected the call: status 429 if throttled, or 413 if the payload is too large."""
 
     status: int
     retry_after: str | None = None
 
 
 class NoResponse(msgspec.Struct, frozen=True):
-    """A call without a response from the function.
-
-    ``is_reached``: the function may have run.
-    """
+    """A call that produced no response from the function."""
 
     message: str
+    # True if the function may have run.
     is_reached: bool
 
 
 Invoked = bytes | LambdaRejected | NoResponse
-"""The payload that a function returned, or the reason for its absence."""
+"""The outcome of a call: the function's response payload, or a failure."""
 
 
 class AwsLambda:
-    """Calls functions; may be used by many threads."""
+    """A thread-safe client for invoking Lambda functions."""
 
     def __init__(self, options: AwsOptions) -> None:
         self._options = options
@@ -117,7 +116,7 @@ class AwsLambda:
         if role is not None:
             session = self._assume(session, region, role)
         client = session.create_client("lambda", region_name=region, config=config)
-        # botocore's own option only turns probes on. The first would be sent after two hours.
+        # botocore's keepalive option leaves the default of two hours before the first probe.
         client._endpoint.http_session._socket_options.extend(keep_alive_options())
         return client
 

@@ -13,7 +13,7 @@ from perdure.engine.tables.invoked_index import Position, queue_name
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.fair_queue import FairQueue
 
-# Invocations of one queue that a partition reads from its tables at a time.
+# The number of invocations to read from the index at a time, per queue.
 BACKLOG_WINDOW_COUNT = 128
 
 
@@ -22,11 +22,11 @@ _BEFORE_ALL_IDS = InvocationId(b"")
 
 
 class Backlog:
-    """The queues of the ``invoked`` index, which take turns: one per handler and host.
+    """Round-robin access to the ``invoked`` index, which has one queue per handler and host.
 
     Invariant: a waiting invocation is in its queue's window, or in the index at or after the
-    queue's horizon. A queue with a horizon has a window that isn't empty. Without the index,
-    during an upgrade, windows are unbounded.
+    queue's horizon. A queue with a horizon always has a non-empty window. During an upgrade, while
+    the index doesn't exist yet, windows are unbounded.
 
     ``count_sessions`` returns how many of a queue's invocations have a session.
     """
@@ -107,7 +107,7 @@ class Backlog:
         is_indexed = self._store.apply_version >= INVOKED_INDEX
         for queue, window in self._windows.queues.items():
             if is_indexed:
-                # A session outlives its row by a moment.
+                # A session briefly outlives its row, so the difference can be negative.
                 invoked = self._store.invoked.count(queue)
                 yield queue, max(invoked - self._count_sessions(queue), 0)
             else:

@@ -1,7 +1,8 @@
-"""Recognizes cancelled invocations whose handler can't react, and ends them.
+"""Detects and ends cancelled invocations whose handler can't observe the cancellation.
 
-An SDK raises a cancellation where the handler waits. A handler that always fails before it waits
-never gets there, and its retries would not end. Nor does one whose code is no longer connected.
+SDKs raise a cancellation only where the handler waits. A handler that always fails before it waits
+never sees the cancellation and would keep retrying. The same applies if no compatible code is
+connected.
 """
 
 import re
@@ -39,10 +40,11 @@ def cancelled_at(store: PartitionStore, invocation: InvocationId) -> int | None:
 def fails_as_before_cancel(
     store: PartitionStore, invocation: InvocationId, progress: Progress, failure: AttemptFailure
 ) -> bool:
-    """Returns whether the first failure after a cancellation is the same as the last one before.
+    """Returns whether the first failure after a cancellation repeats the last failure before it.
 
-    Then the handler has not noticed the cancellation. If it had recorded a step meanwhile, or had
-    suspended, it could have. If the service can't be reached, the handler may still clean up later.
+    A repeat means that the handler hasn't seen the cancellation, unless it recorded a step or
+    suspended in between. Failures to reach the service don't count, because the handler may still
+    get a chance to clean up.
     """
     signal_index = cancelled_at(store, invocation)
     if failure.error_code != HandlerFailed.code or signal_index is None or not progress.event_count:
@@ -66,9 +68,9 @@ def has_pending_cancel(store: PartitionStore, invocation: InvocationId, progress
 def end_cancelled(
     store: PartitionStore, invocation: InvocationId, failure: AttemptFailure
 ) -> list[list[Effect]]:
-    """Returns the effects that end a cancelled invocation, for one record after the other.
+    """Returns the effects that end a cancelled invocation, as one batch per record.
 
-    They cancel its calls, as its handler would.
+    The effects also cancel the invocation's pending calls, as its handler would have done.
     """
     row = store.invocations.get(invocation)
     assert isinstance(row, Invoked)
@@ -87,7 +89,7 @@ def _has_command_after(
 def _cancel_calls(
     store: PartitionStore, invocation: InvocationId, progress: Progress
 ) -> list[Effect]:
-    """Returns commands that cancel the calls without a result, as the SDK would send them."""
+    """Returns the commands that the SDK would send to cancel the invocation's pending calls."""
     effects: list[Effect] = []
     for index in range(1, progress.journal_length):
         entry = store.journal.get(invocation, index_suffix(index))
@@ -110,7 +112,7 @@ def _cancel_calls(
 
 
 def mask_numbers(message: str) -> str:
-    """Replaces numbers, times and ids, so that messages of the same kind are equal."""
+    """Masks numbers, times and ids, so that messages for the same error compare equal."""
     return _NUMBER.sub("#", message[:EVENT_TEXT_CHARACTERS_MAX])
 
 

@@ -1,6 +1,6 @@
-"""Checks the commands of a handler, and resolves its calls, before they are recorded.
+"""Validates a handler's commands and resolves its calls before they are recorded.
 
-A failed precondition fails the attempt: nothing from that frame on is stored.
+An invalid command fails the attempt, and neither it nor any later frame is stored.
 """
 
 from collections.abc import Callable
@@ -22,7 +22,7 @@ from perdure.proto.journal_commands import COMMANDS, JournalCommand, Sender, typ
 
 _WRITERS = (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_RUN)
 _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
-# Keys of state are bytes on the wire, and text for everything else.
+# State keys are bytes on the wire but text everywhere else, so they must be valid UTF-8.
 _WITH_STATE_KEY = frozenset(
     {
         T.GET_LAZY_STATE_COMMAND,
@@ -38,10 +38,10 @@ _SHORT_RUN_BYTES = 64
 
 
 def check_command(type_code: int, payload: bytes, kind: int, resolver: Resolver) -> CallInfo | None:
-    """Checks a command of a handler of a kind; returns the resolution if it is a call.
+    """Validates a command for the given kind of handler. Returns the resolved call, if it is one.
 
     Raises:
-        AttemptError: the command is not allowed, or malformed.
+        AttemptError: The command is malformed or not allowed.
     """
     if type_code == _RUN and len(payload) <= _SHORT_RUN_BYTES:
         _check_short_run(payload)
@@ -52,7 +52,7 @@ def check_command(type_code: int, payload: bytes, kind: int, resolver: Resolver)
     if command.sender is not Sender.ANY:
         _check_sender(command.sender, kind)
     if type_code == _OUTPUT and find_value(payload):
-        return None  # it is valid
+        return None  # Known to be valid, so skip the full decode.
     try:
         message: Any = command.message.FromString(payload)
         if type_code in _WITH_STATE_KEY:
@@ -71,7 +71,7 @@ def check_command(type_code: int, payload: bytes, kind: int, resolver: Resolver)
 
 @lru_cache(maxsize=1024)
 def _check_short_run(payload: bytes) -> None:
-    """Checks a Run command. Results are cached, because invocations of a handler send the same."""
+    """Validates a Run command. Cached because a handler's invocations send identical commands."""
     try:
         COMMANDS[_RUN].message.FromString(payload)
     except DecodeError as error:
@@ -137,7 +137,7 @@ def _check_target(message: Any, resolver: Resolver) -> None:
         ) from error
 
 
-# What the table of commands can't say.
+# Additional checks that can't be expressed in the ``COMMANDS`` table.
 _CHECKS: dict[int, Callable[[Any, Resolver], CallInfo | None]] = {
     T.CALL_COMMAND: _resolve,
     T.ONE_WAY_CALL_COMMAND: _resolve,

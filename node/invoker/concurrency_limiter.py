@@ -1,20 +1,18 @@
-"""Limits how many attempts keep a service busy at once; further attempts wait to start.
+"""A concurrency limiter that caps the number of busy attempts per origin.
 
-A service with thousands of running attempts spends most CPU on switching between them. Measured
-with a Python worker: an attempt costs five times as much with 2,000 running as with 100. So
-attempts at an origin start only while fewer than a limit are busy. Each handler's attempts start in
-order, and handlers take turns, so that one handler's burst doesn't delay the others.
+A service with thousands of running attempts spends most of its CPU time switching between them. On
+a Python worker, an attempt costs five times as much with 2,000 running as with 100. Attempts over
+the limit are queued per handler and started round-robin, so that one handler's burst doesn't delay
+the others.
 
-Only attempts with recent activity on their stream are busy. An attempt that has just made a call,
-or is silent for a moment, waits for something: a result, a sleep, a slow computation. It doesn't
-count until there is activity again. So attempts that wait for each other can't block each other,
-and a service that only waits gets any number of attempts.
+An attempt is *busy* only while its stream is active. After it makes a call or falls silent, it is
+assumed to be waiting for a result, a sleep or a slow computation, and stops counting until its next
+activity. Attempts that wait for each other therefore can't deadlock, and the number of waiting
+attempts is unlimited. The silence threshold is a multiple of the service's average response time,
+so that queueing inside the service isn't mistaken for waiting.
 
-How long this moment is depends on how fast the service responds to new attempts. A silence several
-times as long isn't caused by other attempts in the service's queue.
-
-No attempt starts either while the service has much unread data: each attempt at a service that
-hangs would take memory here.
+The limiter also holds back attempts while the service has a lot of unread data, because every
+attempt sent to a hung service uses memory on this node.
 """
 
 import asyncio
@@ -32,26 +30,25 @@ from perdure.node.invoker.fair_queue import FairQueue
 from perdure.node.registry.catalogue import Route
 from perdure.web.request_stream import Origin
 
-# Attempts that keep one service busy at once. Further ones wait. That is enough for processes on
-# many cores, and few enough for a single process that runs all of them on one core.
+# Maximum number of busy attempts per service. This is enough to saturate many cores, but doesn't
+# overload a single-core process.
 ATTEMPTS_BUSY_MAX = 128
-# How often the unsent data is added up, at most: that takes time for each stream.
+# Minimum interval between measurements of unsent data, which have to visit every stream.
 UNSENT_CHECK_MS = 50
 
 
-# A silence this many times as long as the usual response time means that an attempt waits.
+# An attempt counts as waiting after a silence of this many average response times.
 _SILENCE_FACTOR = 4
 # The weight of a new response time in the moving average.
 _SMOOTHING = 1 / 16
 
 
 class LimitedAttempt(Protocol):
-    """An attempt, as the limiter sees it.
+    """The limiter's view of an attempt."""
 
-    ``last_activity`` is a time of the event loop. ``is_busy`` is set by the limiter.
-    """
-
+    # A timestamp from the event loop's clock.
     last_activity: float
+    # Set by the limiter.
     is_busy: bool
 
     @property
@@ -61,7 +58,7 @@ class LimitedAttempt(Protocol):
 
 
 class QueuedStart:
-    """An attempt that waits to start."""
+    """A cancellable queue entry for an attempt that is waiting to start."""
 
     __slots__ = ("_start",)
 
@@ -73,12 +70,12 @@ class QueuedStart:
         return self._start is None
 
     def cancel(self) -> None:
-        """Removes the attempt from the queue: it will not be started."""
+        """Prevents the attempt from being started."""
         self._start = None
 
     def start(self) -> None:
         """Starts the attempt, unless it was cancelled."""
-        # The session refers to this object, and would otherwise outlive its end in a cycle.
+        # Drop the callback to break the reference cycle with the session.
         start, self._start = self._start, None
         if start is not None:
             start()
@@ -123,15 +120,12 @@ class _RemovableStart(QueuedStart):
 
 
 class ConcurrencyLimiter:
-    """The busy attempts at one origin, and those that wait to start.
-
-    ``has_worker``: False while no process of the origin is connected, if they connect by
-    themselves. Then no attempt begins.
-    """
+    """Tracks the busy and queued attempts for one origin."""
 
     def __init__(self, busy_max: int, read_unsent_bytes: Callable[[], int]) -> None:
         self._loop = asyncio.get_running_loop()
         self._busy_max = busy_max
+        # False if the origin is served by workers and none is connected. No attempt starts then.
         self.has_worker = True
         self._without_worker = WaitingStarts()
         self._read_unsent_bytes = read_unsent_bytes
@@ -149,7 +143,7 @@ class ConcurrencyLimiter:
         if self._waiting.queues:
             return False
         if self._unsent <= UNSENT_BYTES_MAX and len(self._busy) < self._busy_max:
-            return True  # as in most cases
+            return True  # fast path
         return self._has_capacity()
 
     def enqueue(self, handler: str, start: Callable[[], None]) -> QueuedStart:
@@ -160,32 +154,32 @@ class ConcurrencyLimiter:
         return queued
 
     def wait_for_worker(self, start: Callable[[], None]) -> QueuedStart:
-        """Calls ``start`` when a process of the origin is connected."""
+        """Calls ``start`` once a worker has connected for this origin."""
         return self._without_worker.add(start)
 
     def set_workers(self, count: int, busy_max: int) -> None:
-        """Notes how many processes are connected. Each may be busy with ``busy_max`` attempts."""
+        """Scales the limit to ``busy_max`` attempts for each of ``count`` connected workers."""
         self.has_worker = count > 0
         self._busy_max = count * busy_max
         if self.has_worker:
             self._without_worker.release()
             self._start_waiting()
-        else:  # those that wait for their turn come back to wait for a process, without a timer
+        else:  # Wake queued attempts so that they wait for a worker instead, which needs no timer.
             while self._waiting:
                 self._loop.call_soon(self._waiting.pop().start)
 
     def mark_busy(self, attempt: LimitedAttempt) -> None:
-        """Counts the attempt: it starts, or there is activity on its stream."""
+        """Counts an attempt as busy when it starts or its stream becomes active."""
         attempt.is_busy = True
         self._busy[attempt] = None
 
     def mark_idle(self, attempt: LimitedAttempt) -> None:
-        """Stops counting the attempt: it has ended, or waits for something."""
+        """Stops counting an attempt that has finished or is waiting."""
         if attempt.is_busy:
             attempt.is_busy = False
             del self._busy[attempt]
             if self._waiting.queues and not self._is_start_scheduled:
-                # Later, because an attempt that fails at once would call this method recursively.
+                # Deferred, because an attempt that fails immediately would re-enter this method.
                 self._is_start_scheduled = True
                 self._loop.call_soon(self._start_waiting)
 
@@ -194,7 +188,7 @@ class ConcurrencyLimiter:
         self._unsent += size
 
     def add_response_time(self, seconds: float) -> None:
-        """Notes how long the service took to respond to a new attempt."""
+        """Adds the service's response time for a new attempt to the moving average."""
         self._response_seconds += (seconds - self._response_seconds) * _SMOOTHING
 
     def _is_backlogged(self) -> bool:
@@ -229,7 +223,7 @@ class ConcurrencyLimiter:
         self._start_waiting()
 
     def _mark_silent_idle(self) -> None:
-        """Stops counting attempts that were silent for long enough."""
+        """Marks attempts as idle if their silence has exceeded the threshold."""
         self._silence_checked_at = now = self._loop.time()
         latest = now - self._silence_seconds()
         for attempt in [each for each in self._busy if each.last_activity <= latest]:
@@ -248,11 +242,11 @@ def _no_unsent_bytes(_: Route) -> int:
 
 
 class ConcurrencyLimiters:
-    """A limiter per origin, and one for all AWS Lambda functions; shared by a node's partitions.
+    """A node's limiters: one per origin, and one shared by all AWS Lambda functions.
 
-    Functions run in instances of their own, so they are never busy. But requests that wait for a
-    thread take memory. ``unsent_bytes`` returns the data sent along a route that its service has
-    not read.
+    Each Lambda call runs in a separate instance, so Lambda has no limit on busy attempts. Its
+    limiter only bounds the memory of requests that are waiting for a thread. ``unsent_bytes``
+    returns how much data a route's service has yet to read.
     """
 
     def __init__(
@@ -263,7 +257,7 @@ class ConcurrencyLimiters:
         self._busy_max = busy_max
         self._unsent_bytes = unsent_bytes
         self._limiters: dict[Origin | None, ConcurrencyLimiter] = {}
-        self._worker_counts: dict[str, int] = {}  # by host, if they connect by themselves
+        self._worker_counts: dict[str, int] = {}  # connected workers by origin host
 
     def of(self, route: Route) -> ConcurrencyLimiter:
         origin = route.origin if route.function is None else None
@@ -278,12 +272,12 @@ class ConcurrencyLimiters:
         return limiter
 
     def has_capacity(self, route: Route) -> bool:
-        """Returns whether an attempt may start along a route now."""
+        """Returns whether an attempt may start on this route now."""
         limiter = self.of(route)
         return limiter.has_worker and limiter.can_start()
 
     def set_workers(self, host: str, count: int) -> None:
-        """Notes how many processes of a host are connected."""
+        """Updates the number of workers that are connected for an origin host."""
         self._worker_counts[host] = count
         for origin, limiter in self._limiters.items():
             if origin is not None and origin.host == host:

@@ -7,16 +7,15 @@ from perdure.core.limits import PERSISTENT_FAILURES
 from perdure.engine.tables.invocations import Invocation, Queued
 from perdure.engine.tables.partition_store import PartitionStore
 
-# Counting the invocations in long retry delays rereads their rows until it has confirmed this many,
-# and reads at most this many.
+# Each count rechecks rows until it has confirmed the minimum as still failing, or read the maximum.
 DELAYED_CHECKS_MIN = 16
 DELAYED_CHECKS_MAX = 2_000
 
 
 class DelayedFailures:
-    """Remembers such invocations, because a scan for each scrape of the metrics would be too slow.
+    """The set of failing invocations, cached because scanning on every metrics scrape is too slow.
 
-    Nothing reports that one of them was killed or paused, so ``count`` rechecks some each time.
+    There is no notification when one is killed or paused, so ``count`` rechecks a few each time.
     """
 
     def __init__(self, store: PartitionStore) -> None:
@@ -24,7 +23,7 @@ class DelayedFailures:
         self._ids = OrderedDict[InvocationId, None]()  # the least recently checked first
 
     def note(self, id: InvocationId, row: Invocation | None) -> bool:
-        """Counts an invocation if its row says that it is failing. Returns whether it does."""
+        """Tracks an invocation if its row shows persistent failures. Returns True if so."""
         if isinstance(row, Queued) and max(row.retries, row.failures) >= PERSISTENT_FAILURES:
             self._ids[id] = None
             return True

@@ -1,7 +1,8 @@
-"""Fetches the manifest of an endpoint, and retries temporary failures. Sends its other requests.
+"""The service discovery client, which fetches endpoint manifests and retries transient failures.
 
-registry/discovery_protocol.py decides what each response means. A discovery is one operation of the
-admin API, so nothing is kept between them.
+It also sends the other requests to endpoints that aren't attempts. Responses are interpreted by
+registry/discovery_protocol.py. Each discovery is a single admin API operation, so the client is
+stateless.
 """
 
 import asyncio
@@ -35,12 +36,12 @@ log = logger("discovery")
 DISCOVERY_TIMEOUT_MS = 10_000
 DISCOVERY_RETRIES_MAX = 4
 DISCOVERY_RETRY_INITIAL_MS = 100
-# Discovery takes longer than with other services if the function has to start first.
+# Lambda functions get a longer timeout to allow for a cold start.
 FUNCTION_DISCOVERY_TIMEOUT_MS = 30_000
 
 
 class Discovery:
-    """Discovers endpoints with HTTP requests, and AWS Lambda functions with calls."""
+    """Discovers the services of HTTP endpoints and AWS Lambda functions."""
 
     def __init__(
         self,
@@ -57,12 +58,12 @@ class Discovery:
         self.cluster_name = cluster_name
 
     async def discover(self, endpoint: Endpoint) -> ManifestFound:
-        """Returns the manifest of an endpoint.
+        """Fetches an endpoint's manifest.
 
         Raises:
-            DiscoveryFailed: the endpoint can't be reached, or responds with an error.
+            DiscoveryFailed: The endpoint is unreachable or responded with an error.
             EndpointSpeaksHttp1, BadManifest, ProtocolRangeUnsupported, ReservedServiceName,
-            InvalidRegistration: the response can't be used.
+            InvalidRegistration: The response is unusable.
         """
         policy = retry_policy(DISCOVERY_RETRY_INITIAL_MS, DISCOVERY_RETRIES_MAX)
         started = self._clock.monotonic()
@@ -95,7 +96,7 @@ class Discovery:
         worker_id: str = "",
         timeout_ms: int | None = None,
     ) -> DiscoveryOutcome:
-        """Sends a request for a path of the protocol, and returns its complete response.
+        """Sends a request to an endpoint, and returns the complete response or the failure.
 
         ``worker_id`` selects one of the endpoint's connected workers.
         """
@@ -134,7 +135,7 @@ class Discovery:
 
 
 class _ResponseCollector:
-    """Collects a response, and completes a future with it."""
+    """A stream listener that buffers the response and resolves a future with it."""
 
     def __init__(self) -> None:
         self.outcome: asyncio.Future[DiscoveryOutcome] = asyncio.get_running_loop().create_future()
@@ -171,7 +172,7 @@ class _ResponseCollector:
         self._finish(failure)
 
     def on_writable(self) -> None:
-        pass  # the request's body was written whole
+        pass  # The whole request body has already been written.
 
     def _finish(self, outcome: DiscoveryOutcome) -> None:
         if not self.outcome.done():

@@ -1,7 +1,7 @@
-"""Splits an attempt's effects into records, and counts its commands.
+"""Batches an attempt's effects into log records.
 
-These functions run for every step, mostly with one or two effects. They use plain loops, because a
-generator would cost more than its items.
+These functions run for every step, usually on one or two effects. They use plain loops because
+creating a generator would cost more than processing the items.
 """
 
 from perdure.core.limits import EFFECT_BYTES_PER_RECORD_MAX, EFFECTS_PER_RECORD_MAX
@@ -19,9 +19,9 @@ _SLEEP_COMMAND = int(MessageType.SLEEP_COMMAND)
 
 
 def batches(effects: list[Effect], flags: list[bool]) -> list[tuple[list[Effect], list[bool]]]:
-    """Splits effects and their flags into batches that fit one record each.
+    """Splits effects and their flags into batches that each fit in one record.
 
-    The order is kept, and there is at least one batch.
+    Order is preserved, and there is always at least one batch.
     """
     if len(effects) < 2:
         return [(effects, flags)]
@@ -50,9 +50,10 @@ def batches(effects: list[Effect], flags: list[bool]) -> list[tuple[list[Effect]
 
 
 def can_wait(effects: list[Effect], flags: list[bool], held_count: int, size: int) -> bool:
-    """Returns whether effects may wait for the next ones: a few short Run commands without an ack.
+    """Returns whether effects may be held back to share a record with later ones.
 
-    ``held_count`` others wait already, and all together have ``size`` bytes.
+    Only a few short Run commands that need no acknowledgement qualify. ``held_count`` is the number
+    of effects already held, and ``size`` is the combined size of the held and new effects.
     """
     if held_count + len(effects) > HELD_EFFECTS_MAX or size > HELD_EFFECTS_BYTES_MAX:
         return False
@@ -69,7 +70,7 @@ def is_lone_sleep(effects: list[Effect], flags: list[bool]) -> bool:
 
 
 def count_commands(effects: list[Effect]) -> tuple[int, bool]:
-    """Returns the number of commands among the effects, and whether some of them are calls."""
+    """Returns the number of commands among the effects, and whether any of them is a call."""
     count, has_call = 0, False
     for effect in effects:
         if isinstance(effect, Append):

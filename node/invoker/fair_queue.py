@@ -1,7 +1,7 @@
-"""Slots and queues that are fair between handlers.
+"""Fair scheduling between handlers: a slot pool with guaranteed shares, and a round-robin queue.
 
-A handler that hangs or has a backlog doesn't delay others. Handlers count, not services, because
-handlers often call others of their own service.
+These keep a handler that hangs or has a backlog from delaying the others. Fairness is per handler
+rather than per service, because handlers often call other handlers of the same service.
 """
 
 from collections import OrderedDict
@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 # Each handler may always use this fraction (1/n) of a partition's slots, even if that exceeds the
 # limit. Otherwise a handler that hangs could block all others, including those that it waits for.
 HANDLER_SHARE = 10
-# The same for the queue of a host, so that a frozen or busy host doesn't block the others.
+# The corresponding share for a host's queue, so that a frozen or busy host can't block the others.
 HOST_SHARE = 100
 # Callers can name any number of hosts, so their shares shrink as a partition exceeds its limit: to
 # one slot at the first of these multiples, and to none at the second.
@@ -22,11 +22,11 @@ T = TypeVar("T")
 
 
 class SlotPool:
-    """A limited number of slots.
+    """A pool of slots in which every handler has a guaranteed share.
 
-    One handler may use all of them. Each other handler is still guaranteed a share, even above the
-    limit, because the handlers that hold the slots may wait for it. The queue of a host, which is
-    named ``Service/handler@host``, counts as a handler with a smaller share.
+    A single handler may fill the pool. Other handlers still get their share, even if that exceeds
+    the limit, because the slot holders may be waiting for them. A host's queue, named
+    ``Service/handler@host``, is treated as a handler with a smaller share.
     """
 
     def __init__(self, count: int) -> None:
@@ -62,7 +62,7 @@ class SlotPool:
             del self._held[handler]
 
     def transfer(self, source: str, target: str) -> None:
-        """Counts a slot for another queue."""
+        """Moves a held slot to another queue without changing the totals."""
         self.release(source)
         self.acquire(target)
         self.acquired -= 1
@@ -70,9 +70,10 @@ class SlotPool:
 
 
 class FairQueue(Generic[T]):
-    """A queue per handler that has one. They take turns: ``queues`` begins with the next one."""
+    """One FIFO queue per handler, served round-robin."""
 
     def __init__(self) -> None:
+        # Only non-empty queues, in the order in which they will be served.
         self.queues: dict[str, OrderedDict[T, None]] = {}
 
     def __len__(self) -> int:
@@ -97,7 +98,7 @@ class FairQueue(Generic[T]):
         return None if handler is None else (handler, self._pop_from(handler))
 
     def pop(self) -> T:
-        """Removes and returns the next item. There must be one."""
+        """Removes and returns the next item. The queue must not be empty."""
         return self._pop_from(next(iter(self.queues)))
 
     def clear(self) -> None:
@@ -107,5 +108,6 @@ class FairQueue(Generic[T]):
         queue = self.queues.pop(handler)
         item, _ = queue.popitem(last=False)
         if queue:
+            # Reinserting moves the handler to the back of the rotation.
             self.queues[handler] = queue
         return item

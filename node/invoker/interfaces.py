@@ -51,7 +51,7 @@ class Stream(Protocol):
 
 
 class _ClosedStream:
-    """Stands for a closed stream: its methods have no effect."""
+    """A no-op placeholder for a stream that has been closed."""
 
     def write(self, data: bytes) -> None: ...
 
@@ -69,14 +69,14 @@ CLOSED_STREAM: Stream = _ClosedStream()
 
 
 class AttemptListener(StreamListener, Protocol):
-    """The receiver of the events of an attempt's stream, which belongs to ``session``."""
+    """Receives the events of an attempt's stream."""
 
     @property
     def session(self) -> "Session": ...
 
     @property
     def worker(self) -> str:
-        """The id of the worker that the attempt has to go to. Empty if any will do."""
+        """The id of the worker that must run the attempt, or an empty string for any worker."""
         ...
 
 
@@ -111,34 +111,34 @@ class BuiltinCaller(Protocol):
 
 
 Propose = Callable[[Effects, Callable[[Outcome], None]], None]
-"""Appends effects to the partition's log; the callback gets the outcome when they are applied.
+"""Appends effects to the partition's log, and calls back with the outcome once they are applied.
 
-May raise PerdureError if the log accepts nothing; the callback is then not called.
+Raises PerdureError, without calling back, if the log is rejecting records.
 """
 
 
 class StreamWriters(Protocol):
-    """Writes the streams of an invocation for one attempt: see node/streams/attempt_writers.py."""
+    """One attempt's writers for its invocation's streams. See node/streams/attempt_writers.py."""
 
     def publish(self, publication: Publication, on_stored: Callable[[bool], None]) -> None:
-        """Appends messages, and calls back when they are stored, or with False if they can't be."""
+        """Appends messages, and calls ``on_stored`` with whether they were stored."""
         ...
 
 
 OpenWriters = Callable[[InvocationId, int], StreamWriters]
-"""Returns the writers of an attempt with a number."""
+"""Opens the stream writers for an invocation and attempt number."""
 
 
 def _no_fence() -> "StartFence | None":
-    """Returns None: on a single node, no other node can take over."""
+    """The default for a single node, which needs no fence because no other node can take over."""
     return None
 
 
 class StartFence(Protocol):
-    """Confirms that this node still leads the partition: see node/partition/leader_fence.py.
+    """Confirms that this node still leads the partition. See node/partition/leader_fence.py.
 
-    ``is_fresh``: it was confirmed a moment ago. ``wait`` calls ``start`` after the next
-    confirmation.
+    ``is_fresh`` returns whether leadership was confirmed recently, and ``wait`` calls ``start``
+    after the next confirmation.
     """
 
     def is_fresh(self) -> bool: ...
@@ -148,7 +148,7 @@ class StartFence(Protocol):
 
 class WorkerState(Enum):
     PRESENT = "present"
-    ABSENT = "absent"  # it may still come back
+    ABSENT = "absent"  # disconnected, but may still reconnect
     GONE = "gone"
 
 
@@ -157,7 +157,7 @@ OnClaims = Callable[[Worker, Sequence[InvocationId]], None]
 
 
 class Workers(Protocol):
-    """The processes that run handlers for this node: see node/workers/workers.py."""
+    """The workers that run handlers for this node. See node/workers/workers.py."""
 
     suspects: PoisonDetector
 
@@ -170,7 +170,7 @@ class Workers(Protocol):
         ...
 
     async def reserve_slot(self, id: str, invocation: InvocationId, handler: str) -> bool:
-        """Asks a worker to hold a slot for an invocation's next step. False: it has none."""
+        """Asks a worker to reserve a slot for an invocation. Returns False if none is free."""
         ...
 
     def release_slot(self, id: str, invocation: InvocationId) -> None:
@@ -193,7 +193,7 @@ class Workers(Protocol):
         ...
 
     def has_crashed(self, worker: Worker) -> bool:
-        """Returns whether a worker is disconnected without having shut down in order."""
+        """Returns whether a worker has disconnected without shutting down gracefully."""
         ...
 
     def wait_for(self, worker: Worker, grace_ms: int, start: Callable[[], None]) -> QueuedStart:
@@ -201,11 +201,11 @@ class Workers(Protocol):
         ...
 
     def deployments_on(self, host: str) -> set[str]:
-        """Returns the deployments whose workers take work on a host, or on any if it is empty."""
+        """Returns the deployments with available workers on ``host``, or anywhere if it is empty."""
         ...
 
     def wait_for_host(self, host: str, start: Callable[[], None]) -> QueuedStart:
-        """Calls ``start`` when a host may take work again, or any host if it is empty."""
+        """Calls ``start`` when ``host`` may be available again. An empty name matches any host."""
         ...
 
     def stop_steps(
@@ -215,9 +215,9 @@ class Workers(Protocol):
         ...
 
     def subscribe(self, on_claims: OnClaims, done: Callable[[], None]) -> None:
-        """Passes on the claims of all workers, now and whenever one connects.
+        """Reports every worker's claims to ``on_claims``, now and whenever a worker connects.
 
-        ``done`` is called once the current workers have answered, or have had the time to.
+        ``done`` is called once the current workers have responded or timed out.
         """
         ...
 
@@ -225,10 +225,7 @@ class Workers(Protocol):
 
 
 class SessionPorts(msgspec.Struct, frozen=True):
-    """Settings and services that all sessions of a partition share.
-
-    ``on_stuck`` is called for an invocation that has paused until its code is corrected.
-    """
+    """The settings and dependencies shared by all of a partition's sessions."""
 
     store: PartitionStore
     propose: Propose
@@ -248,11 +245,12 @@ class SessionPorts(msgspec.Struct, frozen=True):
     fence: Callable[[], StartFence | None] = _no_fence
     streams_url: Callable[[], str] = str
     open_writers: OpenWriters | None = None
+    # Called when an invocation is paused until its code is fixed.
     on_stuck: Callable[[InvocationId], None] = lambda _: None
 
 
 class Session(Protocol):
-    """The session of an attempt, as the attempt sees it (invocation_session.py)."""
+    """An attempt's view of its session. Implemented by ``InvocationSession``."""
 
     id: InvocationId
     ports: SessionPorts
@@ -261,21 +259,21 @@ class Session(Protocol):
     last_start_at_ms: int
 
     def propose(self, effects: list[Effect], done: Callable[[Outcome], None]) -> bool:
-        """Appends effects of the attempt to the log.
+        """Appends the attempt's effects to the log.
 
-        Returns False if the log refuses them; ``done`` is then not called.
+        Returns False, without calling ``done``, if the log rejects them.
         """
         ...
 
     def can_send(self) -> bool:
         """Returns whether the attempt may send to the service now.
 
-        If not, ``pump`` is called when it may.
+        If not, the session calls the attempt's ``pump`` once sending is allowed again.
         """
         ...
 
     def on_report(self, report: StepReport) -> None:
-        """Notes which steps the attempt's worker is running."""
+        """Handles the worker's report of its running steps."""
         ...
 
     def on_step_attempts(self, reports: Sequence[AttemptReport]) -> None:
@@ -283,11 +281,11 @@ class Session(Protocol):
         ...
 
     def record_retry(self) -> None:
-        """Notes in the handler's history that the running attempt has started."""
+        """Records in the handler's attempt history that the current retry has started."""
         ...
 
     def request_permit(self, flow: FlowControl, step: str) -> None:
-        """Asks the invocation's pools to allow a step's retry. An empty name withdraws."""
+        """Asks the invocation's pools to permit a retry. An empty ``step`` cancels the request."""
         ...
 
     def is_worker_responsive(self) -> bool: ...
@@ -299,18 +297,18 @@ class Session(Protocol):
     def reserve_buffer(self, size: int) -> bool:
         """Reserves memory for ``size`` bytes of an incomplete message.
 
-        Returns False if there is none; the attempt was then aborted.
+        If the budget is exhausted, aborts the attempt and returns False.
         """
         ...
 
     def abort_attempt(self) -> None:
-        """Drops the attempt, because the log refused its effects, and retries later."""
+        """Aborts the attempt and schedules a retry, after the log has rejected its effects."""
         ...
 
     def finish_attempt(self, terminal: Terminal, effects: list[Effect]) -> None:
-        """Records the last effects of an attempt, and what follows from its end."""
+        """Records an attempt's last effects, along with how it ended."""
         ...
 
     def abort(self) -> None:
-        """Ends the session at once, because the invocation no longer runs."""
+        """Ends the session immediately, because the invocation is no longer running."""
         ...

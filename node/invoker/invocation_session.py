@@ -95,7 +95,7 @@ from perdure.proto.step_reports import AttemptReport, StepFailure, StepReport
 
 log = logger("invoker")
 
-# Failed attempts of a running session whose times are known. Events leave out equal failures.
+# How many failed attempts a session remembers the times of. Stored events omit repeated failures.
 FAILED_ATTEMPTS_MAX = 50
 
 NEEDS_CORRECTION = 572  # the code with which an SDK reports a bug in the user's code
@@ -104,7 +104,7 @@ _REJECTED_RETRY_MS = 1_000.0
 # The longest interval between checks of the clock during a backoff.
 _TIMER_SECONDS_MAX = 5.0
 NO_PIN = Pin("", 0)
-"""The pin of effects that store no entry."""
+"""A placeholder pin for effects that add no journal entry."""
 
 _RECOVERED_MS = 300_000
 """An invocation no longer counts as failing once a retry has run for this long."""
@@ -115,15 +115,17 @@ def _ignore(_: Outcome) -> None:
 
 
 class InvocationSession:
+    """Runs an invocation's attempts one after another, retrying until the session ends."""
+
     # These are class-level defaults, because most sessions never change them, and CPython is faster
     # with objects that have at most 30 instance attributes.
     _step_failure: StepFailure | None = None  # the failure of a step that the worker is retrying
     _step_failed_at_ms = 0
     _last_server: str | None = None
-    _needs_memory = False  # for a message that exceeded the receive budget
-    _is_waiting_for_fence = False  # there is something to send
-    waiting_steps: WaitingSteps | None = None  # of the latest attempt, if any has waited for a slot
-    permits: RetryPermits | None = None  # of the running attempt, once it has requested one
+    _needs_memory = False  # True after a message has exceeded the receive budget.
+    _is_waiting_for_fence = False  # True while sending is blocked by the fence.
+    waiting_steps: WaitingSteps | None = None  # set once a step of the attempt waits for a slot
+    permits: RetryPermits | None = None  # set once the attempt requests a retry permit
     is_retry_unrecorded = False  # the history doesn't show yet that a retry has started
     host_queue = ""  # set by the invoker, unless the invocation is in its handler's own queue
 
@@ -188,7 +190,7 @@ class InvocationSession:
 
     @property
     def last_server(self) -> str | None:
-        """The name and version of the SDK that last responded, if it states them."""
+        """The name and version of the SDK that last responded, if it reported them."""
         if self._attempt is not None and self._attempt.server is not None:
             self._last_server = self._attempt.server
         return self._last_server
@@ -225,7 +227,7 @@ class InvocationSession:
 
     @property
     def lacks_handler(self) -> bool:
-        """True if the next attempt waits, because no connected version has the handler."""
+        """True if the next attempt is waiting because no connected version has the handler."""
         service, _, handler = self.handler.partition("/")
         return self.lacks_process and self.ports.catalogue().is_handler_missing(service, handler)
 
@@ -236,7 +238,7 @@ class InvocationSession:
 
     @property
     def lacks_worker_slot(self) -> bool:
-        """True if the next attempt waits, because all workers are running as much as they can."""
+        """True if the next attempt is waiting because all workers are at capacity."""
         return isinstance(self.wait, AwaitingSlot)
 
     @property
@@ -361,7 +363,7 @@ class InvocationSession:
         return True
 
     def on_long_journal(self, length: int) -> None:
-        """At the limit, the attempt finishes its steps and suspends. The next one doesn't start."""
+        """Winds down the attempt if the journal has reached its limit. No new attempt will start."""
         error = self.ports.long_journals.check(self.ports.store, self.handler, self.id, length)
         if error is not None and self._attempt is not None and not self._is_winding_down:
             self._is_winding_down = True
@@ -457,7 +459,7 @@ class InvocationSession:
         self._attempt.open(step_report)
 
     def find_worker(self) -> Worker | None:
-        """Returns the worker that has the current attempt."""
+        """Returns the worker that is running the current attempt, if any."""
         attempt = self._attempt
         if self._owners is None or attempt is None or not attempt.protocol.takes_reports:
             return None
@@ -515,7 +517,7 @@ class InvocationSession:
         worker = self.find_worker()
         steps = self._owners.steps_of(self.id, None) if self._owners is not None else None
         if worker and steps and steps.worker and steps.worker.id == worker.id:
-            worker = steps.worker  # which still has its host and pid after it has disconnected
+            worker = steps.worker  # This copy retains the host and pid after a disconnect.
         self.is_retry_unrecorded = True
         record = record_of_handler(
             attempt.started_at_ms,
@@ -590,7 +592,7 @@ class InvocationSession:
             self._end_wait()
 
     def on_moved(self) -> None:
-        """Makes the next attempt choose again, because an operator has changed the host."""
+        """Reroutes an attempt that is waiting for a slot, after an operator has changed its host."""
         if self.lacks_worker_slot:
             self._stop_waiting()
             self._wait_until(0.0)
@@ -601,7 +603,7 @@ class InvocationSession:
         self.retry_now()
 
     def wind_down(self) -> None:
-        """Prepares the pause that an operator asked for.
+        """Winds down the session because an operator has requested a pause.
 
         A running attempt is allowed to finish, but no new one starts.
         """
@@ -661,7 +663,7 @@ class InvocationSession:
     def reserve_buffer(self, size: int) -> bool:
         """Reserves memory for ``size`` bytes of an incomplete message.
 
-        Without memory, the attempt is aborted and retried later.
+        If the budget is exhausted, aborts the attempt, schedules a retry and returns False.
         """
         if self.ports.receive_budget.reserve(self, size):
             return True
@@ -705,7 +707,7 @@ class InvocationSession:
                 self._on_recalled(effects)
 
     def _on_recalled(self, effects: list[Effect]) -> None:
-        """Starts the next attempt without a delay. It continues this one, so it isn't counted."""
+        """Restarts a recalled attempt immediately, without counting it as a new attempt."""
         self.attempt_count -= 1
         if self.waiting_steps is not None:
             self.waiting_steps.on_recalled()
@@ -716,7 +718,7 @@ class InvocationSession:
             self._retry_when_settled(0.0)
 
     def propose(self, effects: list[Effect], done: Callable[[Outcome], None]) -> bool:
-        """Appends effects of the running attempt; returns False if the log refuses them."""
+        """Appends the running attempt's effects. Returns False if the log rejects them."""
         if self._placement is not None:
             self._placement.on_effects(effects)
         try:
@@ -860,7 +862,7 @@ class InvocationSession:
         return isinstance(row, Invoked) and row.session == self.session and row.is_pausing
 
     def _yield(self) -> None:
-        """Pauses the invocation while no attempt runs."""
+        """Pauses the invocation between attempts."""
         failure = self.last_failure.failure if self.last_failure is not None else None
         self._record_end(AttemptEnd.RETRIED, [Yield(failure)], 0.0)
 
@@ -933,9 +935,9 @@ class InvocationSession:
             self._on_back_off(self)
 
     def _may_have_missed_cancel(self) -> bool:
-        """Returns whether a cancellation arrived during an attempt that a step has ended.
+        """Returns whether a cancellation arrived during an attempt that ended in a step failure.
 
-        An early attempt is harmless then, because perdure's SDK enforces the step's delay itself.
+        Retrying early is harmless in that case, because perdure's SDK enforces the step's delay.
         """
         attempt, failed, store = self._attempt, self.last_failure, self.ports.store
         if attempt is None or failed is None or not failed.failure.command_name:
@@ -946,7 +948,7 @@ class InvocationSession:
         return signal_index is not None and signal_index >= attempt.protocol.known_entries
 
     def _wait_until(self, due: float) -> None:
-        """Ends the backoff at ``due``. It rechecks often, as timers stop while a machine sleeps."""
+        """Ends the backoff at ``due``, rechecking often because timers stop during system sleep."""
         remaining = max(due - self.ports.clock.monotonic(), 0.0)
         if remaining > _TIMER_SECONDS_MAX:
             timer = self._loop.call_later(_TIMER_SECONDS_MAX, self._wait_until, due)
@@ -969,12 +971,12 @@ class InvocationSession:
                 self._stop_waiting()
             if self._placement is not None:
                 self._placement.on_session_end()
-                self._placement = None  # it refers to this session
+                self._placement = None  # breaks a reference cycle
             if self.waiting_steps is not None:
                 self.waiting_steps.close()
-                self.waiting_steps = None  # it refers to this session
+                self.waiting_steps = None  # breaks a reference cycle
             self._on_end(self)
-            self._attempt = None  # it refers to this session
+            self._attempt = None  # breaks a reference cycle
 
     def _stop_waiting(self) -> None:
         if self.wait is not None:
@@ -994,7 +996,7 @@ def hook_effects_at_end(store: PartitionStore, attempts: int, state: RetryState)
 def hook_effects_at_retry(
     store: PartitionStore, attempts: int, state: RetryState, failure: AttemptFailure
 ) -> list[Effect]:
-    """Returns the effect that fires the ``retrying`` hook, and notes in ``state`` that it has."""
+    """Returns the effect that fires the ``retrying`` hook if due, and marks it as fired."""
     failures = max(state.retries, state.failures_in_a_row)
     if RETRYING not in store.ruleset.hooks or state.is_reported or failures < PERSISTENT_FAILURES:
         return []

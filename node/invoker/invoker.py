@@ -1,8 +1,8 @@
-"""Runs a partition's invocations: each takes a slot while it runs, and queues for one before.
+"""The scheduler that assigns a partition's slots to its invocations.
 
-An invocation holds no slot while it backs off, is suspended or paused. Each handler has a
-guaranteed share of the slots, so a handler that hangs doesn't block the others. Actions come from
-the leader; the results of attempts go back to it as commands.
+An invocation holds a slot while it runs, but not while it is backing off, suspended or paused. Each
+handler has a guaranteed share of the slots, so a handler that hangs doesn't block the others. The
+invoker receives actions from the leader, and reports the results of attempts back as commands.
 """
 
 import asyncio
@@ -32,14 +32,14 @@ from perdure.node.invoker.retries import RetryState
 from perdure.node.invoker.slot_reclaimer import SlotReclaimer
 from perdure.node.invoker.step_owners import StepOwners
 
-# Invocations of a partition that wait for a retry, in addition to the running ones. Each needs a
-# few KiB of memory. Beyond it, others start only within their handler's share.
+# Maximum number of sessions per partition that may be backing off, in addition to the running ones.
+# Each uses a few KiB. Beyond this limit, sessions start only within their handler's share.
 BACKING_OFF_MAX = 2_000
-# Sessions that a partition starts for a handler while no worker is connected for it. They only
+# Maximum number of sessions per partition for a handler with no connected worker. They can only
 # wait, so a few are enough to report the cause. The other invocations stay in the backlog.
 SESSIONS_WITHOUT_WORKER_MAX = 100
-# Sessions that a partition starts from its backlog in one iteration of the event loop. Filling all
-# slots at once would keep other calls waiting for half a second.
+# Maximum number of sessions to start from the backlog per event loop iteration. Filling every slot
+# in one go would stall other calls for half a second.
 SESSIONS_PER_ITERATION_MAX = 16
 
 
@@ -48,26 +48,26 @@ _TIMER_GRACE_SECONDS = 0.05
 
 
 class InvokerStatistics(msgspec.Struct, frozen=True):
-    """Counters of an invoker.
+    """A snapshot of an invoker's gauges and counters."""
 
-    ``slots`` is their number. ``running`` sessions include those that are ``backing_off``, and
-    those ``held_back`` because their service is busy or ``without_worker``. For ``incompatible`` of
-    the latter there are processes, but no code that fits. ``queued`` invocations wait for their
-    first slot. Since the start: invocations ``enqueued``, slots ``acquired`` and
-    ``released``, and ``attempts``. ``failing`` sessions have failed several times in a row.
-    """
-
+    # The total number of slots.
     slots: int
+    # All sessions, including the waiting ones that the next three fields count.
     running: int
     backing_off: int
+    # Sessions waiting for something other than a retry delay or a worker, such as a busy service.
     held_back: int
     without_worker: int
+    # The subset of ``without_worker`` for which workers are connected, but none is compatible.
     incompatible: int
+    # Invocations that are waiting for their first slot.
     queued: int
+    # Running totals of invocations enqueued, and of slots acquired and released.
     enqueued: int
     acquired: int
     released: int
     attempts: AttemptStatistics
+    # Invocations that have failed several times in a row.
     failing: int = 0
     long_journals: dict[str, str] = msgspec.field(default_factory=dict[str, str])  # id by handler
 
@@ -82,7 +82,7 @@ class Invoker:
         workers: Workers | None = None,
         is_own: Callable[[InvocationId], bool] = lambda _: True,
     ) -> None:
-        """``is_own`` returns whether an invocation that a worker claims is in this partition."""
+        """Creates an invoker. ``is_own`` tests whether an invocation belongs to this partition."""
         self._ports = ports
         self._owners = None
         if workers is not None:
@@ -95,7 +95,7 @@ class Invoker:
         self._sessions: dict[InvocationId, InvocationSession] = {}
         self._backlog = Backlog(ports.store, self._session_slots.held_by)
         self._missing = MissingHosts(ports.store.invoked, self._reopen)
-        self._retry_queue: FairQueue[InvocationSession] = FairQueue()  # wait for a slot again
+        self._retry_queue: FairQueue[InvocationSession] = FairQueue()  # retries awaiting a slot
         self._reclaimer = SlotReclaimer(self._slots, self._sessions, self._count_contenders)
         self._closing: dict[InvocationId, AttemptStream] = {}
         self._counters: dict[InvocationId, tuple[int, int]] = {}
@@ -105,7 +105,7 @@ class Invoker:
         self._is_held = False
         self._finishing: set[InvocationSession] = set()
         self._is_finished = asyncio.Event()
-        self._is_start_due = False  # at the end of this turn of the event loop
+        self._is_start_due = False  # ``_start_queued`` is already scheduled.
         self._enqueued = 0
         self._took_over_at_ms = self._takeover_lsn = self._leader_seen_at_ms = 0
         self.delayed_failures = DelayedFailures(ports.store)
@@ -130,9 +130,9 @@ class Invoker:
     def start(
         self, invocation: InvocationId, number: int, counters: tuple[int, int] = (0, 0)
     ) -> None:
-        """Runs a session of the invocation as soon as there is a slot.
+        """Starts a session for the invocation as soon as a slot is free.
 
-        ``counters``: retries and failures that it continues to count.
+        ``counters`` holds the retry and failure counts carried over from an earlier session.
         """
         if self._is_stopped:
             return
@@ -160,7 +160,7 @@ class Invoker:
             self._run(queue, invocation, number, row)
 
     def on_queue_changed(self, invocation: InvocationId) -> None:
-        """Follows an invocation to another queue of the ``invoked`` index."""
+        """Handles an invocation's move to another queue of the ``invoked`` index."""
         row = self._ports.store.invocations.get(invocation)
         if self._is_stopped or not isinstance(row, Invoked):
             return
@@ -181,7 +181,7 @@ class Invoker:
                 session.retry_now()
 
     def is_starting(self, invocation: InvocationId) -> bool:
-        """Returns whether an invocation is waiting for an attempt, behind a few others at most."""
+        """Returns whether an invocation is near the front of the queue for an attempt."""
         if (session := self._sessions.get(invocation)) is not None:
             return session.is_held_back and not session.attempt_count
         row = self._ports.store.invocations.get(invocation)
@@ -204,15 +204,15 @@ class Invoker:
                 yield HostWait(session.missing_host, 1, store, id=session.id)
 
     def hold(self, is_held: bool) -> None:
-        """Stops the start of sessions while the log accepts no records, or resumes it."""
+        """Blocks or unblocks new sessions. They are blocked while the log is rejecting records."""
         self._is_held = is_held
         if not is_held:
             self._start_soon()
 
     async def finish_steps(self) -> None:
-        """Starts no other sessions, and waits a moment until the results of steps are recorded.
+        """Stops starting sessions, and waits briefly for running steps to record their results.
 
-        The next leader would run these steps again. Handlers that wait for something else suspend.
+        This keeps the next leader from repeating the steps. Handlers that are only waiting suspend.
         """
         self._is_held = True
         attempts = {each: each.attempt for each in self._sessions.values() if each.has_slot}
@@ -241,12 +241,12 @@ class Invoker:
             session.abort()
 
     def wind_down(self, invocation: InvocationId, number: int) -> None:
-        """Prepares the pause that an operator asked for."""
+        """Winds down an invocation's session because an operator has requested a pause."""
         session = self._sessions.get(invocation)
         if session is not None and session.session == number:
             session.wind_down()
         elif session is None and not self._is_stopped:
-            # There is no attempt to wait for, and it may take long to get a slot.
+            # Pause right away: no attempt is running, and getting a slot could take a long time.
             effects = Effects(invocation, number, NO_PIN, [Yield()])
             with contextlib.suppress(PerdureError):  # if refused, the session pauses when it starts
                 self._ports.propose(effects, _ignore)
@@ -272,7 +272,7 @@ class Invoker:
         return list(self._sessions.values())
 
     def count_waiting(self) -> Counter[str]:
-        """Returns how many invocations of each service are ready to run, but wait for capacity."""
+        """Returns the number of invocations per service that are ready but waiting for capacity."""
         waiting = Counter[str]()
         for session in self._sessions.values():
             if session.lacks_capacity or (session.waiting_steps and session.waiting_steps.since_ms):
@@ -323,7 +323,7 @@ class Invoker:
 
     @property
     def load(self) -> tuple[int, int]:
-        """The number of invocations in memory, running or queued, and of all since the start."""
+        """The number of invocations in memory (running or queued), and the total ever enqueued."""
         return len(self._sessions) + self._backlog.in_memory, self._enqueued
 
     def statistics(self) -> InvokerStatistics:
@@ -345,7 +345,7 @@ class Invoker:
         )
 
     def stop(self) -> None:
-        """Drops all attempts: this node stops, or is no longer the leader."""
+        """Aborts all attempts when this node shuts down or loses leadership."""
         self._is_stopped = True
         if self._owners is not None:
             self._owners.stop()
@@ -368,7 +368,7 @@ class Invoker:
         number: int,
         row: Invocation | None = None,
     ) -> None:
-        """Runs a session now. ``row``: that of the invocation, if it was just read."""
+        """Starts a session immediately. Pass ``row`` if it has just been read, to save a lookup."""
         handler = split_queue(queue)[0] if "@" in queue else queue
         session = InvocationSession(
             self._ports,
@@ -387,11 +387,13 @@ class Invoker:
             session.retry_state = RetryState(*self._counters.pop(invocation))
             session.is_retry_unrecorded = True
             self.delayed_failures.discard(invocation)
+        # Session numbers are LSNs, so a lower number means that an earlier leader started it.
         if number <= self._takeover_lsn:
             session.record_interruption(self._leader_seen_at_ms)
         self._sessions[invocation] = session
         self._session_slots.acquire(queue)
         self._acquire_slot(session)
+        # Attempts must never overlap, so wait for the previous session's attempt to settle.
         closing = self._closing.get(invocation)
         if closing is not None:
             closing.when_settled(lambda: self._start_after(closing, session))
@@ -473,7 +475,7 @@ class Invoker:
         self._slots.acquire(session.host_queue or session.handler)
 
     def _release_slot(self, session: InvocationSession) -> None:
-        """Releases the session's slot, if it holds one, and starts what waits."""
+        """Releases the session's slot, if it holds one, and wakes queued invocations."""
         if self._finishing:
             self._finishing.discard(session)
             if not self._finishing:
@@ -482,7 +484,7 @@ class Invoker:
             session.has_slot = False
             self._slots.release(session.host_queue or session.handler)
         if not self._is_stopped and (self._backlog.queues or self._retry_queue.queues):
-            # Later, because a session that fails at once would call this method recursively.
+            # Deferred, because a session that fails immediately would re-enter this method.
             self._start_soon()
 
     def _resume(self, session: InvocationSession) -> None:
@@ -515,10 +517,7 @@ class Invoker:
             self._loop.call_soon(self._start_queued)
 
     def _start_queued(self) -> None:
-        """Gives free slots to retries and to new invocations in turn.
-
-        So neither can block the other.
-        """
+        """Assigns free slots alternately to retries and new invocations, so neither can starve."""
         self._is_start_due = False
         if self._is_stopped or self._is_held:
             return
@@ -526,7 +525,7 @@ class Invoker:
             has_started = False
             if retry := self._retry_queue.take(self._slots.is_available):
                 has_started, (_, session) = True, retry
-                # It may have been paused or aborted meanwhile.
+                # The session may have been paused or aborted while it was queued.
                 if self._sessions.get(session.id) is session and not (
                     session.has_slot or session.is_backing_off
                 ):
@@ -555,4 +554,4 @@ class Invoker:
 
 
 def _ignore(outcome: Outcome) -> None:
-    """Ignores the outcome: the tables show it."""
+    """Discards an outcome that is already reflected in the tables."""

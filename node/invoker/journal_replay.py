@@ -1,6 +1,6 @@
-"""A stored journal as the bytes that a service gets when it replays it.
+"""Exports a stored journal as the frames that a service would receive during a replay.
 
-So programs can try new code with journals, and there is no second format for them.
+This lets programs test new code against existing journals without a separate export format.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from perdure.proto.frames import HEADER_BYTES, encode_header
 
 
 class Replay(NamedTuple):
-    """Frames of the service protocol, from StartMessage to the last entry, and their version."""
+    """A protocol version, and the encoded frames from StartMessage to the last entry."""
 
     version: int
     frames: bytes
@@ -33,21 +33,21 @@ class Replay(NamedTuple):
 async def read_replay(
     store: PartitionStore, catalogue: Catalogue, target: InvocationId, first: int | None = None
 ) -> Replay:
-    """Returns the journal of an invocation. A long one takes several turns of the event loop.
+    """Encodes an invocation's journal, yielding to the event loop periodically if it is long.
 
-    With ``first``, returns one page of frames instead. Frame 0 is the StartMessage, and frame
-    ``n + 1`` is entry ``n``. A page is empty only if there are no further frames.
+    If ``first`` is given, returns one page starting at that frame. Frame 0 is the StartMessage, and
+    frame ``n + 1`` is entry ``n``. A page is empty only if there are no more frames.
 
     Raises:
-        NotFound: the invocation or its journal doesn't exist, or no longer.
-        Conflict: no deployment serves it.
-        Unprocessable: the journal is too long to return without ``first``.
+        NotFound: The invocation doesn't exist, or its journal is no longer retained.
+        Conflict: No deployment serves the handler.
+        Unprocessable: The journal is too long to return without ``first``.
     """
     text = format_invocation_id(target)
     row = store.invocations.get(target)
     if row is None:
         raise NotFound(f"there is no invocation {text}")
-    if isinstance(row, Scheduled | Inboxed):  # the journal has what it will begin with
+    if isinstance(row, Scheduled | Inboxed):  # Not started yet, so export its initial journal.
         row = Paused(row.spec, first_progress(row.spec, row.has_attachers, 0))
     pin, called = row.progress.pin, row.spec.target
     route = catalogue.latest(called.service, called.handler)

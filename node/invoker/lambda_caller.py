@@ -1,8 +1,8 @@
-"""Calls of AWS Lambda functions, with the interface of HTTP request streams.
+"""An adapter that presents AWS Lambda calls as HTTP request streams.
 
-A function takes a complete request and returns a complete response. So the body is collected until
-its end. Then the call waits for a thread, and the thread for the function. Meanwhile another node
-may have become the leader, so a call that gets its thread asks again whether it may be made.
+Lambda doesn't stream, so the request body is buffered until it ends. The call then queues for a
+thread, which blocks until the function returns. Leadership may change while a call is queued, so it
+is checked again just before the call is made.
 """
 
 import asyncio
@@ -33,10 +33,10 @@ T = TypeVar("T")
 
 
 class Functions(Protocol):
-    """The client that calls functions (node/invoker/aws_lambda.py)."""
+    """A blocking Lambda client. Implemented by ``AwsLambda``."""
 
     def invoke(self, function: Function, payload: bytes) -> Invoked:
-        """Calls a function and waits for its response; may be used by any thread."""
+        """Calls a function and waits for its response. This method is thread-safe."""
         ...
 
     def close(self) -> None: ...
@@ -46,7 +46,7 @@ _Outcome = FunctionResponse | StreamFailure | None
 
 
 class FunctionStream:
-    """One call of a function."""
+    """A request stream for a single Lambda call."""
 
     http_version = ""
 
@@ -79,7 +79,7 @@ class FunctionStream:
         self._call(self, chunks)
 
     def reset(self) -> None:
-        """Cancels the call; a function that already runs isn't stopped."""
+        """Cancels the call. This doesn't stop a function that is already running."""
         self.is_closed = True
         self._chunks.clear()
 
@@ -87,7 +87,7 @@ class FunctionStream:
         return True
 
     def consumed(self, size: int) -> None:
-        pass  # the response arrives complete
+        pass  # There is no flow control, because the response arrives in one piece.
 
     @property
     def is_too_large(self) -> bool:
@@ -95,7 +95,7 @@ class FunctionStream:
         return self._size > FUNCTION_BODY_BYTES_MAX
 
     def deliver(self, outcome: _Outcome) -> None:
-        """Passes the outcome to the listener, which may reset the stream at each step."""
+        """Passes the outcome to the listener, which may reset the stream from any callback."""
         if self.is_closed or outcome is None:
             return
         if isinstance(outcome, StreamFailure):
@@ -111,7 +111,7 @@ class FunctionStream:
 
 
 class _Call(msgspec.Struct, frozen=True):
-    """A call that waits for a thread, with the size of its body."""
+    """A call that is waiting for a thread."""
 
     stream: FunctionStream
     size: int
@@ -121,10 +121,10 @@ class _Call(msgspec.Struct, frozen=True):
 
 
 class FunctionCaller:
-    """Opens streams to functions. ``threads`` make ``calls_max`` calls at a time.
+    """Opens streams to Lambda functions, running up to ``calls_max`` calls on ``threads``.
 
-    ``compression_threshold``: the size from which request bodies are compressed, if the SDK
-    supports it.
+    Request bodies of at least ``compression_threshold`` bytes are compressed if the SDK supports
+    it.
     """
 
     def __init__(
@@ -147,9 +147,9 @@ class FunctionCaller:
         listener: StreamListener,
         may_call: Callable[[], bool] = lambda: True,
     ) -> FunctionStream:
-        """Begins a request; the function is called at the end of the stream's body.
+        """Opens a request stream. The function is called when the request body ends.
 
-        ``may_call``: asked when a thread is free. While it returns False, the call waits.
+        ``may_call`` is checked once a thread is free. The call stays queued until it returns True.
         """
         compression_threshold = (
             self._compression_threshold if function.compression is not None else None
@@ -181,17 +181,17 @@ class FunctionCaller:
         return stream
 
     def unsent_bytes(self) -> int:
-        """Returns the size of the request bodies that wait for a thread."""
+        """Returns the total size of the request bodies that are waiting for a thread."""
         return sum(call.size for call in self._waiting)
 
     def close(self) -> None:
-        """Cancels waiting calls; functions that run are not awaited."""
+        """Cancels queued calls, without waiting for running functions."""
         self._waiting.clear()
         self._threads.close()
         self._functions.close()
 
     def _start_waiting(self) -> None:
-        """Makes the next calls, as far as threads are free."""
+        """Starts as many queued calls as there are free threads."""
         denied: list[_Call] = []
         while self._waiting and self._running_count < self._calls_max:
             call = self._waiting.popleft()

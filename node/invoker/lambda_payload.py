@@ -49,10 +49,10 @@ def encode_request(
     body: bytes,
     compression_threshold: int | None,
 ) -> bytes:
-    """Returns the payload for a request. If headers repeat a name, the last one counts.
+    """Encodes a request as a Lambda payload. For repeated headers, the last value wins.
 
-    ``compression_threshold``: the size from which the body is compressed, or None if the SDK
-    doesn't support it.
+    Bodies of at least ``compression_threshold`` bytes are compressed. Pass None if the SDK doesn't
+    support compression.
     """
     fields = {name.decode("latin-1"): value.decode("latin-1") for name, value in headers}
     if compression_threshold is not None:
@@ -65,10 +65,10 @@ def encode_request(
 
 
 def decode_response(payload: bytes) -> FunctionResponse:
-    """Returns the response in a function's payload.
+    """Decodes the payload that a function returned.
 
     Raises:
-        BadPayload: the payload isn't a response.
+        BadPayload: The payload isn't a valid response.
     """
     if not payload:
         raise BadPayload("the function returned nothing")

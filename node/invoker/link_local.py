@@ -1,8 +1,8 @@
-"""Keeps requests to services away from link-local addresses.
+"""Protection against server-side request forgery (SSRF) through link-local addresses.
 
-Clouds serve the credentials of a machine there. A user with access to the admin API could read them
-through the node. A name is checked after it was resolved, and the client connects to what was
-checked.
+Cloud providers serve machine credentials at these addresses, so a user of the admin API could
+otherwise read them through the node. Addresses are checked after DNS resolution, and the client
+connects only to the addresses that were checked.
 """
 
 from ipaddress import IPv6Address, ip_address
@@ -14,7 +14,7 @@ _AWS_METADATA = IPv6Address("fd00:ec2::254")
 
 
 def without_link_local(resolve: Resolve = resolve_host) -> Resolve:
-    """Returns a resolver that leaves out link-local addresses."""
+    """Wraps a resolver to filter out link-local addresses."""
 
     async def resolve_allowed(host: str, port: int) -> list[str]:
         addresses = await resolve(host, port)
@@ -30,7 +30,7 @@ def without_link_local(resolve: Resolve = resolve_host) -> Resolve:
 
 
 def is_link_local(address: str) -> bool:
-    """Returns whether an IP address is link-local, or serves credentials like one."""
+    """Returns whether an IP address is link-local or is AWS's IPv6 metadata address."""
     parsed = ip_address(address)
     if isinstance(parsed, IPv6Address):
         if parsed.ipv4_mapped is not None:

@@ -1,4 +1,4 @@
-"""Warns about very long journals, and knows their limit.
+"""The warning for very long journals, and the optional limit on their length.
 
 Every attempt replays the whole journal, so a handler that loops forever gets slower each time it
 resumes.

@@ -1,4 +1,4 @@
-"""The queues of hosts that have no worker, and the few sessions that wait with them."""
+"""Parks the queues and sessions of hosts that have no connected worker."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -18,7 +18,7 @@ PARKED_SESSIONS_MAX = 1_000
 
 
 class HostWait(msgspec.Struct, frozen=True):
-    """Invocations that wait for a host: either all of a ``queue``, or the one with ``id``."""
+    """The invocations waiting for a host: either a whole ``queue``, or a single ``id``."""
 
     host: str
     count: int
@@ -48,10 +48,10 @@ class MissingHosts:
             self.closed[queue] = workers.wait_for_host(host, partial(self._open, queue))
 
     def park(self, session: InvocationSession) -> InvocationSession | None:
-        """Adds a session. Returns the session that has to end instead of waiting, if any."""
+        """Parks a session. Returns a session that the caller must end instead of keeping, if any."""
         self.parked[session] = None
         if not session.attempt_count and not session.retry_state.retries:
-            return session  # it knows nothing that isn't in the tables
+            return session  # All of its state can be recovered from the tables.
         return next(iter(self.parked)) if len(self.parked) > PARKED_SESSIONS_MAX else None
 
     def open_connected(self, workers: Workers) -> None:

@@ -42,7 +42,7 @@ log = logger("invoker")
 
 
 class PlacedSession(Session, Protocol):
-    """A session, as its placement sees it. ``InvocationSession`` documents the members."""
+    """A placement's view of its session. See ``InvocationSession`` for the members."""
 
     handler: str
     incompatible: set[str]
@@ -77,9 +77,9 @@ class PlacedSession(Session, Protocol):
 
 
 class Placement:
-    """Places the attempts of one session, and counts the workers that die under them.
+    """Places one session's attempts, and counts the workers that crash while running them.
 
-    ``deaths`` is the record that an earlier session of the invocation has left, if any.
+    ``deaths`` is the crash history carried over from an earlier session, if any.
     """
 
     def __init__(
@@ -88,25 +88,25 @@ class Placement:
         self._session = session
         self._owners = owners
         self._deaths = deaths
-        self._permit: RunPermit | None = None  # among the suspects
-        self._isolated: IsolatedWorker | None = None  # of its last turn
-        self._unrecorded_host = ""  # of a sticky invocation, until it is in the row
+        self._permit: RunPermit | None = None  # held while it is this suspect's turn
+        self._isolated: IsolatedWorker | None = None  # the worker used for the latest turn
+        self._unrecorded_host = ""  # the sticky host, until it is stored in the row
         self._has_ended = False
 
     @property
     def is_waiting_suspect(self) -> bool:
-        """True if the invocation is a suspect, and it isn't its turn."""
+        """True if the invocation is a suspect that is waiting for its turn to run."""
         return self._deaths is not None and self._deaths.is_suspect and self._permit is None
 
     @property
     def is_isolated(self) -> bool:
-        """True while the invocation has a turn in an isolated worker."""
+        """True while the invocation is assigned to an isolated worker."""
         return self._permit is not None and self._permit.isolated is not None
 
     def start_attempt(
         self, row: Invoked, route: Route, version: int, is_admitted: bool, has_grant: bool
     ) -> None:
-        """Starts the session's next attempt in the right place, or makes the session wait."""
+        """Starts the session's next attempt on a suitable worker, or makes the session wait."""
         session, owners, is_remote = self._session, self._owners, route.origin.is_connected
         if (entry := owners.hold_back(session.id, row, is_remote, session.start)) is not None:
             session.wait = AwaitingSteps(entry)
@@ -119,7 +119,7 @@ class Placement:
             report = decode_report(step_report) if step_report else NO_STEPS
             step_report = encode_report(replace(report, crash=self._deaths.crash))
         owner = steps.worker if steps is not None else None
-        # The owner already carries this work, so no limit applies, even while it drains.
+        # The owner is already running the steps, so no limit applies, even if it is draining.
         if owner is not None and self._start_on_worker(row, owner, step_report):
             return
         if self._deaths is not None and self._isolate(self._deaths, row, route, step_report):
@@ -153,7 +153,7 @@ class Placement:
             self._release_permit()
 
     def on_worker_lost(self, worker: Worker, attempt_age_ms: int) -> None:
-        """Notes a broken connection. It counts as a death if the worker doesn't come back."""
+        """Records a lost connection, which counts as a crash unless the worker reconnects."""
         self._deaths = self._deaths or CrashHistory(attempt_age_ms)
         self._deaths.lost = worker
 
@@ -171,7 +171,7 @@ class Placement:
             self._owners.workers.suspects.remember(self._session.id, self._deaths)
 
     def _start_on_worker(self, row: Invoked, worker: Worker, step_report: bytes) -> bool:
-        """Returns False if the worker's deployment is gone."""
+        """Opens an attempt on a specific worker. Returns False if its deployment is gone."""
         route = route_to_worker(self._session.ports.catalogue(), row, worker)
         if route is not None:
             self._session.open_attempt(row, *route, step_report, worker.id)
@@ -228,7 +228,7 @@ class Placement:
         return True
 
     def _fail_by_crash(self, deaths: CrashHistory, exit: IsolatedExit) -> None:
-        """Fails the attempt whose isolated worker has died alone."""
+        """Fails an attempt that crashed its isolated worker, and so is the proven culprit."""
         session = self._session
         step = exit.steps[0] if len(exit.steps) == 1 else None
         handler = session.handler
@@ -262,7 +262,7 @@ class Placement:
     ) -> bool:
         """Queues a suspect, or starts its isolated attempt. Returns False if it did neither."""
         session, workers = self._session, self._owners.workers
-        host = row.progress.host  # which is empty unless the invocation is sticky
+        host = row.progress.host  # empty unless the invocation is sticky
         if not deaths.is_suspect or route.deployment_id not in workers.deployments_on(host):
             self._permit = None
             return False
@@ -285,14 +285,17 @@ class Placement:
         self._permit, self._isolated = permit, permit.isolated
 
     def _is_using_permit(self) -> bool:
-        """A handler that only waits gives up its turn: it may be waiting for another suspect."""
+        """Returns whether the suspect still holds its permit.
+
+        A handler that is only waiting gives it up, since it may be waiting for another suspect.
+        """
         attempt = self._session.attempt
         if self._has_ended or (attempt is not None and attempt.is_only_waiting):
             self._release_permit()
         return self._permit is not None
 
     def _release_permit(self) -> None:
-        """In an isolated worker, the turn lasts until the attempt has suspended."""
+        """Gives up the permit. In an isolated worker, the attempt has to suspend first."""
         if not self.is_isolated or self._has_ended:
             self._permit = None
         elif (attempt := self._session.attempt) is not None:

@@ -1,9 +1,10 @@
-"""Finds the invocation that keeps killing its worker, so that the others can finish.
+"""Poison message detection: finds the invocation that keeps crashing its worker.
 
-When a worker dies, nothing says which of its invocations is to blame. Those that were working
-through several deaths are *suspects* until they complete a step. Each gets an isolated worker to
-itself, whose death identifies the culprit. Where workers can't start those, suspects run one at a
-time in the ordinary workers, and a suspect that is still there when workers die is the culprit.
+A crash doesn't reveal which of the worker's invocations caused it. Invocations that were active
+during several crashes become *suspects* until they complete a step. Each suspect runs alone in an
+isolated worker, where another crash identifies it as the culprit. If isolated workers aren't
+available, suspects run one at a time in ordinary workers, and the culprit is the suspect whose
+workers keep crashing.
 """
 
 import asyncio
@@ -18,28 +19,29 @@ from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.proto.step_reports import StepCrash
 from perdure.proto.supervision import IsolatedExit, RunningStep
 
-# An invocation is a suspect once this many workers have died under it. One death is too common to
+# An invocation becomes a suspect after this many worker crashes. A single crash is too common to
 # justify running hour-long steps one at a time.
 SUSPECT_DEATHS = 2
-# A suspect is paused once this many more have died.
+# A suspect is paused after this many further crashes.
 CULPRIT_DEATHS = 3
 CULPRITS_REMEMBERED_MAX = 10_000
-# Isolated workers that a node uses at a time, per deployment and machine. Each loads the program.
+# Maximum number of isolated workers per deployment and machine. Each one loads the whole program.
 ISOLATED_WORKERS_MAX = 4
 # How long a node waits for the exit status of an isolated worker that has died.
 ISOLATED_EXIT_WAIT_MS = 30_000
 
 
 class IsolatedWorker:
-    """An extra process for suspects. ``exit`` yields None if its parent couldn't report it."""
+    """A separate worker process that runs one suspect at a time."""
 
     def __init__(self, worker: Worker, exit: "asyncio.Future[IsolatedExit | None]") -> None:
         self.worker = worker
+        # Resolves to None if the parent process couldn't report the exit status.
         self.exit = exit
         self.is_reusable = True  # False once an attempt may have left steps running in it
 
     def wait_for_exit(self, start: Callable[[], None]) -> QueuedStart:
-        """Calls ``start`` once ``exit`` is done. It is cancelled if that takes too long."""
+        """Calls ``start`` once the exit status is known or the wait for it has timed out."""
         queued = QueuedStart(start)
         asyncio.get_running_loop().call_later(ISOLATED_EXIT_WAIT_MS / 1000, self.exit.cancel)
         self.exit.add_done_callback(lambda _: queued.start())
@@ -47,27 +49,26 @@ class IsolatedWorker:
 
 
 Isolate = Callable[[str, str], Awaitable[IsolatedWorker | None]]
-"""Starts an isolated worker for a deployment, preferably on a machine. None: its workers can't.
+"""Starts an isolated worker for a deployment, preferably on the given machine.
 
-Raises ConnectionError if there is no worker to ask.
+Returns None if the deployment's workers don't support isolation, and raises ConnectionError if no
+worker is connected.
 """
 
 
 class CrashHistory:
-    """The workers that have died under an invocation since it last completed a step.
-
-    ``age_ms``: how long its attempt had been running at the first death.
-    """
+    """The worker crashes that an invocation was involved in since it last completed a step."""
 
     def __init__(self, age_ms: int) -> None:
+        # How long the attempt had been running at the first crash.
         self.age_ms = age_ms
         self.count = 0
-        self.count_as_suspect = 0  # without those that have used up an attempt of a step
-        self.lost: Worker | None = None  # its connection has broken, but it may still be alive
-        self.last: Worker | None = None  # to die
+        self.count_as_suspect = 0  # excludes crashes charged to a step's retry policy
+        self.lost: Worker | None = None  # a disconnected worker that may still be alive
+        self.last: Worker | None = None  # the most recently crashed worker
         self.has_crashed_alone = False
         self.crash: StepCrash | None = None
-        self.was_released = False  # from suspicion, because another culprit had been found
+        self.was_released = False  # cleared of suspicion because another culprit was found
 
     @property
     def is_suspect(self) -> bool:
@@ -83,7 +84,7 @@ class CrashHistory:
         self.last = worker
 
     def add_crash(self, cause: str, step: RunningStep | None) -> None:
-        """Counts the death of an isolated worker. ``step``: the only one that it was running."""
+        """Counts an isolated worker's crash. ``step`` is set if exactly one step was running."""
         self.has_crashed_alone = True
         self.count += 1
         self.count_as_suspect += step is None or not step.has_limit
@@ -102,14 +103,14 @@ class CrashHistory:
 
 
 class RunPermit(NamedTuple):
-    """A suspect's permission to run: in an isolated worker, or else in any."""
+    """A suspect's permit to run. If ``isolated`` is None, it runs in an ordinary worker."""
 
     isolated: IsolatedWorker | None
 
 
 class _Waiting(NamedTuple):
     deaths: CrashHistory
-    queued: QueuedStart  # starts it, with its turn if ``give`` was called before
+    queued: QueuedStart  # starts the suspect, with a permit if ``give`` was called first
     give: Callable[[RunPermit], None]
     is_using_permit: Callable[[], bool]
 
@@ -123,10 +124,10 @@ class _Queue:
 
 
 class PoisonDetector:
-    """Gives suspects their turns, for all partitions that a node leads."""
+    """Schedules the suspects of all partitions that this node leads."""
 
     def __init__(self, isolate: Isolate) -> None:
-        self.culprits: dict[InvocationId, CrashHistory] = {}  # between their sessions
+        self.culprits: dict[InvocationId, CrashHistory] = {}  # retained between sessions
         self._isolate = isolate
         self._queues: dict[tuple[str, str], _Queue] = {}
         self._explained = deque[str](maxlen=CULPRITS_REMEMBERED_MAX)  # ids of dead workers
@@ -139,10 +140,11 @@ class PoisonDetector:
         give: Callable[[RunPermit], None],
         is_using_permit: Callable[[], bool],
     ) -> QueuedStart | None:
-        """Queues a suspect, or returns None if it no longer is one.
+        """Queues a suspect, or returns None if it has been cleared of suspicion.
 
-        Its turn begins with calls of ``give`` and ``start``, and lasts while ``is_using_permit``.
-        ``start`` alone means that it has to choose its route again.
+        When its turn comes, ``give`` is called with a permit, followed by ``start``. The turn lasts
+        until ``is_using_permit`` returns False. If ``start`` is called without a permit, the
+        suspect must choose its route again.
         """
         last = deaths.last
         if last is not None and last.id in self._explained and deaths.release(last.id):
@@ -155,7 +157,7 @@ class PoisonDetector:
         return queued
 
     def on_culprit(self, deaths: CrashHistory) -> None:
-        """Releases the suspects that shared a worker's death with one that has crashed alone."""
+        """Clears the suspects whose last crash is explained by a newly identified culprit."""
         if deaths.last is None or deaths.last.id in self._explained:
             return
         self._explained.append(worker := deaths.last.id)
@@ -199,7 +201,7 @@ class PoisonDetector:
 
 
 async def _run_next(queue: _Queue, permit: RunPermit) -> None:
-    """Runs the suspect that had started most recently at the first death: the likeliest culprit."""
+    """Runs the likeliest culprit: the suspect whose attempt was youngest at the first crash."""
     waiting = queue.waiting = [each for each in queue.waiting if not each.queued.is_cancelled]
     if not waiting:
         return

@@ -1,4 +1,4 @@
-"""The order in which invocations that wait for a worker's slot start."""
+"""The priority order of invocations that are waiting for a worker slot."""
 
 from perdure.core.ids import InvocationId
 from perdure.engine.pools.scopes import ScopeError
@@ -11,13 +11,14 @@ from perdure.proto import service_pb2 as pb
 
 
 def rank_of(store: PartitionStore, invocation: InvocationId, spec: Spec) -> Rank:
-    """Outside of scopes and pools, the urgency is recorded only in the headers of the input."""
+    """Returns an invocation's sort key: its priority, then its creation time."""
     if spec.flow is not None:
         return spec.flow.priority, spec.created_at_ms
+    # Without a scope or pool, the priority is stored only in the input's headers.
     entry = store.journal.get(invocation, index_suffix(0))
     headers = pb.InputCommandMessage.FromString(entry.payload).headers if entry else ()
     try:
         priority = priority_of({header.key.lower(): header.value for header in headers})
-    except ScopeError:  # such calls have always been accepted
+    except ScopeError:  # These calls are accepted even if their priority is invalid.
         priority = PRIORITY_DEFAULT
     return priority, spec.created_at_ms

@@ -1,4 +1,4 @@
-"""Frames with which an attempt publishes to streams in its own connection."""
+"""The frames that let an attempt publish to streams over its existing connection."""
 
 import msgspec
 
@@ -14,18 +14,20 @@ from perdure.proto.stream_frames import (
 
 
 class ReceivedPublication(msgspec.Struct, frozen=True):
-    """A publication; whether the service waits for its confirmation; the size of its frame."""
+    """A decoded publication frame."""
 
     content: Publication
+    # Whether the service requested a confirmation.
     is_awaited: bool
+    # The size of the frame in bytes, including its header.
     size: int
 
 
 def parse_publication(frame: Frame) -> ReceivedPublication:
-    """Returns the publication in a frame.
+    """Decodes a publication frame.
 
     Raises:
-        AttemptError: it is malformed.
+        AttemptError: The frame is malformed.
     """
     try:
         content = decode_publication(frame.payload)
@@ -36,6 +38,6 @@ def parse_publication(frame: Frame) -> ReceivedPublication:
 
 
 def confirm(publication: ReceivedPublication, is_stored: bool) -> bytes:
-    """Returns the frame that says how a publication has ended."""
+    """Returns the frame that tells the service whether a publication was stored."""
     content = publication.content
     return encode_frame(STORED, encode(Stored(content.number, content.sequence, not is_stored)))

@@ -1,18 +1,19 @@
-"""Memory budget for incomplete messages from services, shared by all partitions of a node.
+"""A node-wide memory budget for partially received messages from services.
 
-HTTP/2 reads can't be paused per stream. So above the limit, the attempt that receives more data is
-aborted, and retried when half of the budget is free. Retrying earlier would slow the others down.
-The oldest reservation is never refused, so one attempt always completes and frees memory.
+HTTP/2 reads can't be paused per stream, so an attempt that receives data beyond the budget is
+aborted. It is retried once half the budget is free, because an earlier retry would slow down the
+other attempts. The oldest reservation always succeeds, which guarantees that one attempt completes
+and frees its memory.
 """
 
 from perdure.core.limits import KIB, UNFINISHED_BYTES_MAX
 
-# Smaller incomplete messages don't count, because the network may cut any message.
+# Smaller fragments are exempt, because any message may be split in transit.
 UNFINISHED_BYTES_SMALL = 64 * KIB
 
 
 class ReceiveBudget:
-    """Reservations by session, the oldest first."""
+    """Tracks each session's reservation, oldest first."""
 
     def __init__(self) -> None:
         self._reserved: dict[object, int] = {}

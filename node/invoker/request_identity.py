@@ -1,8 +1,8 @@
-"""Request identity: signed requests prove to services that they come from this node's operator.
+"""Request signing, which lets services verify that a request came from a trusted node.
 
-Each request carries a short-lived JSON Web Token (EdDSA) for its path. SDKs that know the public
-key refuse other requests. The cryptography libraries are imported only if a key is configured, read
-or created.
+Each request carries a short-lived JSON Web Token (EdDSA) for its path. An SDK that is configured
+with the public key rejects requests without a valid token. The cryptography libraries are imported
+only when a key is configured, read or created.
 """
 
 from collections import OrderedDict
@@ -22,7 +22,7 @@ from perdure.web.codec_interface import Headers
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-# Cached tokens: one per handler, and one per frequently called object.
+# The size of the token cache, which needs one entry per handler and per frequently called object.
 IDENTITY_TOKENS_MAX = 4_096
 
 
@@ -39,7 +39,7 @@ _INSTALL = (
 
 
 class SigningKey(msgspec.Struct, frozen=True):
-    """A private key, and its public key in the form that SDKs take (``publickeyv1_…``)."""
+    """A private key, and its public key in the format that SDKs expect (``publickeyv1_…``)."""
 
     private: "Ed25519PrivateKey"
     public_form: str
@@ -48,8 +48,8 @@ class SigningKey(msgspec.Struct, frozen=True):
 class RequestIdentity:
     """Signs requests with one key.
 
-    A token is valid for one path and one object key, for ``IDENTITY_LEEWAY_S``. It is reused for a
-    part of that time, because signing is slow.
+    A token covers one path and object key, and expires after ``IDENTITY_LEEWAY_S``. Signing is
+    slow, so tokens are cached for part of their lifetime.
     """
 
     def __init__(self, key: SigningKey, clock: Clock) -> None:
@@ -59,10 +59,10 @@ class RequestIdentity:
         self._tokens: OrderedDict[tuple[str, str | None], tuple[int, bytes]] = OrderedDict()
 
     def signed(self, path: str, headers: Headers) -> Headers:
-        """Returns the headers of a request, with those that sign it.
+        """Returns a copy of ``headers`` with the signature headers added.
 
-        ``path`` is the path in the protocol (``/discover``, ``/invoke/S/h``), without the prefix of
-        the deployment's URL. The token's subject is the object key in the headers.
+        ``path`` is the protocol path, such as ``/discover`` or ``/invoke/S/h``, without the
+        deployment's URL prefix. The token's subject is taken from the object key header.
         """
         subject = next((value for name, value in headers if name == SERVICE_KEY_HEADER), None)
         token = self._token(path, None if subject is None else unquote(subject.decode()))
@@ -132,10 +132,10 @@ def read_signing_key(path: Path) -> SigningKey:
 
 
 def create_signing_key() -> tuple[SigningKey, bytes]:
-    """Returns a new key, and the content of a PEM file for its private key.
+    """Generates a key, and returns it along with its private key in PEM format.
 
     Raises:
-        InvalidConfiguration: the cryptography libraries aren't installed.
+        InvalidConfiguration: The cryptography libraries aren't installed.
     """
     try:
         from cryptography.hazmat.primitives import serialization

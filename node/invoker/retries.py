@@ -1,11 +1,7 @@
-"""Decides what follows a failed attempt: a retry and its delay, a pause, or the end.
+"""Applies the retry policy: after a failed attempt, the invocation is retried, paused or failed.
 
-There are two counters. ``retries`` counts this session's failures against the retry policy;
-progress doesn't reset it. ``failures_since_command`` is sent to SDKs, which limit the retries of a
-run by it; a recorded command resets it. A failure with a delay from the service doesn't count as a
-retry.
-
-Hooks and metrics use ``failures_in_a_row``, which counts failures regardless of who set the delay.
+Failures are counted in three ways, because the retry policy, the SDKs and the hooks each need a
+different count. See ``RetryState``.
 """
 
 import msgspec
@@ -23,13 +19,14 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.invoker.attempt_protocol import Behavior, Failed
 from perdure.node.registry.model import InvocationRetryPolicy, OnMaxAttempts
 
-# During a longer retry delay, an invocation leaves its places in a scope to others.
+# An invocation releases its slots in scopes and pools for retry delays at least this long.
 RETRY_DELAY_KEEPS_SLOTS_MS = 2_000
-# Longest delay that a service may request for a retry. A later date can't be represented.
+# The longest retry delay that a service may request, so that the retry time stays representable.
 RETRY_DELAY_MS_MAX = 100 * 365 * 24 * 3600 * 1000
 
 
-# Servers close connections as they like. So many losses in a row are retried at once, uncounted.
+# Servers may close a connection at any time, so this many consecutive connection losses are retried
+# immediately without being counted.
 _SILENT_RETRIES_MAX = 3
 _RETRY_AFTER_DIGITS_MAX = 12
 # A retry counts towards rate limits if the handler failed, but not after a connection error.
@@ -37,24 +34,28 @@ _HANDLER_FAILURES = (HandlerFailed.code, AbortTimeout.code)
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """Another attempt after ``delay_ms``; ``effects`` are recorded before it."""
+    """The decision to record ``effects`` and then retry after ``delay_ms``."""
 
     delay_ms: float
     effects: list[Effect]
 
 
 class GiveUp(msgspec.Struct, frozen=True):
-    """No further attempt: ``effect`` fails or pauses the invocation."""
+    """The decision to stop retrying. ``effect`` fails or pauses the invocation."""
 
     effect: Effect
 
 
 class RetryState:
-    """The retry counters of one session, which may continue those of the one before."""
+    """A session's retry counters, which may be carried over from the previous session."""
 
     def __init__(self, retries: int = 0, failures_since_command: int = 0) -> None:
+        # Counts against the retry policy, and isn't reset by progress. Failures for which the
+        # service requested the delay are excluded.
         self.retries = retries
+        # Sent to SDKs, which use it to limit a run's retries. Recording a command resets it.
         self.failures_since_command = failures_since_command
+        # Used by hooks and metrics. It counts failures regardless of who chose the delay.
         self.failures_in_a_row = failures_since_command
         # An earlier session that got this far has already fired the ``retrying`` hook.
         self.is_reported = max(retries, failures_since_command) >= PERSISTENT_FAILURES
@@ -62,7 +63,7 @@ class RetryState:
         self._last_failure: AttemptFailure | None = None
 
     def on_progress(self, has_commands: bool) -> None:
-        """Notes that effects were recorded. ``has_commands``: the attempt has sent commands."""
+        """Resets the connection loss count, and the failure counts if the attempt sent commands."""
         self._silent_retries = 0
         if has_commands:
             self.failures_since_command = self.failures_in_a_row = 0
@@ -75,7 +76,10 @@ class RetryState:
         entropy: Entropy,
         stalled_ms: int = 0,
     ) -> Retry | GiveUp:
-        """Counts a failure; returns what follows it. ``stalled_ms``: since the last progress."""
+        """Counts a failure and decides whether to retry.
+
+        ``stalled_ms`` is the time since the invocation last made progress.
+        """
         if failed.is_connection_loss and self._silent_retries < _SILENT_RETRIES_MAX:
             self._silent_retries += 1
             return Retry(0.0, [])
@@ -91,6 +95,7 @@ class RetryState:
         if failed.is_reached:
             self.failures_since_command += 1
         effects: list[Effect] = []
+        # Consecutive identical failures are recorded only once.
         if failure != self._last_failure:
             self._last_failure = failure
             effects.append(AttemptFailed(failure))
@@ -121,9 +126,9 @@ def back_off(
     now_ms: int,
     known_entries: int,
 ) -> BackOff | None:
-    """Returns the effect by which an invocation in a scope leaves its places to others.
+    """Returns the effect that releases an invocation's pool slots until its retry, if needed.
 
-    It does so during long retry delays, and whenever the retry has to queue for a rate limit.
+    Slots are released for long retry delays, and whenever the retry must queue for a rate limit.
     """
     needs_start = (
         failed.failure.error_code in _HANDLER_FAILURES
@@ -155,7 +160,7 @@ def retry_after_ms(value: bytes, now_ms: int) -> int | None:
         return None
     if text.isascii() and text.isdigit():
         return min(int(text[:_RETRY_AFTER_DIGITS_MAX]) * 1000, RETRY_DELAY_MS_MAX)
-    from email.utils import parsedate_to_datetime  # rare, and loads ten modules
+    from email.utils import parsedate_to_datetime  # Rarely needed, and loads ten modules.
 
     try:
         moment = parsedate_to_datetime(text)

@@ -10,7 +10,7 @@ from perdure.node.invoker.attempt_stream import AttemptStream
 from perdure.node.invoker.interfaces import Session
 from perdure.node.invoker.session_statistics import AwaitedPermit
 
-# A pool forgets its requests after a loss of records, so they are repeated this often.
+# Requests are repeated at this interval, because a pool may forget them after data loss.
 REPEAT_MS = 60_000
 # The delay before repeating a request that the log has rejected.
 REJECTED_MS = 1_000
@@ -23,7 +23,7 @@ class RetryPermits:
         self._session = session
         self._attempt = attempt
         self._flow = flow
-        self._pools: list[str] = []  # that have yet to grant the request
+        self._pools: list[str] = []  # the pools that have yet to grant the request
         self._step = ""
         self._since_ms = 0
         self._timer = Timer()

@@ -1,4 +1,4 @@
-"""Chooses the deployment and the protocol version for the next attempt of an invocation. Pure."""
+"""Routing: chooses the deployment and protocol version for an invocation's next attempt."""
 
 from collections.abc import Callable, Container, Iterable
 
@@ -13,15 +13,16 @@ from perdure.node.registry.versions import PROGRAM
 def choose_route(
     catalogue: Catalogue, row: Invoked, incompatible: Container[str], apply_version: int
 ) -> tuple[Route, int]:
-    """Returns the route and the protocol version.
+    """Returns the route and protocol version for the next attempt.
 
-    A new invocation goes to the latest revision of its service. Later it stays with its deployment,
-    but programs that connect by themselves continue with another version if theirs has no process.
-    ``incompatible``: deployments whose code doesn't fit the journal.
+    A new invocation goes to the latest revision of its service, and is then pinned to that
+    deployment. If the deployment is served by workers and none is connected, the invocation moves
+    to another version of the program. ``incompatible`` lists the deployments to avoid because of a
+    journal mismatch.
 
     Raises:
-        NoDeployment: no deployment serves the handler, or the invocation's own one has gone.
-        IncompatibleEndpoint, CannotResume: it speaks other versions of the protocol.
+        NoDeployment: No deployment serves the handler, or the pinned deployment is gone.
+        IncompatibleEndpoint, CannotResume: The deployment lacks a suitable protocol version.
     """
     target, pin = row.spec.target, row.progress.pin
     if pin is None:
@@ -57,9 +58,9 @@ def choose_route(
 def choose_former(
     catalogue: Catalogue, row: Invoked, has_capacity: Callable[[Route], bool]
 ) -> tuple[Route, int] | None:
-    """Returns another version of a program for a new call that finds no room at the newest one.
+    """Returns a route to an older version, for a new call when the newest is at capacity.
 
-    Returns None if there is none, or if the invocation has begun: it stays with its version.
+    Returns None if no older version has capacity, or if the invocation is already pinned.
     """
     if row.progress.pin is not None:
         return None

@@ -38,13 +38,12 @@ if TYPE_CHECKING:
 
 log = logger("node")
 
-# A busy connection to a service is read at most once in this time, because each read wakes several
-# threads.
+# Minimum interval between reads from a busy service connection. Each read wakes several threads.
 READ_REST_MS = 1
 
 
 class FunctionClients:
-    """Opens streams to AWS Lambda functions. What that needs is loaded with the first one."""
+    """Opens streams to AWS Lambda functions, loading the Lambda client on first use."""
 
     def __init__(self, config: InvokerConfig) -> None:
         self._config = config
@@ -67,13 +66,13 @@ class FunctionClients:
         return self._caller.unsent_bytes() if self._caller is not None else 0
 
     def close(self) -> None:
-        """Cancels calls that wait for a thread."""
+        """Cancels the calls that are waiting for a thread."""
         if self._caller is not None:
             self._caller.close()
 
 
 class ServiceCaller:
-    """Opens a stream to the address of a deployment."""
+    """Dispatches each attempt to the HTTP, Lambda or built-in client, according to its route."""
 
     def __init__(
         self, client: HttpClient, functions: FunctionClient, builtin: BuiltinCaller
@@ -94,7 +93,7 @@ class ServiceCaller:
         )
 
     def unsent_bytes(self, route: Route) -> int:
-        """Returns the bytes sent along a route that its service has not read."""
+        """Returns the number of bytes that a route's service has yet to read."""
         if route.function is not None:
             return self._functions.unsent_bytes()
         if route.is_builtin:
@@ -103,7 +102,7 @@ class ServiceCaller:
 
 
 class SigningCaller:
-    """Adds a signature to the requests of another caller."""
+    """Wraps another caller to sign its requests."""
 
     def __init__(self, caller: DeploymentCaller, identity: "RequestIdentity") -> None:
         self._caller = caller
@@ -114,20 +113,18 @@ class SigningCaller:
 
 
 class ServiceClients(msgspec.Struct, frozen=True):
-    """The clients of a node for services.
-
-    ``caller`` opens the streams of attempts; it signs them if a key is configured. ``services`` is
-    the same without signatures.
-    """
+    """All the clients that a node uses to call services."""
 
     client: HttpClient
     functions: FunctionClients
     signer: "RequestIdentity | None"
+    # Opens unsigned streams.
     services: ServiceCaller
+    # Opens the streams for attempts, and signs them if a key is configured.
     caller: DeploymentCaller
 
     def make_discovery(self, clock: Clock, cluster_name: str) -> "Discovery":
-        """Returns what registers deployments. It is loaded when clients are served already."""
+        """Creates the discovery client. It is imported here so that it doesn't delay startup."""
         from perdure.node.invoker.discovery import Discovery
 
         return Discovery(self.client, clock, cluster_name, self.signer, self.functions)
@@ -145,10 +142,12 @@ def open_service_clients(
     builtin: BuiltinCaller,
     in_process: Mapping[str, InProcessServer] | None = None,
 ) -> ServiceClients:
-    """Creates the clients as configured. ``in_process``: services of this process, by host.
+    """Creates the clients from the configuration.
+
+    ``in_process`` maps host names to services that run in this process.
 
     Raises:
-        PerdureError: the key for signatures or a file for TLS can't be used.
+        PerdureError: The signing key or a TLS file is unusable.
     """
     path = config.invoker.request_identity_private_key_pem_file
     signer = None

@@ -1,4 +1,4 @@
-"""TLS towards services: the authorities that the node trusts, and its own certificate."""
+"""TLS for connections to services: trusted CAs and the node's client certificate."""
 
 import ssl
 
@@ -8,13 +8,13 @@ from perdure.web.tls_files import load_authority, load_pair, read_stamps
 
 
 class ServiceTls:
-    """Makes the TLS context for connections to services, from files that may be replaced."""
+    """Builds the client TLS context from files that may be rotated while the node is running."""
 
     def __init__(self, config: InvokerConfig) -> None:
-        """Loads the files once.
+        """Validates the settings by loading the files.
 
         Raises:
-            InvalidConfiguration: a setting is missing, or a file can't be used.
+            InvalidConfiguration: A setting is missing, or a file is unusable.
         """
         self._authority = config.tls_authority_file
         self._certificate, self._key = config.tls_certificate_file, config.tls_key_file
@@ -29,10 +29,10 @@ class ServiceTls:
             self.make_context()
 
     def make_context(self) -> ssl.SSLContext:
-        """Returns a context that also trusts the authorities of the system.
+        """Returns a context that trusts the system's CAs as well as the configured one.
 
         Raises:
-            InvalidConfiguration: a file can't be used.
+            InvalidConfiguration: A file is unusable.
         """
         context = ssl.create_default_context()
         if self._authority is not None:
@@ -42,9 +42,9 @@ class ServiceTls:
         return context
 
     def version(self) -> object:
-        """Returns a value that changes with the files.
+        """Returns an opaque value that changes whenever one of the files does.
 
         Raises:
-            InvalidConfiguration: a file is missing.
+            InvalidConfiguration: A file is missing.
         """
         return read_stamps(self._files)

@@ -20,39 +20,39 @@ class AwaitedPermit(msgspec.Struct, frozen=True):
 
 
 class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a session, for the admin API and queries.
-
-    Times are in milliseconds since the epoch, 0 for none. ``retries`` counts against the retry
-    policy; ``failures_since_command`` is sent to SDKs. ``awaiting_on``: the future that the running
-    attempt reported to await. ``is_held_back``: the next one waits, because its service is busy,
-    or because ``lacks_process``: none is connected. ``is_incompatible``: the code of those that are
-    connected doesn't do what the journal has recorded. ``steps``: as its worker last reported
-    them. ``is_behind_stopping_step``: a step of the object's previous invocation has yet to end.
-    ``is_worker_unresponsive``: the worker in ``steps`` is disconnected or doesn't answer pings.
-    ``lacks_worker_slot``: every worker is running as many steps as it may.
-    ``is_suspect``: it is waiting for its turn, because workers have died under it.
-    ``missing_host``: the host that a sticky invocation is waiting for, or empty.
-    """
+    """A snapshot of a session. Times are in milliseconds since the epoch, or 0 if unset."""
 
     is_running: bool
     is_backing_off: bool
     attempts: int
+    # Failures that count against the retry policy.
     retries: int
+    # The retry count that is sent to SDKs.
     failures_since_command: int
     last_start_at_ms: int
     next_retry_at_ms: int
     deployment_id: str | None
     server: str | None
     failure: AttemptFailure | None
+    # The future that the running attempt reported it is awaiting.
     awaiting_on: Future | None
+    # The next attempt is waiting for something other than a retry delay, such as a busy service.
     is_held_back: bool = False
+    # Every worker is running its maximum number of steps.
     lacks_worker_slot: bool = False
+    # No suitable worker is connected.
     lacks_process: bool = False
+    # Workers are connected, but their code is incompatible with the journal.
     is_incompatible: bool = False
+    # The running steps, as last reported by the worker.
     steps: RunningSteps | None = None
+    # A step of the object's previous invocation is still stopping.
     is_behind_stopping_step: bool = False
+    # The worker in ``steps`` is disconnected or isn't responding to pings.
     is_worker_unresponsive: bool = False
+    # The invocation is suspected of crashing workers, and is waiting for its turn to run.
     is_suspect: bool = False
+    # The host that a sticky invocation is waiting for, or an empty string.
     missing_host: str = ""
     awaited_permit: AwaitedPermit | None = None
 

@@ -1,4 +1,4 @@
-"""Suspends attempts that only wait while other invocations queue for their slots."""
+"""Reclaims slots under contention by suspending idle attempts."""
 
 import asyncio
 from collections.abc import Callable, Mapping

@@ -1,4 +1,4 @@
-"""The first message of an attempt: what the invocation is, and the state that is sent with it."""
+"""Builds an attempt's StartMessage, which describes the invocation and carries its eager state."""
 
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
@@ -30,7 +30,7 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType, encode_frame
 from perdure.proto.rate_limits import POOLED, RATE_LIMITED
 
-_FIRST_VERSION_WITH_SCOPES = 7  # and with the idempotency key
+_FIRST_VERSION_WITH_SCOPES = 7  # This version also adds the idempotency key.
 
 
 def start_frame(
@@ -42,10 +42,13 @@ def start_frame(
     retry: tuple[int, int],
     step_report: bytes | None = None,
 ) -> bytes:
-    """Returns the frame that begins an attempt in a protocol version.
+    """Encodes the Start frame for an attempt.
 
-    ``retry``: failures since the last stored command, and milliseconds since the last stored entry.
-    ``step_report``: the last one, or empty if there is none. None if the service is not a worker.
+    Args:
+        retry: The number of failures since the last stored command, and the milliseconds since the
+            last stored entry.
+        step_report: The latest step report, empty if there is none, or None if the service isn't a
+            worker.
     """
     target = row.spec.target
     start = pb.StartMessage(
@@ -116,7 +119,7 @@ def _seed(id: InvocationId, spec: Spec) -> int:
 def _add_state(
     start: pb.StartMessage, effective: Effective, store: PartitionStore, group: bytes
 ) -> None:
-    """Adds state by ascending key, up to the first entry that exceeds the limit."""
+    """Adds eager state in key order, stopping at the first entry that exceeds the size limit."""
     keys, limit = effective.eager_state_keys, effective.eager_state_bytes_max
     entries: list[StateEntry] = []
     is_complete = False
@@ -126,7 +129,7 @@ def _add_state(
         start.absent_state_keys.extend(key for key, value in values if value is None)
     elif limit:
         entries, is_complete = first_state_entries(store, group, limit)
-    # With partial state, the service fetches a missing key before it takes it for absent.
+    # With partial state, the service fetches a missing key instead of assuming that it is unset.
     start.partial_state = not is_complete
     size = 0
     for entry in entries:

@@ -33,9 +33,10 @@ from perdure.proto.step_reports import NO_STEPS, StepReport, encode_report, with
 
 
 class _Owner(NamedTuple):
-    """What is known about an invocation's steps. ``grace_ms``: how long to wait for the worker."""
+    """The latest known state of an invocation's steps."""
 
     steps: RunningSteps | None
+    # How long to wait for the worker to reconnect.
     grace_ms: int = CONNECTED_RETURN_MS
     is_recorded: bool = False
 
@@ -107,7 +108,7 @@ class StepOwners:
     ) -> QueuedStart | None:
         """Queues ``start`` if an attempt could overlap a running step. Otherwise returns None.
 
-        ``is_remote``: the handler runs in workers, which may have outlived the previous leader.
+        ``is_remote`` means that the handler runs in workers, which may outlive a leader.
         """
         if self._stops and (lock := _exclusion_key(invocation, row)) in self._stops:
             return _enqueue(self._awaiting_stops.setdefault(lock, []), start)
@@ -142,7 +143,7 @@ class StepOwners:
     def on_report(
         self, invocation: InvocationId, worker: Worker, report: StepReport
     ) -> ReportSteps | None:
-        """Notes a worker's report. Returns the effect that records it, if it is worth a write."""
+        """Tracks a worker's report. Returns an effect if the report should also be logged."""
         steps = None
         if report != NO_STEPS:
             steps = RunningSteps(worker if report.step else None, encode_report(report))
@@ -153,7 +154,7 @@ class StepOwners:
         return ReportSteps(steps) if is_due else None
 
     def on_connection_lost(self, invocation: InvocationId, worker: Worker) -> None:
-        """Gives a worker a moment to come back, in case it had steps too young to be reported."""
+        """Gives a worker a short grace period, in case it has steps that it hasn't reported yet."""
         row = self._store.invocations.get(invocation)
         steps = self.steps_of(invocation, row)
         if steps is None or steps.worker is None:
@@ -163,7 +164,7 @@ class StepOwners:
             )
 
     def on_timeout(self, invocation: InvocationId, worker: Worker) -> None:
-        """Takes the steps away from a worker that has been frozen for both timeouts."""
+        """Revokes ownership from a worker that has been frozen for both timeouts."""
         if self.workers.is_responsive(worker.id):
             # It may have yet to miss a ping. The request could still arrive and start a step.
             self.on_connection_lost(invocation, worker)
@@ -185,7 +186,7 @@ class StepOwners:
             self._owners[invocation] = owner._replace(steps=steps)
 
     def forget(self, invocation: InvocationId) -> None:
-        """Called when a session ends. Anything that still matters is in the invocation's row."""
+        """Forgets the owner when a session ends. Anything still needed is in the stored row."""
         self._owners.pop(invocation, None)
 
     def stop_steps(self, worker: Worker, invocation: InvocationId, lock: bytes) -> None:
@@ -195,9 +196,9 @@ class StepOwners:
         self.workers.stop_steps(worker, invocation, partial(self._on_stopped, lock))
 
     def stop_run(self, worker: Worker, invocation: InvocationId, lock: bytes = b"") -> None:
-        """Stops the steps of a run that has ended. They hold back its reruns, too.
+        """Stops a finished run's steps, and blocks its reruns until they have stopped.
 
-        ``lock`` is needed only if the invocation may have left no record.
+        ``lock`` is needed only if the invocation's row may already have been deleted.
         """
         row = self._store.invocations.get(invocation)
         self.stop_steps(
@@ -205,13 +206,13 @@ class StepOwners:
         )
 
     def stop_remaining(self, invocation: InvocationId) -> None:
-        """Does the same for an invocation that is about to fail, if it has running steps."""
+        """Stops any running steps of an invocation that is about to fail. See ``stop_run``."""
         steps = self.steps_of(invocation, self._store.invocations.get(invocation))
         if steps is not None and steps.worker is not None:
             self.stop_run(steps.worker, invocation)
 
     def is_waiting_for_stop(self, invocation: InvocationId, row: Invocation) -> bool:
-        """Returns whether a step of an earlier run, or of one with its key, has yet to end."""
+        """Returns whether an earlier run, or another call to the key, is still stopping a step."""
         return _exclusion_key(invocation, row) in self._stops
 
     # --- Private ----------------------------------------------------------------------------------
@@ -253,7 +254,7 @@ class StepOwners:
             owner = None if is_gone else steps.worker.id
         if owner is None and isinstance(row, Invoked):
             if row.session > self._takeover_lsn and self.is_waiting_for_stop(invocation, row):
-                return  # the steps are those of an interrupted run, so its rerun may go anywhere
+                return  # The steps belong to an interrupted run, so the rerun may go anywhere.
             claimed = RunningSteps(worker, steps.report if steps is not None else b"")
             self._owners[invocation] = _Owner(
                 claimed, is_recorded=self._is_recorded(invocation, row)
@@ -267,7 +268,7 @@ class StepOwners:
     def _on_all_claims(self) -> None:
         fence = self._fence()
         if self._is_leading and fence is not None and not fence.is_fresh():
-            fence.wait(self._on_all_claims)  # behind the claims that are waiting there
+            fence.wait(self._on_all_claims)  # Queue behind any claims waiting at the fence.
             return
         waiting, self._awaiting_claims = self._awaiting_claims, None
         for queued in waiting or ():
@@ -275,7 +276,7 @@ class StepOwners:
 
 
 def _exclusion_key(invocation: InvocationId, row: Invocation) -> bytes:
-    """Returns what an invocation shares with all those whose steps mustn't overlap with its own."""
+    """Returns a key shared by all invocations whose steps must not overlap."""
     return lock_of(row.spec) or origin_of(invocation, row.spec)
 
 

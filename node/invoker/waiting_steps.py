@@ -28,12 +28,10 @@ class HandlerSession(Session, Protocol):
 
 
 class WaitingSteps:
-    """The steps of one attempt that wait for slots. It is *blocked* while none of its steps runs.
-
-    ``since_ms`` is the time since when any step has been waiting, or 0 if none is.
-    """
+    """Tracks an attempt whose steps are waiting for slots. It is *blocked* if no step is running."""
 
     def __init__(self, session: HandlerSession, attempt: AttemptStream, workers: Workers) -> None:
+        # When the steps started waiting, or 0 if none is waiting.
         self.since_ms = 0
         self._session = session
         self._workers = workers
@@ -42,7 +40,7 @@ class WaitingSteps:
         self._slots = workers.slots_of(attempt.route.deployment_id)
         self._loop = asyncio.get_running_loop()
         self._blocked_at: float | None = None
-        self._blocked_s = 0.0  # before ``_blocked_at``
+        self._blocked_s = 0.0  # total time blocked before ``_blocked_at``
         self._timer = Timer()
         self._entry: QueuedStart | None = None
         self._move = TaskSet()
@@ -85,7 +83,7 @@ class WaitingSteps:
             self._release_target()
             return None
         target, self._target = self._target, ""
-        slots.on_end(target, self)  # the attempt counts in its place
+        slots.on_end(target, self)  # The new attempt takes over the reservation's slot.
         return target
 
     def has_missed_entries(self, journal_length: int) -> bool:
@@ -129,7 +127,7 @@ class WaitingSteps:
         self._move.start(self._reserve_and_recall(slots), name="invoker.move")
 
     def _displace(self) -> None:
-        """Recalls the step although no other worker has a slot, so that it waits in this node."""
+        """Recalls the step so that it waits on this node, even though no other worker is free."""
         assert self._slots is not None and self._entry is not None, "it is in the queue"
         self._entry.cancel()
         self._move.start(self._reserve_and_recall(self._slots), name="invoker.move")

@@ -1,13 +1,13 @@
-"""Starts attempts only on workers that have a free slot. The other invocations wait here.
+"""Credit-based flow control for workers: attempts start only where a slot is free.
 
-A worker's answer says how many more attempts each handler can take. An attempt uses one of those
-until it ends, so short calls reuse the same answer indefinitely. The node asks again only when it
-has run out and something is waiting.
+Each worker offers a number of free slots per handler. An attempt holds one credit until it ends, so
+short calls can reuse the same offer indefinitely. The node requests a new offer only when its
+credit has run out and invocations are waiting.
 
-An attempt that leaves this queue still needs its turn at the concurrency limiter. Otherwise a burst
-would keep the limiter full, and other handlers would wait there until the burst was over.
+An attempt that leaves this queue must still pass the concurrency limiter. Otherwise a burst would
+keep the limiter full, and other handlers would wait there until the burst was over.
 
-Steps that wait in a worker have entries in the same queue: see ``waiting_steps.py``.
+Steps that are waiting inside a worker share this queue. See ``waiting_steps.py``.
 """
 
 import asyncio
@@ -22,21 +22,21 @@ from perdure.core.task_set import TaskSet
 from perdure.core.timer import Timer
 from perdure.node.invoker.concurrency_limiter import ConcurrencyLimiter, QueuedStart
 
-# Further invocations that wait in one worker are recalled, because each occupies a stream and
-# perhaps one of the threads for synchronous handlers.
+# Maximum number of invocations that may wait inside one worker. Any more are recalled, because each
+# occupies a stream and possibly a thread for synchronous handlers.
 HELD_STEPS_PER_WORKER_MAX = 64
 
 RequestSlots = Callable[[str, list[str]], Coroutine[Any, Any, dict[str, int] | None]]
-"""Asks a worker for its free slots, naming the handlers that wait. Returns None without an answer.
+"""Requests a worker's free slots per handler, given the handlers that are waiting.
 
-Handlers that the answer omits have no limit.
+Returns None if the worker doesn't respond. Handlers missing from the response have no limit.
 """
 
 Rank = tuple[int, int]
-"""An invocation's urgency and age. The lowest goes first."""
+"""An invocation's priority and creation time. The lowest rank starts first."""
 
 _Line = tuple[str, str]
-"""The invocations of a handler that wait for one host, or for any if the host is empty."""
+"""A queue's key: the handler and its required host, which is empty if any host will do."""
 
 
 class HeldStep(NamedTuple):
@@ -49,15 +49,15 @@ class HeldStep(NamedTuple):
 
 
 class WorkerCredit:
-    """A worker's last answer, and the attempts that it doesn't account for."""
+    """A worker's latest offer of slots, and the attempts that have started since."""
 
     def __init__(self, id: str, is_distant: bool) -> None:
         self.id = id
-        self.is_distant = is_distant  # in another zone than this node
+        self.is_distant = is_distant  # in a different zone from this node
         self.free: dict[str, int] | None = None  # None until the worker has answered
-        self.smallest_offer = 0  # with fewer attempts, every handler has a slot
-        self.attempts: dict[object, str] = {}  # with their handlers
-        self._counts: dict[str, int] = {}  # of the attempts, by handler
+        self.smallest_offer = 0  # Below this many attempts, every handler has a free slot.
+        self.attempts: dict[object, str] = {}  # maps each attempt to its handler
+        self._counts: dict[str, int] = {}  # attempts per handler
         self.requested_handlers: frozenset[str] | None = None  # while a request is open
 
     def add(self, attempt: object, handler: str) -> None:
@@ -92,17 +92,17 @@ class WorkerCredit:
         return min(own, largest - len(self.attempts))
 
     def has_slot(self, handler: str) -> bool:
-        """Returns whether another attempt could run a step at once."""
+        """Returns whether another attempt could run a step immediately."""
         if self.free is None:
             return False
         free = self.free.get(handler)
-        if free is None or free > len(self.attempts):  # as in most cases
+        if free is None or free > len(self.attempts):  # fast path
             return True
         return free > 0 and self.available(handler) > 0
 
 
 def best_of(workers: list[WorkerCredit], handler: str) -> str | None:
-    """Returns the worker with the most free slots, preferably in this zone. None: all are full."""
+    """Returns the worker with the most free slots, preferring this zone. None if all are full."""
     free = [each for each in workers if each.available(handler) > 0]
     best = max(
         free,
@@ -132,7 +132,7 @@ class DeploymentSlots:
         self._timer = Timer()
         self._is_wake_due = False
         self._limiter: ConcurrencyLimiter | None = None
-        # at the limiter, for whichever attempt is next
+        # A single entry in the limiter's queue, used by whichever attempt is next.
         self._limiter_wait: QueuedStart | None = None
 
     def add(self, id: str, is_distant: bool = False) -> None:
@@ -145,9 +145,9 @@ class DeploymentSlots:
         self._maybe_full.discard(self.workers.pop(id))
 
     def choose(self, handler: str, has_grant: bool) -> str | None:
-        """Returns the worker for an attempt: "" if any will do, None if the attempt has to wait.
+        """Returns the worker for an attempt, "" if any will do, or None if the attempt must wait.
 
-        ``has_grant``: it has come from the queue, so it doesn't go behind those still in it.
+        ``has_grant`` means that the attempt has already queued, and may go ahead of the queue.
         """
         if self._waiting and (handler, "") in self._waiting and not has_grant:
             return None
@@ -158,11 +158,11 @@ class DeploymentSlots:
             return ""
         usable = self._usable_workers()
         if not usable:
-            return ""  # the connection pool deals with that
+            return ""  # Leave it to the connection pool.
         return best_of(usable, handler)
 
     def choose_on(self, host: str, handler: str, has_grant: bool) -> str | None:
-        """Like ``choose``, but always names the worker, and limits the choice to a host if set."""
+        """Like ``choose``, but always picks a specific worker, on ``host`` if one is given."""
         if (handler, host) in self._waiting and not has_grant:
             return None
         return best_of(self._usable_workers(host), handler)
@@ -175,7 +175,7 @@ class DeploymentSlots:
         return worker in self._usable(host)
 
     def hold(self, queued: QueuedStart, step: HeldStep) -> None:
-        """Notes that an entry of the queue is a step that may still get a slot where it is."""
+        """Marks a queue entry as a step that may still get a slot on its current worker."""
         self._held[queued] = step
         if not self._review_timer.is_pending:
             self._review_timer.start(SLOTS_POLL_MS / 1000, self._review)
@@ -229,7 +229,7 @@ class DeploymentSlots:
         self._tasks.cancel()
 
     def _review(self) -> None:
-        """Recalls the steps that shouldn't get the next slot of the worker that they wait in."""
+        """Recalls held steps that shouldn't get the next free slot on their current worker."""
         self._drop_cancelled()
         if not self._held:
             return
@@ -253,7 +253,7 @@ class DeploymentSlots:
                 step.displace()
 
     def _drop_cancelled(self) -> None:
-        """Most held steps get a slot where they are, and their entries would accumulate."""
+        """Prunes cancelled entries, which pile up because most held steps never need to move."""
         self._held = {entry: step for entry, step in self._held.items() if not entry.is_cancelled}
         for line, heap in [*self._waiting.items()]:
             heap[:] = [entry for entry in heap if not entry[2].is_cancelled]
@@ -262,14 +262,14 @@ class DeploymentSlots:
                 del self._waiting[line]
 
     def _remove(self, lines: list[_Line]) -> list[tuple[str, QueuedStart]]:
-        """Removes the invocations of some lines. Returns them by rank, with their handlers."""
+        """Empties the given queues, and returns their (handler, entry) pairs in rank order."""
         entries = sorted((*entry, line[0]) for line in lines for entry in self._waiting.pop(line))
         return [(handler, queued) for _, _, queued, handler in entries]
 
     def _release(self, lines: list[_Line]) -> None:
-        """Passes lines without a usable worker to the limiter.
+        """Hands queues that have no usable worker over to the limiter.
 
-        A worker is also unusable while its connections are full, and must not be flooded then.
+        A worker is also unusable while its connections are full, so it must not be flooded.
         """
         for handler, queued in self._remove(lines):
             limiter = self._limiter
@@ -315,7 +315,7 @@ class DeploymentSlots:
             if not is_admitted and not self._is_admitted():
                 break
             is_admitted = False
-            # The most urgent goes first. Lines of equal urgency take turns.
+            # The highest priority goes first. Queues of equal priority are served round-robin.
             line = min(ready, key=lambda each: self._waiting[each][0][0][0])
             heap = self._waiting.pop(line)
             _, _, queued = heapq.heappop(heap)

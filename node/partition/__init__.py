@@ -1,1 +1,1 @@
-"""One partition on this node: applies its log to tables, and leads it."""
+"""A partition on this node: the processor that applies its log, and its leader role."""

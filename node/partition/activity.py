@@ -1,4 +1,4 @@
-"""Observes the records that this node applies: for the history of invocations, and for hints."""
+"""An observer of applied records that feeds the invocation history and the change feed."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -46,21 +46,22 @@ OVERVIEW, CLUSTER, REGISTRY = Topic("overview"), Topic("cluster"), Topic("regist
 
 
 class Activity:
-    """The history and the hints of all partitions of a node since ``now_ms``."""
+    """The invocation history, change feed and event counters shared by a node's partitions."""
 
     def __init__(self, now_ms: int = 0) -> None:
         self.history = InvocationHistory(now_ms)
         self.change_feed = ChangeFeed()
         self.hook_events: Counter[tuple[str, str]] = Counter()
-        self.rejected_calls: Counter[str] = Counter()  # by the pattern of the rule
-        # Runs that have taken several calls, and these calls, by ``Service/handler``.
+        self.rejected_calls: Counter[str] = Counter()  # keyed by rule pattern
+        # The number of coalesced runs and of the calls in them, keyed by ``Service/handler``.
         self.coalesced_runs: Counter[str] = Counter()
         self.coalesced_calls: Counter[str] = Counter()
 
     def observe(
         self, store: PartitionStore, command: Command, actions: list[Action], is_leading: bool
     ) -> None:
-        """Called after each record that was applied."""
+        """Updates the history, counters and change feed after a record has been applied."""
+        # Every replica applies the record, so only the leader counts it.
         if is_leading:
             for action in actions:
                 if type(action) is InvocationEnded and action.spec is not None:
@@ -110,7 +111,7 @@ class Activity:
 def read_course(
     store: PartitionStore, id: InvocationId, row: Invocation, now_ms: int, entries_max: int
 ) -> InvocationTimeline:
-    """Reads the events of an invocation, and the end of its journal."""
+    """Reads an invocation's events and its last ``entries_max`` journal entries."""
     if isinstance(row, Scheduled | Inboxed):
         return InvocationTimeline(row=row, now_ms=now_ms)
     length = row.progress.journal_length
@@ -130,13 +131,13 @@ def read_course(
 
 
 def _cost_of(course: InvocationTimeline) -> int:
-    """Returns how many entries take as long to read as these, which may be large."""
+    """Returns the cost of reading a timeline, in entries. Large entries count as several."""
     read_bytes = sum(len(entry.payload) for entry in course.entries)
     return len(course.entries) + read_bytes // HISTORY_ENTRY_BYTES
 
 
 def _changed_by(command: Command) -> Iterable[InvocationId]:
-    """Returns the invocations that a command is about."""
+    """Returns the invocations that a command refers to."""
     if isinstance(command, FireTimers):
         return [split_timer_key(key)[2] for key in command.keys]
     if isinstance(command, Complete):
@@ -146,7 +147,7 @@ def _changed_by(command: Command) -> Iterable[InvocationId]:
 
 
 def _affected_by(actions: list[Action]) -> Iterable[InvocationId]:
-    """Returns further invocations that changed with a record, such as a caller."""
+    """Returns the invocations that a record's actions affect, such as a notified caller."""
     return (
         action.id
         for action in actions
@@ -155,12 +156,12 @@ def _affected_by(actions: list[Action]) -> Iterable[InvocationId]:
 
 
 def _ended(store: PartitionStore, action: InvocationEnded) -> EndedInvocation:
-    """Returns what the history counts of an invocation."""
+    """Summarizes a finished invocation for the history."""
     spec, row, at_ms = action.spec, store.invocations.get(action.id), store.time_ms
     assert spec is not None
     due_at_ms = max(spec.created_at_ms, spec.execute_at_ms)
     started_at_ms, pin = due_at_ms, None
-    if isinstance(row, Completed):  # it may be deleted already
+    if isinstance(row, Completed):  # The row may already have been deleted.
         started_at_ms, pin = row.progress.started_at_ms, row.progress.pin
     return EndedInvocation(
         action.id,

@@ -1,7 +1,8 @@
-"""Hints that something has changed, for pages that are open. Pure.
+"""Change notifications for open pages of the web UI.
 
-A hint names a topic, and the page reads it again. Only topics that a page watches are noted, each
-once until a page gets it. So hints cost almost nothing, and none is needed for correctness.
+A notification carries only a topic, which the page then reloads. Unwatched topics are ignored, and
+repeated changes to a topic are coalesced until a page collects them, so the feed is very cheap.
+Correctness never depends on a notification.
 """
 
 from collections import Counter
@@ -12,14 +13,15 @@ import msgspec
 
 from perdure.core.ids import IdError, InvocationId, parse_invocation_id
 
-# Maximum number of change notifications that wait for one watcher.
+# Maximum number of pending notifications per subscription.
 NOTIFICATIONS_PENDING_MAX = 1_000
 
 
 class Topic(msgspec.Struct, frozen=True):
-    """Something that changes: `overview`, `cluster`, `registry`, or a kind with a name.
+    """A resource that a page can watch.
 
-    Kinds with a name are `invocation`, `service` and `job`.
+    The `overview`, `cluster` and `registry` topics have no name. The `invocation`, `service` and
+    `job` topics use ``name`` to identify the resource.
     """
 
     topic: str
@@ -27,14 +29,14 @@ class Topic(msgspec.Struct, frozen=True):
 
 
 _KINDS_OF_INVOCATIONS = ("overview", "invocation", "service")
-"""Kinds of topics that change with invocations."""
+"""The kinds of topic that are affected when an invocation changes."""
 
 RESET = Topic("reset")
-"""Sent instead of too many hints: everything may have changed."""
+"""Replaces the pending notifications on overflow, and tells the page to reload everything."""
 
 
 class PageSubscription:
-    """The hints for one page. ``on_change`` is called with each topic that there is to take."""
+    """One page's pending notifications. ``on_change`` is called whenever a topic is queued."""
 
     def __init__(self, topics: Iterable[Topic], on_change: Callable[[Topic], object]) -> None:
         self.topics = frozenset(topics)
@@ -42,7 +44,7 @@ class PageSubscription:
         self._pending: dict[Topic, None] = {}
 
     def add(self, topic: Topic) -> None:
-        """Notes a hint, unless it waits already."""
+        """Queues a notification, unless it is already pending."""
         if topic in self._pending or RESET in self._pending:
             return
         if len(self._pending) >= NOTIFICATIONS_PENDING_MAX:
@@ -52,22 +54,21 @@ class PageSubscription:
         self._on_change(topic)
 
     def take(self) -> list[Topic]:
-        """Returns the hints since the last call."""
+        """Returns and clears the pending notifications."""
         taken, self._pending = list(self._pending), {}
         return taken
 
 
 class ChangeFeed:
-    """All subscriptions of a node.
+    """Distributes change notifications to a node's subscriptions.
 
-    A topic is due if its next change is news for some page. Between two looks of the pages, a busy
-    node has thousands of changes, and only the first of each topic is passed on.
-
-    ``is_invocation_due``: a change of some invocation may be news. It is checked for each record.
+    A busy node makes thousands of changes between two page refreshes, so only the first change to
+    each topic is published. A topic is *due* while some page needs to hear of its next change.
     """
 
     def __init__(self) -> None:
         self.is_closed = False
+        # Whether any invocation-related topic is due. Cached because every record checks it.
         self.is_invocation_due = False
         self._watched: Counter[Topic] = Counter()
         self._due: set[Topic] = set()
@@ -79,23 +80,21 @@ class ChangeFeed:
         return len(self._subscriptions)
 
     def close(self) -> None:
-        """Ends all subscriptions, because the node stops."""
+        """Closes the feed at shutdown and wakes all subscribers."""
         self.is_closed = True
         for subscription in self._subscriptions:
             subscription.add(RESET)
 
     def subscribe(self, subscription: PageSubscription) -> None:
-        """Begins to pass on hints."""
         self._subscriptions[subscription] = None
         self._watched.update(subscription.topics)
         for topic in subscription.topics:
             if topic.topic == "invocation":
-                with suppress(IdError):  # it never changes
+                with suppress(IdError):  # An invalid id never matches an invocation.
                     self._invocations[parse_invocation_id(topic.name)] = topic
         self._renew(subscription.topics)
 
     def unsubscribe(self, subscription: PageSubscription) -> None:
-        """Stops passing on hints."""
         del self._subscriptions[subscription]
         self._watched -= Counter(subscription.topics)
         self._invocations = {
@@ -105,17 +104,17 @@ class ChangeFeed:
             self._settle(topic)
 
     def take(self, subscription: PageSubscription) -> list[Topic]:
-        """Returns the hints for a page since the last call."""
+        """Collects a page's pending notifications and marks their topics as due again."""
         taken = subscription.take()
         self._renew(subscription.topics if RESET in taken else taken)
         return taken
 
     def is_due(self, kind: str) -> bool:
-        """Returns whether a change of some topic of this kind would be news."""
+        """Returns whether any topic of this kind is due."""
         return self._due_kinds[kind] > 0
 
     def add(self, topic: Topic) -> None:
-        """Notes that a topic may have changed."""
+        """Notifies a topic's subscribers of a possible change, if the topic is due."""
         if topic in self._due:
             self._settle(topic)
             for subscription in self._subscriptions:
@@ -123,7 +122,7 @@ class ChangeFeed:
                     subscription.add(topic)
 
     def add_invocation(self, id: InvocationId) -> None:
-        """Notes that an invocation has changed."""
+        """Notifies the pages that are watching an invocation."""
         topic = self._invocations.get(id)
         if topic is not None:
             self.add(topic)

@@ -1,7 +1,8 @@
-"""Ends long retry delays in scopes when a new deployment may help.
+"""A scan that cuts long retry delays short when a new deployment may fix the failure.
 
-The tables have these delays (``BackOff``), and not an invoker. So this scans what is queued, and
-fires the timers of invocations whose last attempt didn't reach a service that serves them.
+For invocations in a scope, long delays are stored in the tables (see ``BackOff``), so the invoker
+can't end them. This scan reads the queued invocations instead, and fires the retry timer of each
+one whose last attempt failed to reach a suitable deployment.
 """
 
 from collections.abc import Callable
@@ -38,9 +39,9 @@ Propose = Callable[[FireTimers, Callable[[Outcome], None]], None]
 
 
 class DelayScan:
-    """The scans during one term of a leader. At most one record is in progress at a time.
+    """Runs the scans for one leader term, with at most one record in flight.
 
-    ``on_row`` is called with each queued invocation that a scan reads.
+    ``on_row`` is called for each queued invocation that a scan reads.
     """
 
     def __init__(
@@ -54,11 +55,11 @@ class DelayScan:
         self._propose = propose
         self.is_running = False
         self._is_stopped = False
-        self._is_due = False  # another change came during the scan
+        self._is_due = False  # Another scan was requested during this one.
         self._timer = Timer()
 
     def start(self) -> None:
-        """Starts a scan, or another one after the present one."""
+        """Starts a scan. If one is already running, schedules another to follow it."""
         if self.is_running:
             self._is_due = True
         elif not self._is_stopped:
@@ -94,7 +95,7 @@ class DelayScan:
             self.start()
 
     def _delay_of(self, status_key: bytes) -> list[bytes]:
-        """Returns the timer of an invocation that should be retried now, or nothing."""
+        """Returns the invocation's retry timer key if it should fire now, or an empty list."""
         id = split_status_key(status_key)[2]
         row = self._store.invocations.get(id)
         self._on_row(id, row)

@@ -1,9 +1,8 @@
-"""Access to all partitions for ingress and admin: propose commands, wait for results, read tables.
+"""The gateway through which the ingress and the admin API access partitions.
 
-All methods are called on the event loop and return at once; results arrive in callbacks on the same
-loop. So a partition that another node leads has the same interface. All errors are
-``PerdureError``. After an error the caller may send the same command again, because commands carry
-their ids.
+Methods are called on the event loop and deliver their results to callbacks on the same loop, so
+local and remote partitions share one interface. Every error is a ``PerdureError``. Commands carry
+their own ids, which makes it safe to resend one after an error.
 """
 
 import asyncio
@@ -30,7 +29,7 @@ from perdure.node.partition.processor import OnApplied, OnLost, Processor
 class LocalPartition(msgspec.Struct, frozen=True):
     """A partition's processor and leader on this node.
 
-    Among several nodes another one may lead the partition: see ``Leader.is_leading``.
+    In a cluster, the leader may be inactive. Check ``Leader.is_leading``.
     """
 
     processor: Processor
@@ -38,69 +37,67 @@ class LocalPartition(msgspec.Struct, frozen=True):
 
 
 class FoundInvocation(msgspec.Struct, frozen=True):
-    """An invocation's target, and its result if it has ended.
-
-    ``expires_at_ms``: when the result is deleted. ``is_started``: an attempt has begun.
-    ``id``: the invocation that a workflow's key was resolved to, if the lookup was by key.
-    """
+    """An invocation's target and, if it has finished, its result."""
 
     target: Target
     result: Result | None
+    # When the result will be deleted.
     expires_at_ms: int
+    # Whether an attempt has started.
     is_started: bool
+    # For a lookup by workflow key, the invocation that the key resolved to.
     id: InvocationId | None = None
 
 
 OnFound = Callable[[FoundInvocation | PerdureError | None], None]
-"""Gets an invocation, None if it is unknown, or the error if no leader could be asked."""
+"""Receives the invocation, None if it is unknown, or an error if no leader was reachable."""
 
 OnHolderFound = Callable[[InvocationId | PerdureError | None], None]
-"""Gets the holder of a unique key, None if it is free, or the error if no leader could be asked."""
+"""Receives a unique key's holder, None if it is free, or an error if no leader was reachable."""
 
 Cancel = Callable[[], None]
-"""Ends a wait: its callback is no longer called."""
+"""Cancels a wait, so that its callback is never called."""
 
 
 AdviseClient = Callable[[str, int], bytes]
-"""Returns ``BUCKETS_HEADER`` for a service and the partition key of a call, or nothing."""
+"""Returns the ``BUCKETS_HEADER`` for a call's service and partition key, or empty bytes."""
 
 ChoosePartitionKey = Callable[[str, int], int]
-"""Returns the partition key of a call that any partition may run, for its service and a random
-bucket."""
+"""Maps a service and a random bucket to a partition key, for calls that can run anywhere."""
 
 
 class Gateway(Protocol):
-    """Interface to the partitions: ``LocalGateway`` on a single node, ``RoutedGateway`` in a
-    cluster."""
+    """Access to all partitions, implemented by ``LocalGateway`` and ``RoutedGateway``."""
 
     @property
     def partition_count(self) -> int: ...
 
     def leads(self, partition: PartitionId) -> bool:
-        """Returns True if this node leads the partition, so that ``store`` and ``session_of`` are
-        current."""
+        """Returns whether this node leads the partition.
+
+        ``store`` and ``session_of`` are up to date only on the leader.
+        """
         ...
 
     async def confirm(self, partition: PartitionId) -> None:
-        """Waits until it is certain that ``store`` has all that was acknowledged before this call.
+        """Waits for confirmation that ``store`` contains every write acknowledged so far.
 
         Raises:
-            PartitionUnavailable: another node may lead the partition.
+            PartitionUnavailable: Another node may be leading the partition.
         """
         ...
 
     def halted(self) -> list[PartitionId]:
-        """Returns the partitions that stopped after a broken invariant. They reject all
-        requests."""
+        """Returns the partitions that reject all requests because of an invariant violation."""
         ...
 
     def check_version(self, version: int, feature: str) -> None:
         """Checks that the cluster can use a feature, such as "concurrency rules".
 
-        ``version`` is the apply version that the feature began with.
+        ``version`` is the apply version that introduced the feature.
 
         Raises:
-            NotImplementedHere: some nodes don't know the version yet, or the upgrade is held.
+            NotImplementedHere: Some nodes don't support the version, or the upgrade is on hold.
         """
         ...
 
@@ -109,7 +106,7 @@ class Gateway(Protocol):
 
     @property
     def advise(self) -> AdviseClient | None:
-        """None if this node leads all partitions."""
+        """The source of routing hints for clients, or None if this node leads all partitions."""
         ...
 
     def propose(
@@ -121,22 +118,22 @@ class Gateway(Protocol):
         *,
         is_awaited: bool = False,
     ) -> None:
-        """Has the partition of ``partition_key`` apply a command.
+        """Proposes a command to the partition that owns ``partition_key``.
 
-        Exactly one callback is called, once. ``is_awaited``: the caller will wait for the result of
-        this ``Invoke`` as soon as it is applied.
+        Exactly one of the callbacks is called, once. Set ``is_awaited`` for an ``Invoke`` whose
+        caller will wait for the result as soon as the command is applied.
 
         Raises:
-            PartitionUnavailable, Overloaded, RecordTooLarge, OutcomeUnknown: the command was not
+            PartitionUnavailable, Overloaded, RecordTooLarge, OutcomeUnknown: The command was not
                 accepted.
         """
         ...
 
     def wait(self, invocation: InvocationId, waiter: Waiter) -> Cancel:
-        """Calls ``waiter`` when the invocation ends. It must not have ended yet.
+        """Calls ``waiter`` when the invocation finishes. It must not have finished already.
 
         Raises:
-            PartitionUnavailable: this node can't learn when it ends.
+            PartitionUnavailable: This node can't watch the invocation.
         """
         ...
 
@@ -146,8 +143,10 @@ class Gateway(Protocol):
         on_found: OnFound,
         is_key: bool = False,
     ) -> None:
-        """Calls ``on_found`` with the invocation, or with None if it is unknown or its result has
-        expired. ``is_key``: the id is derived from a workflow's key, and stands for its latest use.
+        """Calls ``on_found`` with the invocation, or None if it is unknown or has expired.
+
+        If ``is_key`` is set, the id was derived from a workflow key and resolves to the latest
+        invocation that used the key.
         """
         ...
 
@@ -158,12 +157,14 @@ class Gateway(Protocol):
         on_found: OnHolderFound,
         workflow: InvocationId | None = None,
     ) -> None:
-        """Calls ``on_found`` with the invocation that has a unique key. See ``find_holder``."""
+        """Calls ``on_found`` with the invocation that holds a unique key. See ``find_holder``."""
         ...
 
     def store(self, partition_key: int) -> PartitionStore:
-        """Returns the tables with a partition key. Read them at once: any later callback may change
-        them."""
+        """Returns the tables of the partition that owns ``partition_key``.
+
+        Read them before yielding to the event loop, because any callback may modify them.
+        """
         ...
 
     def session_of(self, invocation: InvocationId) -> InvocationSession | None:
@@ -207,7 +208,7 @@ class LocalGateway:
         return [processor.partition for processor in processors if processor.halted is not None]
 
     def check_version(self, version: int, feature: str) -> None:
-        """A single node uses the latest version that it knows, unless its upgrade is held."""
+        """Fails only if the upgrade is on hold, since there are no older nodes to wait for."""
         self.check_hold(version, feature)
 
     def propose(
@@ -264,10 +265,10 @@ class LocalGateway:
 
 
 async def propose_and_wait(gateway: Gateway, command: Command, partition_key: int) -> Outcome:
-    """Proposes a command to its partition; returns the outcome once it is applied.
+    """Proposes a command and returns its outcome once it has been applied.
 
     Raises:
-        PerdureError: the command was rejected, or its outcome can't be known here.
+        PerdureError: The command was rejected, or this node can't determine its outcome.
     """
     applied: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
 
@@ -300,7 +301,7 @@ def find_holder(
 def find_led(
     local: LocalPartition, invocation: InvocationId, is_key: bool = False
 ) -> FoundInvocation | None:
-    """Returns an invocation of a partition that this node leads, as ``find_invocation`` does."""
+    """Looks up an invocation in a partition that this node leads. See ``find_invocation``."""
     if is_key:
         latest = resolve_key(local.processor.store, invocation)
         lookup = None if latest is None else find_led(local, latest)
@@ -314,7 +315,8 @@ def find_invocation(
 ) -> FoundInvocation | None:
     """Returns an invocation from the tables, or None if it is unknown or its result has expired.
 
-    ``session``: the running one. At first, only that shows that an attempt has begun.
+    Pass the running ``session`` if there is one. Until the first attempt records something, only
+    the session knows that it has started.
     """
     row = store.invocations.get(invocation)
     match row:

@@ -1,11 +1,11 @@
-"""Numbers, failures and durations of invocations that ended within the last day. Pure.
+"""In-memory statistics on the invocations that finished in the last 24 hours.
 
-They are kept in memory, by handler and deployment. Durations are counted in classes, and each class
-begins at 1.41 times the one before, so quantiles are about right. If there are many handlers, the
-later ones are counted together.
+Counts, failures and durations are tracked per handler and deployment. Durations go into a histogram
+whose buckets grow by a factor of 1.41, so quantiles are approximate. Handlers beyond
+``HISTORY_HANDLERS_MAX`` share a single entry.
 
-Reading a journal costs more than counting. So only samples show how the time was spent: after each
-one, its handler pauses for a time that grows with the journal and the number of handlers.
+A time breakdown requires reading the journal, which is expensive, so breakdowns are sampled. The
+sampling interval grows with the size of the journal and the number of handlers.
 """
 
 from array import array
@@ -21,27 +21,24 @@ from perdure.node.partition.invocation_phases import Step, TimeBreakdown
 
 # Maximum number of handlers with their own history, which takes about 200 KiB each.
 HISTORY_HANDLERS_MAX = 60
-# Bounds on the samples and the steps that the history stores.
+# Maximum number of invocation samples and step samples per handler.
 HISTORY_SAMPLES_MAX = 128
 HISTORY_STEPS_MAX = 256
 
 
 FINE_MS, FINE_COUNT = 10_000, 360
-"""Steps of the last hour."""
+"""The length and number of the intervals that cover the last hour."""
 
 COARSE_MS, COARSE_COUNT = 300_000, 288
-"""Steps of the last day."""
+"""The length and number of the intervals that cover the last day."""
 
 _CLASSES = 56
 OTHERS = ("", "", "")
-"""Stands for all handlers that are counted together."""
+"""The key shared by all handlers beyond ``HISTORY_HANDLERS_MAX``."""
 
 
 class EndedInvocation(msgspec.Struct, frozen=True):
-    """An invocation that has ended. ``turn_ms``: the time until its first attempt.
-
-    ``has_failed``: by itself, and not because an operator ended it.
-    """
+    """A summary of a finished invocation."""
 
     id: InvocationId
     service: str
@@ -49,7 +46,9 @@ class EndedInvocation(msgspec.Struct, frozen=True):
     deployment: str
     at_ms: int
     duration_ms: int
+    # How long the invocation was queued before its first attempt.
     turn_ms: int
+    # An invocation that an operator cancelled or killed doesn't count as failed.
     has_failed: bool
 
 
@@ -62,7 +61,7 @@ class Slow(msgspec.Struct, frozen=True):
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """An invocation whose journal was read when it ended."""
+    """The time breakdown of a sampled invocation."""
 
     at_ms: int
     duration_ms: int
@@ -70,7 +69,7 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class StepSample(msgspec.Struct, frozen=True):
-    """A step of such an invocation."""
+    """One step of a sampled invocation."""
 
     at_ms: int
     name: str
@@ -79,18 +78,19 @@ class StepSample(msgspec.Struct, frozen=True):
 
 
 class HistoryInterval:
-    """The invocations that ended in one interval. ``durations``: their number by class."""
+    """Totals for the invocations that finished in one interval."""
 
     __slots__ = ("count", "duration_ms", "durations", "failed", "number", "turn_ms")
 
     def __init__(self, number: int, has_durations: bool) -> None:
         self.number = number
         self.count = self.failed = self.duration_ms = self.turn_ms = 0
+        # A histogram, indexed by ``duration_class``.
         self.durations = array("I", bytes(4 * _CLASSES)) if has_durations else None
 
 
 class _Ring:
-    """The latest steps of one length. A step takes the place of an old one."""
+    """A ring buffer of the most recent fixed-length intervals."""
 
     __slots__ = ("_has_durations", "_length_ms", "_steps")
 
@@ -113,14 +113,14 @@ class _Ring:
             step.durations[duration_class(ended.duration_ms)] += 1
 
     def since(self, start_ms: int) -> Iterator[tuple[int, HistoryInterval]]:
-        """Yields the steps that began at a time or later, each with its beginning."""
+        """Yields (start time, interval) for each interval that starts at ``start_ms`` or later."""
         for step in self._steps:
             if step is not None and step.number * self._length_ms >= start_ms:
                 yield step.number * self._length_ms, step
 
 
 class HandlerHistory:
-    """The invocations of one handler that ended on one deployment."""
+    """Statistics for one handler on one deployment."""
 
     def __init__(self) -> None:
         self.fine = _Ring(FINE_MS, FINE_COUNT, False)
@@ -131,7 +131,7 @@ class HandlerHistory:
         self._sampled_until_ms = 0
 
     def add(self, ended: EndedInvocation) -> None:
-        """Counts an invocation that has ended."""
+        """Records a finished invocation."""
         self.fine.add(ended)
         self.coarse.add(ended)
         slowest = self.slowest
@@ -145,13 +145,13 @@ class HandlerHistory:
         del slowest[HISTORY_SLOWEST_COUNT:]
 
     def is_sample_due(self, at_ms: int) -> bool:
-        """Returns whether the journal of an invocation that ends now should be read."""
+        """Returns whether to sample an invocation that finishes at ``at_ms``."""
         return at_ms >= self._sampled_until_ms
 
     def add_sample(
         self, ended: EndedInvocation, spent: TimeBreakdown, steps: Sequence[Step], pause_ms: int
     ) -> None:
-        """Adds how an invocation spent its time. ``pause_ms``: until the next sample is due."""
+        """Records an invocation's time breakdown, and suspends sampling for ``pause_ms``."""
         self._sampled_until_ms = ended.at_ms + pause_ms
         self.samples.append(Sample(ended.at_ms, ended.duration_ms, spent))
         for step in steps[:HISTORY_STEPS_MAX]:
@@ -167,7 +167,7 @@ class InvocationHistory:
         self.handlers: dict[tuple[str, str, str], HandlerHistory] = {}
 
     def add(self, ended: EndedInvocation) -> HandlerHistory:
-        """Counts an invocation that has ended; returns the history of its handler."""
+        """Records a finished invocation and returns its handler's history."""
         index = (ended.service, ended.handler, ended.deployment)
         history = self.handlers.get(index)
         if history is None:
@@ -185,12 +185,12 @@ class InvocationHistory:
 
 
 def duration_class(duration_ms: int) -> int:
-    """Returns the class that a duration is counted in."""
+    """Returns the index of the histogram bucket for a duration."""
     return min(round(2 * log2(duration_ms + 1)), _CLASSES - 1)
 
 
 def quantile_ms(durations: Sequence[int], quantile: float) -> int:
-    """Returns a quantile of durations that were counted by class; 0 if there are none."""
+    """Estimates a quantile from a duration histogram. Returns 0 if the histogram is empty."""
     left = quantile * sum(durations)
     for number, count in enumerate(durations):
         left -= count

@@ -1,7 +1,8 @@
-"""Divides the time of an invocation into phases, and its work into steps. Pure.
+"""Reconstructs an invocation's timeline as phases and steps.
 
-Both follow from its row, its journal and its events. Equal failures in a row leave one event, so
-the others are part of a back-off, unless the handler's history or the session still knows them.
+The timeline is derived from the invocation's row, journal and events. Consecutive identical
+failures are stored as one event, so the repeats appear as backoff time unless the attempt history
+or the running session still has them.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,7 +21,7 @@ from perdure.proto.journal_commands import COMMANDS, decode_entry
 
 PhaseKind = Literal["turn", "work", "failed", "waiting", "back_off", "paused", "interrupted"]
 
-# What follows an event.
+# The phase that follows each kind of event.
 _AFTER: dict[int, PhaseKind] = {
     EventKind.TRANSIENT_ERROR: "back_off",
     EventKind.PAUSED: "paused",
@@ -29,7 +30,11 @@ _AFTER: dict[int, PhaseKind] = {
 
 
 class Phase(NamedTuple):
-    """A part of an invocation's time. `turn`: it waits for its key. `failed`: a failed attempt."""
+    """One interval in an invocation's timeline.
+
+    A `turn` phase is time spent queued, for example for a key. A `failed` phase is a failed
+    attempt.
+    """
 
     kind: PhaseKind
     began_at_ms: int
@@ -37,16 +42,17 @@ class Phase(NamedTuple):
 
 
 class Step(NamedTuple):
-    """A step, from its command to its result. ``is_wait``: nothing works meanwhile."""
+    """The interval between a journal command and its result."""
 
     name: str
     began_at_ms: int
     ended_at_ms: int
+    # True if the handler is waiting, as for a call or a sleep, rather than running code.
     is_wait: bool
 
 
 class TimeBreakdown(NamedTuple):
-    """The time that an invocation spent, in ms. A pause counts as waiting."""
+    """An invocation's total time by activity. Time spent paused counts as waiting."""
 
     turn_ms: int
     work_ms: int
@@ -55,25 +61,24 @@ class TimeBreakdown(NamedTuple):
 
 
 class InvocationTimeline(msgspec.Struct, frozen=True, kw_only=True):
-    """The records of an invocation until ``now_ms``.
-
-    ``entries`` is the end of its journal, from index ``first`` on. ``failed_attempts`` are the last
-    ones of the session, each with its beginning and end. ``attempt_began_at_ms``: of the running
-    attempt, else 0. ``recorded_attempts`` are those in the handler's history.
-    """
+    """The recorded history of an invocation up to ``now_ms``."""
 
     row: Invocation
     now_ms: int
+    # The tail of the journal, starting at index ``first``.
     entries: Sequence[Entry] = ()
     first: int = 0
     events: Sequence[Event] = ()
+    # The start and end times of the session's most recent failed attempts.
     failed_attempts: Sequence[tuple[int, int]] = ()
+    # When the running attempt started, or 0 if there is none.
     attempt_began_at_ms: int = 0
+    # The attempts in the handler's stored attempt history.
     recorded_attempts: Sequence[EndedAttempt] = ()
 
 
 def phases_of(course: InvocationTimeline) -> list[Phase]:
-    """Returns the phases of an invocation in their order, its attempts as a whole."""
+    """Returns an invocation's phases in order, without splitting attempts at their waits."""
     row, spec = course.row, course.row.spec
     due_at_ms = max(spec.created_at_ms, spec.execute_at_ms)
     if isinstance(row, Scheduled):
@@ -84,7 +89,7 @@ def phases_of(course: InvocationTimeline) -> list[Phase]:
     at_ms, events = row.progress.started_at_ms, course.events
     phases = [Phase("turn", due_at_ms, at_ms)]
     if events and row.progress.event_count > len(events):
-        at_ms = events[0].appended_at_ms  # nothing is known from before
+        at_ms = events[0].appended_at_ms  # Earlier events are no longer available.
     for number, event in enumerate(events):
         ended_at_ms = event.appended_at_ms
         phases.append(Phase("work" if event.failure is None else "failed", at_ms, ended_at_ms))
@@ -106,7 +111,7 @@ def _with_recorded(
     began_at_ms, ended_at_ms = attempt.started_at_ms, min(attempt.ended_at_ms, until_ms)
     is_latest = attempt is course.recorded_attempts[-1]
     retried_at_ms = attempt.retried_at_ms or (course.attempt_began_at_ms if is_latest else 0)
-    # The start of a short attempt isn't recorded, but whatever it leaves behind is.
+    # A short attempt's start isn't recorded, so infer it from the events and entries it wrote.
     times = [
         *(event.appended_at_ms for event in course.events),
         *(entry.appended_at_ms for entry in course.entries if _is_from_attempt(entry)),
@@ -143,9 +148,10 @@ def _is_from_attempt(entry: Entry) -> bool:
 
 
 def _resumed_at_ms(course: InvocationTimeline, event: Event, latest_ms: int) -> int:
-    """Returns when an invocation went on after an event, ``latest_ms`` at the latest.
+    """Returns when an invocation resumed after an event, capped at ``latest_ms``.
 
-    A suspended one goes on with the notification that it awaits, others show it by their next step.
+    A suspended invocation resumes when the awaited notification arrives. Otherwise, the next entry
+    written by an attempt marks the time.
     """
     pending = event.awaiting
     for index in range(max(event.after_index + 1 - course.first, 0), len(course.entries)):
@@ -177,7 +183,7 @@ def _arrival(entry: Entry) -> Arrival | None:
 
 
 def _with_attempts(phases: list[Phase], course: InvocationTimeline) -> Iterable[Phase]:
-    """Replaces the end of the phases by the attempts of the session, which are exact."""
+    """Replaces the most recent phases with the session's attempts, whose times are exact."""
     if not course.failed_attempts:
         return phases
     first_ms = course.failed_attempts[0][0]
@@ -200,7 +206,7 @@ def _with_attempts(phases: list[Phase], course: InvocationTimeline) -> Iterable[
 
 
 def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
-    """Returns the steps of a journal that take time. One without a result lasts until now."""
+    """Returns a journal's steps and waits. Unfinished ones extend to ``until_ms``."""
     steps: list[Step] = []
     open_steps: dict[int, tuple[str, int, bool]] = {}
     former_ms = entries[0].appended_at_ms if entries else 0
@@ -224,7 +230,7 @@ def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
                         steps.append(Step(begun[0], begun[1], at_ms, begun[2]))
                 case "signal_idx" if notification.signal_idx == CANCEL_SIGNAL:
                     pass
-                case _:  # no command says since when an awakeable or a signal is awaited
+                case _:  # No command marks the start of a wait for an awakeable or signal.
                     name = notification.signal_name or "awakeable"
                     steps.append(Step(name, former_ms, at_ms, True))
         former_ms = at_ms
@@ -252,7 +258,7 @@ def idle_waits(course: InvocationTimeline, is_waiting: bool) -> list[Step]:
 
 
 def _name_of(message: Any) -> str:
-    """Returns the name of a step, which equal steps of other invocations share."""
+    """Returns a name that identifies the same step across invocations."""
     match message:
         case pb.CallCommandMessage():
             return f"{message.service_name}/{message.handler_name}"
@@ -269,9 +275,9 @@ def _name_of(message: Any) -> str:
 def with_waits(
     phases: Iterable[Phase], steps: Iterable[Step], waits_max: int | None = None
 ) -> list[Phase]:
-    """Takes the waits out of the attempts, or only the longest of them.
+    """Splits attempts into working and waiting phases, using the ``waits_max`` longest waits.
 
-    An attempt waits while only calls, timers and the like are open, and no step runs.
+    An attempt counts as waiting while it has a pending call, timer or similar, and no running step.
     """
     waits = sorted(sorted(_waits_of(steps), key=lambda wait: wait[0] - wait[1])[:waits_max])
     split: list[Phase] = []
@@ -292,8 +298,8 @@ def with_waits(
 
 
 def _waits_of(steps: Iterable[Step]) -> list[tuple[int, int]]:
-    """Returns the times when something was awaited and no step ran."""
-    marks: list[tuple[int, int, int]] = []  # time; changes of the open waits and runs
+    """Returns the intervals during which a wait was pending and no step was running."""
+    marks: list[tuple[int, int, int]] = []  # (time, change in waits, change in running steps)
     for _, began_at_ms, ended_at_ms, is_wait in steps:
         wait, run = (1, 0) if is_wait else (0, 1)
         marks += (began_at_ms, wait, run), (ended_at_ms, -wait, -run)
@@ -308,9 +314,10 @@ def _waits_of(steps: Iterable[Step]) -> list[tuple[int, int]]:
 
 
 def _joined(phases: Iterable[Phase]) -> list[Phase]:
-    """Leaves out empty phases, except failures and interruptions, and joins equal ones in a row.
+    """Merges adjacent phases of the same kind and drops empty ones.
 
-    Times of different origins may overlap by some milliseconds: the earlier phase counts.
+    Failures and interruptions are retained even if empty. Timestamps from different sources may
+    overlap by a few milliseconds, in which case the earlier phase wins.
     """
     joined: list[Phase] = []
     for kind, began_at_ms, ended_at_ms in phases:
@@ -324,7 +331,7 @@ def _joined(phases: Iterable[Phase]) -> list[Phase]:
 
 
 def time_spent(phases: Iterable[Phase]) -> TimeBreakdown:
-    """Adds up phases by their kind."""
+    """Sums the durations of the phases by activity."""
     sums = dict.fromkeys(get_args(PhaseKind), 0)
     for kind, began_at_ms, ended_at_ms in phases:
         sums[kind] += ended_at_ms - began_at_ms

@@ -83,7 +83,7 @@ from perdure.node.partition.timers import TimerService, TimerWindow
 from perdure.node.tracing.tracer_type import Tracer
 from perdure.storage.wal_format import ProducerKind
 
-if TYPE_CHECKING:  # only clusters have one
+if TYPE_CHECKING:  # Only clusters use a fence.
     from perdure.node.partition.leader_fence import Fence
 
 log = logger("partition")
@@ -147,7 +147,7 @@ class Leader:
         self._log: SegmentLog[Proposed] | None = None
         self._announcement: Announce | None = None
         self.waiters: dict[InvocationId, dict[object, Waiter]] = {}
-        self._received: dict[int, int] = {}  # by source: last message appended in this term
+        self._received: dict[int, int] = {}  # last sequence appended this term, by source
         self._loop = asyncio.get_running_loop()
         self._is_leading = False
         self._is_accepting = True
@@ -276,7 +276,7 @@ class Leader:
         self._append(encode_command(command), proposed, partition_key, is_urgent)
 
     def propose_effects(self, effects: Effects, on_applied: OnApplied) -> None:
-        """Appends effects of an attempt, as ``propose`` does."""
+        """Proposes an attempt's effects. See ``propose``."""
         self.propose(effects, partition_key_of(effects.id), on_applied)
 
     def receive(self, source: int, sequence: int, message: Outgoing) -> int:
@@ -326,7 +326,7 @@ class Leader:
         does nothing.
 
         Raises:
-            PerdureError: as ``propose``.
+            PerdureError: See ``propose``.
         """
         if not self._is_leading:
             return
@@ -382,10 +382,10 @@ class Leader:
             respond(False)
 
     async def confirm(self) -> None:
-        """Returns once ``check`` has reported None.
+        """Waits until ``check`` has confirmed this node's leadership.
 
         Raises:
-            PartitionUnavailable: Another node may lead.
+            PartitionUnavailable: Another node may be leading the partition.
         """
         checked: asyncio.Future[PartitionUnavailable | None] = self._loop.create_future()
         self.check(lambda error: None if checked.done() else checked.set_result(error))
@@ -393,7 +393,7 @@ class Leader:
             raise error
 
     def act(self, actions: list[Action], command: Command) -> None:
-        """Carries out the actions of a record that was applied."""
+        """Performs the actions of an applied record."""
         if self.observe is not None:
             self.observe(self._processor.store, command, actions, self._is_leading)
         if not self._is_leading:
@@ -484,7 +484,7 @@ class Leader:
 
     def _end_term(self, error: PerdureError) -> None:
         self._is_leading = False
-        self._announcement = None  # applied again as a follower, it must not start a term (I-14)
+        self._announcement = None  # Applying it later as a follower must not start a term (I-14).
         self.invoker.stop()
         if self.fence is not None:
             self.fence.stop()
@@ -514,7 +514,7 @@ class Leader:
         )
 
     def waiting(self) -> int:
-        """Returns the number of invocations with callers that wait for the result."""
+        """Returns the number of invocations whose result a caller is waiting for."""
         return len(self.waiters)
 
     def _become_leader(self, announced: LeaderAnnounced) -> None:

@@ -1,4 +1,4 @@
-"""Finds the node that leads a partition, for requests that need another node."""
+"""Leader lookup, for requests that must be forwarded to another node."""
 
 from typing import NamedTuple, Protocol
 
@@ -9,33 +9,33 @@ from perdure.core.ids import PartitionId
 
 
 class Leaders(Protocol):
-    """Source of the leader of each partition, as far as this node knows."""
+    """This node's view of the cluster's nodes and partition leaders."""
 
     def leader_of(self, partition: PartitionId) -> NodeId | None:
         """Returns the node that leads the partition, or None if no leader is known."""
         ...
 
     def present_nodes(self) -> list[NodeId]:
-        """Returns the nodes of the cluster that aren't dead."""
+        """Returns the nodes that haven't been declared dead."""
         ...
 
     def older_nodes(self, version: int) -> list[str]:
-        """Returns the names of the nodes that aren't known to have this apply version."""
+        """Returns the names of the nodes that aren't known to support this apply version."""
         ...
 
 
 class LeaderDirectory(NamedTuple):
-    """The other leaders of a cluster, with the transport to reach them."""
+    """The cluster's partition leaders, and the transport for reaching them."""
 
     me: NodeId
     leaders: Leaders
     transport: Transport
 
     def leader_of(self, partition: int) -> NodeId:
-        """Returns the other node that leads a partition.
+        """Returns the remote node that leads a partition.
 
         Raises:
-            PartitionUnavailable: no other node is known to lead it.
+            PartitionUnavailable: No other node is known to lead the partition.
         """
         node = self.leaders.leader_of(PartitionId(partition))
         if node is None or node == self.me:

@@ -1,13 +1,14 @@
-"""Prevents a leader from starting attempts after another node may have replaced it.
+"""Leader fencing: prevents a leader that may have been replaced from starting attempts.
 
-A process that was paused for long still believes that it leads. Its commits fail, but it could call
-a service and repeat steps that its successor has recorded. So attempts start only if leadership was
-confirmed within the last ``FENCE_FRESH_MS``. Either a commit confirms it, as of the time when its
-record was appended, or the replicas do when asked.
+A process that wakes from a long pause still believes that it is the leader. Its commits would fail,
+but it could call a service and repeat steps that its successor has already recorded. Attempts
+therefore start only if leadership was confirmed within the last ``FENCE_FRESH_MS``. A commit
+confirms leadership as of the time its record was appended. Without a recent commit, the fence asks
+the replicas.
 
-``FENCE_FRESH_MS`` is shorter than the silence after which other nodes declare this one dead, even
-if its connections were reset. They decide faster only if its port is closed, and then the process
-has ended.
+``FENCE_FRESH_MS`` is shorter than the timeout after which other nodes declare this node dead, even
+if its connections were reset. They act sooner only if its port is closed, which means that the
+process has exited.
 """
 
 import asyncio
@@ -21,20 +22,20 @@ from perdure.core.task_supervisor import spawn_critical
 from perdure.node.invoker.concurrency_limiter import QueuedStart
 from perdure.node.partition.processor import Proposed
 
-# How often the time of an append is recorded, to know what its commit confirms.
+# How often append times are sampled. A commit confirms leadership as of the sampled time.
 FENCE_SAMPLE_MS = 50
-# Pause after replicas failed to confirm the leadership.
+# Retry delay after the replicas fail to confirm leadership.
 FENCE_RETRY_MS = 100
 
 
 class Fence:
-    """The fence for one term of a leader."""
+    """Tracks when leadership was last confirmed during one term."""
 
     def __init__(self, segment_log: SegmentLog[Proposed], clock: Clock) -> None:
         self._log = segment_log
         self._clock = clock
-        self._appended: deque[tuple[int, float]] = deque()  # sampled LSNs, and when appended
-        self._confirmed_at = float("-inf")  # last time at which this node certainly led
+        self._appended: deque[tuple[int, float]] = deque()  # sampled (LSN, append time) pairs
+        self._confirmed_at = float("-inf")  # when this node was last known to be the leader
         self._waiting: list[QueuedStart] = []
         self._confirming: asyncio.Task[None] | None = None
 
@@ -52,8 +53,7 @@ class Fence:
         return self._clock.monotonic() - self._confirmed_at < FENCE_FRESH_MS / 1000
 
     def wait(self, start: Callable[[], None]) -> QueuedStart:
-        """Calls ``start`` once leadership is confirmed. If that never happens, ``start`` is never
-        called."""
+        """Calls ``start`` if and when leadership is confirmed."""
         queued = QueuedStart(start)
         self._waiting.append(queued)
         if self._confirming is None:
@@ -61,13 +61,14 @@ class Fence:
         return queued
 
     def stop(self) -> None:
-        """Ends the term: queued starts are dropped."""
+        """Drops all queued starts at the end of the term."""
         self._waiting.clear()
         if self._confirming is not None:
             self._confirming.cancel()
 
     async def _confirm(self) -> None:
         while not self.is_fresh() and not self._log.is_stopped:
+            # Use the time of the request, because the response may be arbitrarily delayed.
             requested_at = self._clock.monotonic()
             if await self._log.confirm():
                 self._confirmed_at = max(self._confirmed_at, requested_at)
@@ -76,4 +77,4 @@ class Fence:
         self._confirming = None
         waiting, self._waiting = self._waiting, []
         for queued in waiting:
-            queued.start()  # checks the fence again, and queues again if it is too late
+            queued.start()  # This rechecks the fence, and requeues if it has gone stale.

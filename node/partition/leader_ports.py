@@ -30,7 +30,7 @@ Observe = Callable[[PartitionStore, Command, list[Action], bool], None]
 
 
 class StreamDuties(Protocol):
-    """Streams of a partition while this node leads it. Implemented by ``PartitionStreams``."""
+    """Serves a partition's streams on its leader. Implemented by ``PartitionStreams``."""
 
     def start(self) -> None: ...
 
@@ -44,22 +44,22 @@ class StreamDuties(Protocol):
 
 
 class NoStreams:
-    """Stands in while nothing serves the streams of a partition."""
+    """A no-op ``StreamDuties``, used while a partition's streams aren't being served."""
 
     def start(self) -> None:
-        """Starts nothing, as no reader can come."""
+        """Does nothing, because no reader can connect."""
 
     def stop(self, error: PerdureError) -> None:
-        """No reader waits for a change."""
+        """Does nothing, because there are no readers to disconnect."""
 
     def act(self, action: StreamChanged | ForkDecided) -> None:
-        """Needs nothing, as no reader waits."""
+        """Does nothing, because there are no readers to notify."""
 
     def ended(self, invocation: InvocationId) -> None:
-        """Needs nothing, as no reader waits."""
+        """Does nothing, because there are no readers to notify."""
 
     def open_writers(self, invocation: InvocationId, attempt: int) -> StreamWriters:
-        """Returns writers that refuse everything, so that the service repeats it by HTTP."""
+        """Returns writers that reject every write, so that the service falls back to HTTP."""
         return _NoWriters()
 
 

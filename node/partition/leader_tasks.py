@@ -1,4 +1,4 @@
-"""Further work of a partition's leader, which other folders provide."""
+"""An extension point that lets other packages run background tasks on a partition's leader."""
 
 from collections.abc import Callable, Sequence
 from typing import Protocol
@@ -7,27 +7,27 @@ from perdure.engine.commands.actions import Action
 
 
 class Part(Protocol):
-    """Work during one term of a leader."""
+    """A component that runs for the duration of one leader term."""
 
     def start(self) -> None:
-        """Begins with what the tables have."""
+        """Starts the component, picking up any unfinished work from the tables."""
         ...
 
     def stop(self) -> None:
-        """Ends the work, because this node no longer leads."""
+        """Stops the component when this node loses leadership."""
         ...
 
 
 class LeaderTask(Part, Protocol):
-    """Work that other folders provide. Each term gets a new one."""
+    """A leader component provided by another package. Each term gets a new instance."""
 
     def act(self, action: Action) -> None:
-        """Carries out an action, if it is one for this work."""
+        """Performs an action, or ignores it if it is meant for another task."""
         ...
 
 
 class Duties:
-    """The duties of a leader. ``make`` creates them for each new term."""
+    """A leader's set of tasks, which ``make`` recreates for each term."""
 
     def __init__(self) -> None:
         self.make: Callable[[], Sequence[LeaderTask]] = tuple

@@ -58,7 +58,7 @@ class LeaderTimers:
         return sum(queue.count for queue in self._overdue())
 
     def delay_ms(self) -> int:
-        """Returns how late the oldest timer is that is waiting for its turn, in any queue."""
+        """Returns how overdue the oldest unfired timer is, across all queues."""
         if self._started_at_ms is None:
             return 0
         now_ms = self._clock.now_ms()

@@ -1,9 +1,9 @@
-"""After a data loss, requests the results of calls to other partitions again.
+"""A recovery scan that re-requests the results of cross-partition calls after data loss.
 
-The call or its result may have been lost with the records. So this scans all invocations and
-schedules, and proposes ``RequestResults`` for those that wait for results. The tables keep the list
-of partitions to ask until the scan is complete, so the next leader can start it again
-(engine/data_loss_recovery.py).
+The lost records may have included a call or its result. The scan reads all invocations and
+schedules, and proposes ``RequestResults`` for any that are waiting for a result. The list of
+affected partitions stays in the tables until the scan completes, so that a new leader can restart
+it. See engine/data_loss_recovery.py.
 """
 
 from collections.abc import Callable
@@ -21,9 +21,9 @@ from perdure.engine.tables.schedules import schedule_address, split_schedule_key
 
 log = logger("partition")
 
-# Invocations for which one log record requests results again after a loss.
+# Maximum number of invocations in one ``RequestResults`` record.
 RESULT_REQUESTS_PER_RECORD_MAX = 16
-# Pause after such a record was rejected.
+# Retry delay after the log rejects a record.
 RESULT_REQUESTS_RETRY_MS = 250
 
 
@@ -33,7 +33,7 @@ _SCAN_COUNT = 256
 
 
 class LostCallScan:
-    """The scan during one term of a leader. At most one record is in progress at a time."""
+    """Runs the scan for one leader term, with at most one record in flight."""
 
     def __init__(self, store: PartitionStore, partition_count: int, propose: Propose) -> None:
         self._store = store
@@ -75,7 +75,7 @@ class LostCallScan:
             self._continue_at(lower)
 
     def _step_schedules(self, lower: bytes) -> None:
-        """Requests the results of schedules, and ends the scan behind the last one."""
+        """Requests results for a batch of schedules. The last batch completes the scan."""
         table = self._store.schedules
         rows = table.scan(lower, _SCAN_COUNT)
         waiting = [schedule_address(split_schedule_key(key)) for key, row in rows if row.running]

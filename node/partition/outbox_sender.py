@@ -1,12 +1,13 @@
-"""Sends a partition's outbox to other partitions in order, and trims acknowledged messages.
+"""The sending side of a partition's transactional outbox.
 
-The receiver drops repeated messages by their sequence. So unacknowledged messages are simply sent
-again: after a restart, after a rejection, and after a time without any acknowledgement. In the last
-case a session or the receiving leader was lost.
+Messages are sent in order and trimmed once acknowledged. The receiver deduplicates by sequence
+number, so it is always safe to resend all unacknowledged messages. The sender does this after a
+restart, after a rejection, and when acknowledgements stall because a session or the receiving
+leader was lost.
 
-Data loss leaves gaps in the sequences (engine/data_loss_recovery.py). A source that lost records
-continues with a new era of numbers. A receiver that lost records asks for messages that are already
-trimmed, and is informed that they no longer exist.
+Data loss leaves gaps in the sequence numbers (see engine/data_loss_recovery.py). A sender that lost
+records starts a new era of numbers. A receiver that lost records requests messages that have
+already been trimmed, and is told that they no longer exist.
 """
 
 from collections.abc import Callable
@@ -22,11 +23,11 @@ from perdure.engine.tables.keys import outbox_key, split_outbox_key
 from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import Outgoing
 
-# Outbox messages to one partition that are sent and not acknowledged. Others stay in the table.
+# Maximum number of unacknowledged messages per target partition. The rest wait in the table.
 OUTBOX_WINDOW_COUNT = 1_024
-# Messages are sent again after this time without an acknowledgement. A commit takes far less.
+# Messages are resent after this long without an acknowledgement. Commits are much faster.
 OUTBOX_STALL_MS = 1_000
-# How often acknowledged messages are deleted from the outbox, together.
+# Acknowledged messages are deleted from the outbox in batches, at this interval.
 OUTBOX_TRIM_INTERVAL_MS = 50
 
 
@@ -41,26 +42,27 @@ Returns 0, or the sequence that the target expects instead.
 
 
 class _Channel(msgspec.Struct):
-    """Progress of the messages to one partition: ``acked <= sent <= stored``, all sequences.
+    """Delivery progress for one target partition."""
 
-    ``acked_at_check``: ``acked`` at the last check for a stall, -1 if nothing was in flight then.
-    ``requests_trimmed``: the receiver asks for messages up to ``acked``, which are trimmed here.
-    """
-
+    # Sequence numbers. Invariant: acked <= sent <= stored.
     acked: int
     sent: int
     stored: int
     retry: Timer = msgspec.field(default_factory=Timer)
+    # The value of ``acked`` at the last stall check, or -1 if nothing was in flight.
     acked_at_check: int = -1
+    # True if the receiver has requested a message that was already acknowledged and trimmed.
     requests_trimmed: bool = False
 
 
 class OutboxSender:
-    """Sends the messages of one partition during one term of its leader.
+    """Sends a partition's outbox messages during one leader term.
 
-    ``deliver`` sends a message. ``trim`` proposes to delete acknowledged messages.
-    ``report_dropped`` informs a partition that messages up to a sequence no longer exist.
-    ``delay_factor`` multiplies the delay before a trim.
+    Args:
+        deliver: Sends one message.
+        trim: Proposes the deletion of acknowledged messages.
+        give_up: Tells a partition that the messages up to a sequence number no longer exist.
+        delay_factor: Multiplies the delay before each trim.
     """
 
     def __init__(
@@ -116,7 +118,7 @@ class OutboxSender:
             sequence > channel.sent
             and self._store.outbox.get(outbox_key(partition, sequence)) is None
         ):
-            sequence = channel.sent  # acknowledges messages that were lost here
+            sequence = channel.sent  # The acknowledgement covers messages that we lost.
         if sequence <= channel.acked:
             return
         channel.acked = sequence
@@ -130,7 +132,7 @@ class OutboxSender:
     def resend_later(self, partition: int, expected: int = 0) -> None:
         """Resends all unacknowledged messages after a short delay.
 
-        ``expected``: the sequence that the receiver expects next, or 0 if it didn't say.
+        ``expected`` is the sequence number that the receiver expects next, or 0 if unknown.
         """
         channel = self._channels.get(partition)
         if channel is None:
@@ -207,7 +209,7 @@ class OutboxSender:
         channel = self._channels[partition]
         if channel.requests_trimmed:
             channel.requests_trimmed = False
-            with suppress(PerdureError):  # the receiver asks again
+            with suppress(PerdureError):  # The receiver will repeat its request.
                 self._report_dropped(partition, channel.acked)
         self._send_next(partition)
 

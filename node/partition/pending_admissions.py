@@ -1,7 +1,8 @@
-"""Calls of clients that a shared pool may still refuse, because its queue may be full.
+"""Defers the response to a call until a shared pool has admitted or rejected it.
 
-The invocation already exists, but its client has to wait for the pool's decision, and so does every
-client whose call joins it. A rejected call is therefore one that never existed.
+A shared pool rejects calls when its queue is full, but the invocation already exists by then. Its
+client, and every client whose call joins it, therefore waits for the pool's decision. To those
+clients, a rejected call never existed.
 """
 
 from collections.abc import Callable
@@ -15,18 +16,18 @@ from perdure.engine.tables.partition_store import PartitionStore
 OnApplied = Callable[[Outcome], None]
 OnLost = Callable[[PerdureError], None]
 Waiter = Callable[[Result | PerdureError], None]
-"""Gets an invocation's result, or the error if this node can no longer learn it."""
+"""Receives an invocation's result, or an error if this node can no longer obtain it."""
 
 
 class UndecidedCalls:
-    """The calls of one leader. Each client gets one outcome."""
+    """The calls awaiting a pool's decision on one leader. Each client receives one outcome."""
 
     def __init__(self, store: PartitionStore) -> None:
         self._store = store
         self._held: dict[InvocationId, list[tuple[Outcome, OnApplied, OnLost | None]]] = {}
 
     def hold(self, id: InvocationId, on_applied: OnApplied, on_lost: OnLost | None) -> OnApplied:
-        """Returns a callback that passes the outcome of a call on once the pool has decided."""
+        """Wraps ``on_applied`` so that it isn't called until the pool has decided."""
 
         def applied(outcome: Outcome) -> None:
             invocation = _joined(outcome) or id
@@ -39,17 +40,17 @@ class UndecidedCalls:
         return applied
 
     def decide(self, id: InvocationId, rejection: Rejected | None) -> None:
-        """Passes on the outcomes of a call that was accepted, or refused."""
+        """Responds to an invocation's clients after the pool has admitted or rejected it."""
         for outcome, on_applied, _ in self._held.pop(id, ()):
             on_applied(outcome if rejection is None else rejection)
 
     def end(self, id: InvocationId, result: Result) -> None:
-        """Passes on the result of a call that was cancelled or killed before it was decided."""
+        """Responds to the clients of a call that was cancelled or killed before the decision."""
         for outcome, on_applied, _ in self._held.pop(id, ()):
             on_applied(Existing(0, result, 0, _is_repeat(outcome), _joined(outcome)))
 
     def stop(self, error: PerdureError) -> None:
-        """Ends the term: the next leader has the invocations, and no callers."""
+        """Fails all waiting clients when the term ends. The next leader keeps the invocations."""
         held, self._held = self._held, {}
         for calls in held.values():
             for _, _, on_lost in calls:
@@ -58,10 +59,10 @@ class UndecidedCalls:
 
 
 def _joined(outcome: Outcome) -> InvocationId | None:
-    """Returns the invocation of a call that may share it with others."""
+    """Returns the shared invocation that a call was assigned to, if any."""
     return outcome.invocation if isinstance(outcome, Accepted | Existing) else None
 
 
 def _is_repeat(outcome: Outcome) -> bool:
-    """Returns whether the caller's own request has made the invocation."""
+    """Returns whether the caller's own request created the invocation."""
     return not isinstance(outcome, Existing) or outcome.is_repeat

@@ -1,7 +1,7 @@
-"""After a change of rules, starts invocations that waited and now have room.
+"""A scan that starts queued invocations when a rule change frees up capacity.
 
-Scans the pools of all scopes, and proposes ``RefreshPools`` for those in which invocations wait.
-The tables keep the request until the scan is complete, so the next leader can start it again.
+It reads the pools of every scope, and proposes ``RefreshPools`` for pools with waiting invocations.
+The scan request stays in the tables until the scan completes, so that a new leader can restart it.
 """
 
 from collections.abc import Callable
@@ -19,7 +19,7 @@ Propose = Callable[[RefreshPools, Callable[[Outcome], None]], None]
 
 
 class PoolScan:
-    """The scan during one term of a leader. At most one record is in progress at a time."""
+    """Runs the scan for one leader term, with at most one record in flight."""
 
     def __init__(self, store: PartitionStore, propose: Propose) -> None:
         self._store = store
@@ -30,7 +30,7 @@ class PoolScan:
         self._is_stopped = False
 
     def start(self) -> None:
-        """Starts a scan if the tables ask for one and none is running."""
+        """Starts a scan if one has been requested and none is running."""
         if (
             not self._since_lsn
             and not self._is_stopped

@@ -1,4 +1,4 @@
-"""Counts what runs and waits in the scopes that have a rule of their own."""
+"""Metrics on running and waiting invocations, for pools with an exact-match rule."""
 
 from collections.abc import Sequence
 
@@ -21,26 +21,27 @@ from perdure.engine.tables.pools import (
 )
 from perdure.node.partition.gateway import LocalPartition
 
-# Scopes and limit keys with metrics.
+# Maximum number of scopes and limit keys that are reported in metrics.
 POOLS_MEASURED_MAX = 200
 
 
-# Rows of a scope that are searched for the invocation that has waited longest.
+# Maximum number of rows to scan when looking for a pool's longest-waiting invocation.
 _ROWS_MAX = 200
 
 
 class PoolStatistics(msgspec.Struct, frozen=True):
-    """A scope, or a limit key in it. ``waited_ms``: how long the first waiting one has waited."""
+    """The usage of a scope, or of a limit key within a scope."""
 
     pool: str
     limit: int | None
     running: int
     waiting: int
+    # How long the oldest queued invocation has been waiting.
     waited_ms: int
 
 
 def read_pools(partitions: Sequence[LocalPartition], now_ms: int) -> tuple[PoolStatistics, ...]:
-    """Returns the pools that are led here and have a rule without ``*``."""
+    """Returns statistics for the pools that this node leads and whose rule has no wildcard."""
     if not partitions:
         return ()
     rules = partitions[0].processor.store.ruleset.rules

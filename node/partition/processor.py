@@ -117,7 +117,7 @@ class Processor:
     ) -> None:
         self.partition = partition
         self.partition_count = partition_count
-        self.on_tables_written: Callable[[], None] = lambda: None  # by a flush or a download
+        self.on_tables_written: Callable[[], None] = lambda: None  # after a flush or a download
         # Multiplies the delays of flushes, outbox trims and followers, which no caller waits for.
         self.batch_delay_factor = min(
             max(partition_count / PARTITIONS_SINGLE_NODE, 1), BATCH_DELAY_FACTOR_MAX
@@ -126,7 +126,7 @@ class Processor:
         self.leader: LeaderDuties | None = None
         self.on_comparison: Callable[[int, Snapshot], None] | None = None
         self.halted: InvariantViolation | None = None
-        self.is_replicated = False  # if so, its replica replaces damaged tables
+        self.is_replicated = False  # If true, damaged tables are replaced, and the node stays up.
         self.known_version = known_version
         self._machine = StateMachine(store, partition, partition_count, known_version)
         self._storage = storage
@@ -229,7 +229,7 @@ class Processor:
 
     @property
     def is_unwritable(self) -> bool:
-        """True if the last flush failed because of the disk."""
+        """Whether the last flush failed with a disk error."""
         return self.flush_error is not None
 
     def check_available(self) -> None:
@@ -260,7 +260,7 @@ class Processor:
         self._drain()
 
     def stop_node(self, error: DataDirectoryTooNew) -> None:
-        """Applies nothing more and stops the node: only a later release can continue."""
+        """Stops applying and shuts down the node, because the log requires a newer release."""
         self._is_paused = True
         self._on_failure(error)
 
@@ -321,7 +321,7 @@ class Processor:
         try:
             return self._machine.apply(lsn, epoch, now_ms, command, origin)
         except (MemoryError, DataDirectoryTooNew):
-            raise  # not caused by the record, or only by this release
+            raise  # The record isn't at fault, so don't halt the partition.
         except Exception as error:  # bulkhead: the record would stop the node at each restart
             reason = f"{type(error).__name__}: {error}"
             raise InvariantViolation(
@@ -329,7 +329,7 @@ class Processor:
             ) from error
 
     def halt_for_repair(self, damage: StoreUnreadable) -> None:
-        """Applies nothing more until the tables have been replaced and ``halted`` is cleared."""
+        """Stops applying until the tables have been replaced and ``halted`` is cleared."""
         if self.halted is None:
             self._halt(InvariantViolation("the tables can be read", {"error": damage.message}))
 
@@ -382,20 +382,20 @@ class Processor:
         self._start_flush()
 
     def is_flushed(self) -> bool:
-        """Returns True if the tables on disk have everything that is applied."""
+        """Returns whether every applied record has been flushed to disk."""
         return self.store.durable_lsn == self.store.applied_lsn
 
     def hold_flushes(self, on_idle: Callable[[], None]) -> None:
-        """Starts no flush until ``release_flushes``; calls ``on_idle`` once none is in progress.
+        """Blocks new flushes until ``release_flushes``, and calls ``on_idle`` once none is running.
 
-        Hold all partitions, then call ``flush_held`` for each in one turn of the event loop: their
-        flushed tables are then from the same moment.
+        To get a consistent cut, hold all partitions and then call ``flush_held`` on each in the
+        same event loop iteration.
         """
         self._is_held = True
         self._when_flushes_idle(on_idle)
 
     def flush_held(self, on_idle: Callable[[], None]) -> None:
-        """Flushes everything applied so far although flushes are held, then calls ``on_idle``."""
+        """Flushes everything applied so far despite the hold, then calls ``on_idle``."""
         invariant(
             self._is_held and self.store.frozen is None,
             "flushes are held and none is in progress",
@@ -420,7 +420,7 @@ class Processor:
             self._on_flushes_idle = on_idle
 
     def close(self) -> None:
-        """Stops timers and flushes. The log still has everything that was not flushed."""
+        """Stops timers and flushes. Unflushed changes can be replayed from the log."""
         self._is_closed = True
         if self._flush_timer is not None:
             self._flush_timer.cancel()

@@ -1,4 +1,4 @@
-"""Messages between nodes about partitions. Their numbers start at 0x0401."""
+"""The RPC messages that nodes exchange about partitions. Their tags start at 0x0401."""
 
 from perdure.cluster.protocol.message_codec import Message, Request
 from perdure.core.ids import InvocationId
@@ -7,34 +7,32 @@ from perdure.engine.tables.invocations import Result, Target
 
 
 class Applied(Message, frozen=True, tag=0x0401):
-    """Response to ``Propose``: the outcome of an applied command.
+    """Response to ``Propose``: the outcome of the applied command, if it has one."""
 
-    ``accepted`` or ``existing`` is set for invocations, and ``verdict`` for operators' requests.
-    Other commands have no outcome. ``result``: set if the caller waits for the invocation and it
-    has ended already. ``refused``: the fields of ``Rejected``. ``run``: the call has joined this
-    invocation. ``will_push``: the leader will send ``ResultPushed``.
-    """
-
+    # For an invocation, either ``accepted`` or ``existing`` is set.
     accepted: int | None = None
     existing: tuple[int, Result | None, int, bool] | None = None
+    # The outcome of an operator's request.
     verdict: str | None = None
+    # Set if the caller is waiting for the invocation and it has already finished.
     result: Result | None = None
+    # The fields of ``Rejected``.
     refused: tuple[str, str, int] | None = None
+    # The invocation that the call joined.
     run: InvocationId | None = None
+    # Whether the leader will send ``ResultPushed``.
     will_push: bool = False
 
 
 class Propose(Request[Applied], frozen=True, tag=0x0402):
-    """Asks the partition's leader to apply an encoded command.
-
-    ``is_awaited``: the sender will wait for the invocation's result next. ``ticket``: if not 0, the
-    sender accepts a ``ResultPushed`` with this number.
-    """
+    """Asks the partition's leader to apply an encoded command."""
 
     partition: int
     partition_key: int
     command: bytes
+    # Whether the sender will go on to wait for the invocation's result.
     is_awaited: bool = False
+    # If nonzero, the sender accepts a ``ResultPushed`` with this ticket.
     ticket: int = 0
 
 
@@ -49,31 +47,28 @@ class ResultPushed(Message, frozen=True, tag=0x0418):
 
 
 class InvocationFound(Message, frozen=True, tag=0x0403):
-    """Response to ``FindInvocation``. Without a target the invocation is unknown.
-
-    ``is_started``: an attempt has begun. ``id``: what a workflow's key was resolved to.
-    """
+    """Response to ``FindInvocation``. ``target`` is None if the invocation is unknown."""
 
     target: Target | None
     result: Result | None
     expires_at_ms: int
+    # Whether an attempt has started.
     is_started: bool = True
+    # For a lookup by workflow key, the invocation that the key resolved to.
     id: InvocationId | None = None
 
 
 class FindInvocation(Request[InvocationFound], frozen=True, tag=0x0404):
-    """Asks the partition's leader for an invocation's target and result.
-
-    ``is_key``: as for ``Gateway.look_up``.
-    """
+    """Asks the partition's leader for an invocation's target and result."""
 
     partition: int
     invocation: InvocationId
+    # See ``Gateway.look_up``.
     is_key: bool = False
 
 
 class KeyHolderFound(Message, frozen=True, tag=0x0438):
-    """Response to ``FindKeyHolder``. Without an invocation the key is free."""
+    """Response to ``FindKeyHolder``. ``invocation`` is None if the key is free."""
 
     invocation: InvocationId | None = None
 
@@ -93,13 +88,11 @@ class Ended(Message, frozen=True, tag=0x0405):
 
 
 class WatchInvocation(Request[Ended], frozen=True, tag=0x0406):
-    """Asks for an invocation's result once it has ended.
-
-    ``ticket``: a number that the sender chooses, to cancel with ``UnwatchInvocation``.
-    """
+    """Asks the leader to respond with an invocation's result when it finishes."""
 
     partition: int
     invocation: InvocationId
+    # Chosen by the sender, which can use it to cancel the watch with ``UnwatchInvocation``.
     ticket: int
 
 
@@ -110,8 +103,7 @@ class UnwatchInvocation(Message, frozen=True, tag=0x0407):
 
 
 class Deliver(Message, frozen=True, tag=0x0408):
-    """Delivers a message from the outbox of ``source`` to ``target``, in the order of
-    ``sequence``."""
+    """Carries one outbox message from ``source`` to ``target``, in sequence order."""
 
     source: int
     target: int
@@ -129,18 +121,16 @@ class Delivered(Message, frozen=True, tag=0x0409):
 
 
 class DeliveryRejected(Message, frozen=True, tag=0x040A):
-    """Reports that ``target`` rejected a message: ``source`` resends all unacknowledged messages.
-
-    ``expected``: the sequence that the target expects next, or 0 if unknown.
-    """
+    """Reports that ``target`` rejected a message, so ``source`` must resend unacknowledged ones."""
 
     source: int
     target: int
+    # The sequence number that the target expects next, or 0 if unknown.
     expected: int = 0
 
 
 class TablesChunk(Message, frozen=True, tag=0x040B):
-    """Rows of a partition's tables by ascending key. The first row has the applied LSN."""
+    """A batch of table rows in key order. The stream's first row contains the applied LSN."""
 
     rows: tuple[tuple[bytes, bytes], ...]
 
@@ -159,8 +149,7 @@ class LeaderStarted(Message, frozen=True, tag=0x0412):
 
 
 class MessagesDropped(Message, frozen=True, tag=0x0413):
-    """Reports that ``source`` no longer has the messages up to ``sequence`` that ``target``
-    expects."""
+    """Tells ``target`` that ``source`` no longer has the messages up to ``sequence``."""
 
     source: int
     target: int
@@ -168,7 +157,7 @@ class MessagesDropped(Message, frozen=True, tag=0x0413):
 
 
 def encode_outcome(outcome: Outcome) -> Applied:
-    """Returns the message for an outcome of another node's command."""
+    """Converts a command's outcome into a response for the node that proposed it."""
     match outcome:
         case Accepted():
             return Applied(accepted=outcome.execute_at_ms, run=outcome.invocation)
@@ -184,7 +173,7 @@ def encode_outcome(outcome: Outcome) -> Applied:
 
 
 def decode_outcome(applied: Applied) -> Outcome:
-    """Returns the outcome in a message from ``encode_outcome``."""
+    """The inverse of ``encode_outcome``."""
     if applied.accepted is not None:
         return Accepted(applied.accepted, applied.run)
     if applied.existing is not None:

@@ -1,7 +1,8 @@
-"""Brings a partition's copy of the rules up to date, while this node leads the partition.
+"""Keeps a partition's copy of the cluster rules up to date while this node is its leader.
 
-Records of one term are applied in the order in which they were appended. So each change is computed
-from the one before, even if that isn't applied yet. What the leader appends later comes after it.
+Within a term, records are applied in the order they were appended. Each change can therefore be a
+diff against the previous proposal, even if that proposal hasn't been applied yet. Any command
+appended afterwards sees the new rules.
 """
 
 from collections.abc import Callable
@@ -14,18 +15,18 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.ruleset import VERSION_KEY, RuleRow
 from perdure.node.ruleset.register import Ruleset
 
-# Pause after a log has refused a change of the rules that its partition goes by.
+# Retry delay after the log rejects a rule change.
 RULE_SET_RETRY_MS = 500
 
 
 class RuleSource(Protocol):
-    """The rules as this node knows them (node/ruleset/store.py)."""
+    """This node's view of the cluster rules. See node/ruleset/store.py."""
 
     @property
     def ruleset(self) -> Ruleset: ...
 
     def report_newer(self, version: int, rows: dict[str, RuleRow]) -> None:
-        """Reports that a partition has a later version than these."""
+        """Reports that a partition has a newer version of the rules than this node."""
         ...
 
 
@@ -46,7 +47,7 @@ class RuleAdoption:
         self._timer = Timer()
 
     def start(self) -> None:
-        """Begins the term: this node leads."""
+        """Starts tracking the rules at the beginning of a term."""
         self._is_started = True
         self.update()
 
@@ -55,7 +56,7 @@ class RuleAdoption:
         self._timer.cancel()
 
     def update(self) -> None:
-        """Proposes what has changed since the last proposal."""
+        """Proposes any rule changes made since the last proposal."""
         self._timer.cancel()
         source, adopted = self._source(), self._store.ruleset
         if not self._is_started or source is None:
@@ -71,7 +72,7 @@ class RuleAdoption:
         removed = tuple(key for key in known if key not in rows and key != VERSION_KEY)
         try:
             self._propose(AdoptRules(ruleset.version, put, removed))
-        except PerdureError:  # the log accepts nothing now, or a node has an older release
+        except PerdureError:  # The log is rejecting records, or a node runs an older release.
             self._timer.start(RULE_SET_RETRY_MS / 1000, self.update)
             return
         self._proposed = ruleset.version, rows

@@ -1,6 +1,6 @@
-"""Invocations that have paused until their code is corrected, and responses to their callers.
+"""Errors for callers of invocations that are paused until their code is fixed.
 
-The last event of a paused invocation says why it has paused. So each new leader knows that, too.
+The reason for a pause is stored in the invocation's last event, so it survives a change of leader.
 """
 
 from perdure.core.errors import InvocationPaused
@@ -16,20 +16,20 @@ def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:
     """Checks whether a caller may wait for an invocation.
 
     Raises:
-        InvocationPaused: it has paused until its code is corrected.
+        InvocationPaused: The invocation is paused until its code is fixed.
     """
     row = store.invocations.get(invocation)
     if not isinstance(row, Paused):
         return
     last = store.events.get(invocation, index_suffix(row.progress.event_count - 1))
     if last is None or last.kind != EventKind.PAUSED or last.failure is None:
-        return  # an operator has paused it
+        return  # paused by an operator
     if last.failure.code == NEEDS_CORRECTION:
         raise explain(invocation)
 
 
 def explain(invocation: InvocationId) -> InvocationPaused:
-    """Returns the error for callers. They may be strangers, so it says nothing about the code."""
+    """Returns the error for callers. They may be untrusted, so it omits the failure's details."""
     return InvocationPaused(
         f"{format_invocation_id(invocation)} is paused until its code is fixed: you can fetch its "
         "result after an operator resumes it"

@@ -24,13 +24,14 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timer_table import TIMER_KEY_BYTES, deadline_queue
 from perdure.engine.tables.timers import TimerKind
 
-# If a handler makes no room in this time, it isn't short of CPU, and waiting would save nothing.
+# A handler that frees no capacity in this time isn't CPU-bound, so waiting longer wouldn't help.
 # Its timers then fire anyway, and the invocations join its backlog.
 ROOM_WAIT_MS_MAX = 30_000
 
 _RECHECK_MS_MIN, _RECHECK_MS_MAX = 5, 1_000
-_WATCHED_COUNT = 8  # invocations of a turn that stand for all of them
-# Each turn counts more of a burst for the metrics. The reads grow, because most find nothing new.
+_WATCHED_COUNT = 8  # sample size for the invocations woken in one turn
+# Batch sizes for counting a burst for the metrics. They start small because most reads find nothing
+# new.
 _COUNT_READS = (4, 16, 64, 128, 256, 512)
 # Limits on the sleeps of running attempts that can overtake a burst. Others wait for their turn.
 _SLEEP_MS_MAX = 60_000
@@ -42,7 +43,7 @@ class Attempts(Protocol):
     """What the queues need to know about a partition's attempts."""
 
     def is_starting(self, id: InvocationId) -> bool:
-        """Returns whether an invocation is waiting for an attempt, behind a few others at most."""
+        """Returns whether an invocation is near the front of the queue for an attempt."""
 
     def sleeps_of(self, id: InvocationId) -> Mapping[int, int]:
         """Returns the wake-up times of all sleeps by completion id, if an attempt is running."""
@@ -62,7 +63,7 @@ class Overdue(msgspec.Struct, frozen=True):
 
 
 class _Queue:
-    """A queue that may have timers. It is either in the schedule at ``visit_at_ms``, or in line."""
+    """The position of one timer queue. It is either scheduled for ``visit_at_ms`` or in line."""
 
     def __init__(self, head: bytes) -> None:
         self.name = head[TIMER_KEY_BYTES:]
@@ -103,7 +104,7 @@ class TimerQueues:
         return is_first or self._sleeps[0] is key
 
     def put_back(self, keys: list[bytes]) -> None:
-        """Puts timers back that could not be proposed."""
+        """Requeues timers that could not be proposed."""
         for key in keys:
             self._lower_head(key)
 
@@ -185,6 +186,7 @@ class TimerQueues:
         """Takes a queue's next due timers, and schedules the queue or puts it in line."""
         keys = self._store.timers.read(queue.head, limit + 1)
         until_ms = now_ms
+        # A timer must not fire ahead of an earlier deadline.
         if queue.name != queue.deadlines and (deadlines := self._queues.get(queue.deadlines)):
             until_ms = min(now_ms, _time_of(deadlines.head))
         due = [key for key in keys[:limit] if _time_of(key) <= until_ms]
@@ -202,7 +204,7 @@ class TimerQueues:
         return due
 
     def _take_turn(self, queue: _Queue, now_ms: int, limit: int) -> list[bytes]:
-        """Takes the next timers of a queue that is behind, unless it has to wait for room."""
+        """Takes the next timers of a queue that is behind, unless its handler lacks capacity."""
         is_crowded = 2 * sum(map(self._attempts.is_starting, queue.watched)) > len(queue.watched)
         waited_ms = now_ms - queue.watched_since_ms
         if is_crowded and 0 <= waited_ms < ROOM_WAIT_MS_MAX:
@@ -223,7 +225,7 @@ class TimerQueues:
         return due
 
     def _count(self, queue: _Queue, now_ms: int) -> None:
-        """Counts some more of a queue's due timers."""
+        """Advances the incremental count of a queue's due timers."""
         if queue.counted_until < queue.head:
             queue.counted = 0
         first = max(queue.counted_until, queue.head)

@@ -1,9 +1,8 @@
-"""Timers of a partition: the next ones are in memory, all are in the table.
+"""A partition's durable timers.
 
-``TimerWindow`` holds the timers below a horizon in a heap, and reads the next ones from the table
-when the heap is empty. So a million timers in the far future use disk and no memory. It does no I/O
-of its own. ``TimerService`` wakes up and proposes due timers, one record at a time. So a million
-timers that are due at once don't block other work.
+All timers are stored in a table. ``TimerWindow`` caches the earliest ones in a heap and refills it
+when it runs empty, so distant timers use no memory. ``TimerService`` proposes due timers one record
+at a time, so that even a million simultaneous timers don't block other work.
 """
 
 import asyncio
@@ -15,7 +14,7 @@ from perdure.core.clock import Clock
 from perdure.core.errors import PerdureError
 from perdure.core.limits import TIMERS_PER_RECORD_MAX
 
-# Timers of a partition that are kept in memory. Later ones are read from the table when needed.
+# The number of timers to cache in memory. Later timers are read from the table on demand.
 TIMER_WINDOW_COUNT = 512
 
 
@@ -41,12 +40,14 @@ class DueTimers(Protocol):
 
 
 class TimerWindow:
-    """Invariant: every stored timer below ``horizon`` is in the heap, or was taken from it."""
+    """An in-memory heap of the earliest timers in a table."""
 
     def __init__(self, scan: Scan, window: int = TIMER_WINDOW_COUNT) -> None:
         self._scan = scan
         self._window = window
         self._heap: list[bytes] = []
+        # Invariant: every stored timer below this key is in the heap or has been taken from it.
+        # None means that this holds for the whole table.
         self._horizon: bytes | None = b""
 
     def __len__(self) -> int:
@@ -80,7 +81,7 @@ class TimerWindow:
         return due
 
     def put_back(self, keys: list[bytes]) -> None:
-        """Puts timers back that could not be proposed."""
+        """Requeues timers that could not be proposed."""
         for key in keys:
             heapq.heappush(self._heap, key)
 
@@ -98,7 +99,7 @@ class TimerWindow:
 class TimerService:
     """Fires timers when they are due, and retries shortly if the log rejects them.
 
-    ``pause_ms``: how long to wait after each record.
+    The service waits at least ``pause_ms`` between records.
     """
 
     def __init__(self, timers: DueTimers, clock: Clock, fire: Fire, *, pause_ms: int = 0) -> None:
@@ -108,11 +109,11 @@ class TimerService:
         self._pause_seconds = pause_ms / 1000
         self._loop = asyncio.get_running_loop()
         self._handle: asyncio.TimerHandle | None = None
-        self._is_firing = False  # a record with timers is in progress
+        self._is_firing = False  # A ``FireTimers`` record is in flight.
         self._is_stopped = False
 
     def start(self) -> None:
-        """Starts with the timers in the table."""
+        """Schedules a wake-up for the earliest stored timer."""
         self._arm()
 
     def add(self, key: bytes) -> None:
@@ -158,6 +159,6 @@ class TimerService:
             self._handle = self._loop.call_later(_REJECTED_RETRY_SECONDS, self._wake)
 
     def _on_applied(self) -> None:
-        """Continues after a record: its timers are no longer in the table."""
+        """Schedules the next wake-up, now that the fired timers have left the table."""
         self._is_firing = False
         self._arm(self._pause_seconds)
