@@ -1,1 +1,1 @@
-"""Serves the operators of a node: admin API, web UI, SQL, metrics, maintenance."""
+"""Operator interfaces: the admin API, web UI, SQL, metrics and maintenance."""

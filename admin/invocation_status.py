@@ -1,6 +1,7 @@
-"""The status of an invocation as operators see it, in SQL and the admin API. Pure.
+"""The user-facing status of an invocation, shared by SQL and the admin API.
 
-The stored status ``INVOKED`` is divided by what the invoker is doing.
+The tables only record that an invocation is ``INVOKED``. Whether it is ready, running or backing
+off depends on its session in the invoker.
 """
 
 from typing import Literal, get_args
@@ -29,7 +30,7 @@ _PUBLIC: dict[Status, PublicStatus] = {
 
 
 def status_of(row: Invocation, session: SessionStatistics | None) -> PublicStatus:
-    """Returns the status of an invocation; ``session``: what the invoker does with it."""
+    """Returns an invocation's user-facing status, given its row and its invoker session."""
     is_delayed = isinstance(row, Queued) and row.retry_at_ms > 0
     return public_status(STATUS_OF[type(row)], session, is_delayed=is_delayed)
 
@@ -37,9 +38,9 @@ def status_of(row: Invocation, session: SessionStatistics | None) -> PublicStatu
 def public_status(
     stored: Status, session: SessionStatistics | None, *, is_delayed: bool = False
 ) -> PublicStatus:
-    """Returns the status that people see for a stored one.
+    """Converts a stored status to the user-facing one.
 
-    ``is_delayed``: the invocation is queued until the end of a retry delay.
+    Set ``is_delayed`` if the invocation is queued until a retry delay has passed.
     """
     if stored is Status.INVOKED and session is not None:
         is_delayed = session.is_backing_off or session.is_incompatible

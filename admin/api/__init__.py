@@ -1,1 +1,1 @@
-"""The admin API: what operators and their tools ask of a node."""
+"""The admin API: the HTTP interface for operators and their tools."""

@@ -1,7 +1,8 @@
-"""The HTTP application on the admin port: finds the endpoint of a request, runs it, responds.
+"""The HTTP application on the admin port, which dispatches requests to their endpoints.
 
-Each request is a task, cancelled when its client disconnects. An error becomes a response, a bug a
-500 and a log line; a broken invariant ends the process.
+Each request runs in a task that is cancelled if the client disconnects. Operational errors become
+error responses, unexpected exceptions are logged and return status 500, and an invariant violation
+terminates the process.
 """
 
 import asyncio
@@ -199,15 +200,16 @@ ROUTES: tuple[Route[Endpoint], ...] = (
 
 
 class AdminStatistics(msgspec.Struct, frozen=True):
-    """Pending requests, responses by class of status (2, 3, 4, 5), and the audit log."""
+    """Statistics about admin requests and the audit log."""
 
     pending: int
+    # Response counts by status class, such as 4 for 4xx.
     responses: dict[int, int]
     audit: AuditStatistics
 
 
 class AdminApplication:
-    """Handles the requests of the admin port."""
+    """Authenticates, routes and responds to requests on the admin port."""
 
     body_bytes_max = ADMIN_BODY_BYTES_MAX
 
@@ -229,7 +231,7 @@ class AdminApplication:
         context.registry.on_change(partial(context.activity.change_feed.add, REGISTRY))
 
     def on_head(self, exchange: Exchange) -> None:
-        """Responds with a page of the web UI, or identifies the caller before the body is kept."""
+        """Serves a web UI page, or authenticates the caller before the body is buffered."""
         self._remove_path(exchange)
         try:
             self._guard.check(exchange.method, exchange.target, exchange.headers)
@@ -241,14 +243,15 @@ class AdminApplication:
             self._reject(exchange, error)
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Handles a complete request of the API in a task."""
-        if exchange.caller is None:  # a client of this process: no server has called ``on_head``
+        """Starts a task to handle a fully received API request."""
+        # An in-process client bypasses the HTTP server, which would have called ``on_head``.
+        if exchange.caller is None:
             self.on_head(exchange)
             if exchange.is_finished:
                 return
         limit = self._context.config.admin.concurrent_requests_max
         try:
-            # streams only wait
+            # Change streams are mostly idle, so they don't count towards the limit.
             pending = len(self._tasks) - len(self._context.activity.change_feed)
             if limit is not None and pending >= limit:
                 raise TooManyRequests(
@@ -272,12 +275,12 @@ class AdminApplication:
         exchange.on_disconnect = on_gone
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
-        """Refuses a request with a body over the limit."""
+        """Rejects a request whose body exceeds the size limit."""
         error = BodyTooLarge(f"the request body exceeds {self.body_bytes_max} bytes")
         self._respond(exchange, error_response(error))
 
     async def poll_totals(self) -> None:
-        """Counts the invocations in flight of the whole cluster once a minute."""
+        """Counts the cluster's in-flight invocations once a minute, until cancelled."""
         await in_flight.poll_forever(self._context)
 
     def statistics(self) -> AdminStatistics:
@@ -286,11 +289,11 @@ class AdminApplication:
         return AdminStatistics(len(self._tasks), dict(self._responses), written)
 
     def _admit(self, exchange: Exchange) -> None:
-        """Identifies the caller, and checks its right for the path.
+        """Authenticates the caller, and checks that it has the route's permission.
 
         Raises:
-            CredentialsMissing, CredentialsRefused, RightMissing: it may not send this request.
-            NotFound, MethodNotAllowed, BadRequest: there is no such route.
+            CredentialsMissing, CredentialsRefused, RightMissing: The request isn't authorized.
+            NotFound, MethodNotAllowed, BadRequest: No route matches the request.
         """
         match, unknown = None, None
         try:
@@ -300,6 +303,7 @@ class AdminApplication:
         if match is not None and match.route.permission is PublicAccess.FREE:
             exchange.caller = ANONYMOUS
             return
+        # Authentication errors take precedence over routing errors.
         caller = self._gate.admit(exchange)
         if match is None:
             assert unknown is not None
@@ -307,17 +311,18 @@ class AdminApplication:
         check_request(caller, match)
 
     def _remove_path(self, exchange: Exchange) -> None:
-        """Removes the path of the advertised address, if a proxy has passed it on."""
+        """Strips the advertised address's path prefix, unless a reverse proxy already did."""
         own = exchange.target.removeprefix(self._path)
         if own == exchange.target or own[:1] not in ("", "/", "?"):
             return
         try:
-            self._router.match(exchange.method, exchange.target)  # the API has paths like /perdure
+            # Leave the target alone if it is already a valid route: the prefix could be /perdure.
+            self._router.match(exchange.method, exchange.target)
         except PerdureError:
             exchange.target = own if own.startswith("/") else f"/{own}"
 
     def _page(self, exchange: Exchange) -> Response | None:
-        """Returns the response for a request of the web UI; None if it is for the API."""
+        """Returns the web UI's response, or None if the request is for the API."""
         if self._site is None or exchange.method not in ("GET", "HEAD"):
             return None
         page = self._site.answer(exchange.target.partition("?")[0], exchange.headers)
@@ -360,7 +365,7 @@ class AdminApplication:
         return self._warnings.attach(match.route, response, warnings)
 
     async def _serve(self, forwarded: ForwardRequest) -> Response:
-        """Handles a request that was forwarded to this node, or that it could have forwarded."""
+        """Handles a request from the forwarder, whether it originated here or on another node."""
         return await self._handle(self._router.match(forwarded.method, forwarded.target), forwarded)
 
     async def _handle(
@@ -391,16 +396,17 @@ class AdminApplication:
             return error_response(PerdureError("internal error: see the node's log"))
 
     def _error_response(self, error: PerdureError) -> Response:
-        """Returns the response for an error, with nodes given by name."""
+        """Builds an error response, replacing node numbers in the message with node names."""
         if NODE_NUMBER.search(error.message) and self._context.cluster.control_plane is not None:
             error.message = self._context.cluster.status().with_names(error.message)
         return error_response(error)
 
     def _check_invocation(self, caller: Caller, match: Match[Endpoint]) -> None:
-        """Checks the rights of a caller with limits for the invocation that the path names.
+        """Checks that a restricted caller may access the invocation in the request's path.
 
         Raises:
-            NotFound, BadRequest: it may not see the invocation, or the id is not valid.
+            NotFound: The invocation doesn't exist, or the caller may not access it.
+            BadRequest: The ID is invalid.
         """
         permission = match.route.permission
         if (
@@ -414,7 +420,7 @@ class AdminApplication:
         check_invocation(caller, permission, id, row.spec.target if row is not None else None)
 
     async def _stream(self, exchange: Exchange, response: Response, chunks: Chunks) -> None:
-        """Sends a body chunk by chunk, as fast as the client reads; a failure cuts it off."""
+        """Streams a response body with backpressure, and aborts the response on failure."""
         self._count(response)
         exchange.begin(response.status, response.headers)
         try:
@@ -428,7 +434,7 @@ class AdminApplication:
         except Exception as error:  # bulkhead: one request's bug must not take the node down
             log.error("admin.request.failed", cause=error, target=exchange.target)
         finally:
-            exchange.abort()  # unless it has ended
+            exchange.abort()  # does nothing if the response is complete
 
     def _count(self, response: Response) -> None:
         kind = response.status // 100
@@ -442,17 +448,18 @@ class AdminApplication:
         self._tasks.discard(task)
         self._gate.throttle.end(caller)
         if not task.cancelled():
-            task.result()  # raises a broken invariant, for the event loop's exception handler
+            task.result()  # passes invariant violations to the loop's exception handler
 
 
 def _check_unread(match: Match[Endpoint], exchange: Exchange) -> list[str]:
-    """Returns warnings about the parts of a client's request that its endpoint doesn't read.
+    """Returns warnings about fields and query parameters that the endpoint ignores.
 
     Raises:
-        Unprocessable: one of them must not be ignored.
+        Unprocessable: Ignoring one of them would be unsafe.
     """
     warnings = check_fields(match.route, exchange.body)
-    # anyone could fill the log, and issuers add parameters
+    # Don't warn on unauthenticated routes: anyone could flood the log, and identity providers add
+    # their own parameters.
     if match.route.permission is PublicAccess.FREE:
         return []
     query = dict(match.query)
@@ -462,9 +469,9 @@ def _check_unread(match: Match[Endpoint], exchange: Exchange) -> list[str]:
 
 
 def _forward_request(exchange: Exchange) -> ForwardRequest:
-    """Returns the request as it would be forwarded.
+    """Converts a request to the form in which it can be forwarded to another node.
 
-    The range of a value becomes a parameter: nodes forward few headers.
+    Most headers aren't forwarded, so the ``Range`` header becomes a query parameter.
     """
     target, byte_range = exchange.target, exchange.header(b"range")
     if byte_range is not None:
@@ -484,7 +491,7 @@ def _forward_request(exchange: Exchange) -> ForwardRequest:
 
 
 async def _write(exchange: Exchange, data: bytes) -> None:
-    """Writes once the client has room; a disconnect cancels the task."""
+    """Waits until the connection is writable, then writes. A disconnect cancels the task."""
     while not exchange.is_writable:
         capacity_freed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         exchange.on_writable = partial(_resolve, capacity_freed)

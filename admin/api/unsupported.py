@@ -1,4 +1,4 @@
-"""Features that compatible clients ask for and perdure lacks: clear refusals."""
+"""Routes that return a clear error for Restate features that perdure doesn't support."""
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.requests import Request
@@ -25,5 +25,5 @@ ROUTES = Routes("not here")
     errors=(501,),
 )
 async def _refuse(context: Context, request: Request) -> None:
-    """Refused: queues can't be paused."""
+    """Not supported: queues can't be paused."""
     raise NotImplementedHere("queues can't be paused")

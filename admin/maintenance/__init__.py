@@ -1,1 +1,1 @@
-"""Status, problems and repairs of a cluster, for its operators."""
+"""Cluster status, problem detection and repairs."""

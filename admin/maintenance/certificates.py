@@ -1,7 +1,7 @@
-"""Checks the certificates in the settings: when they expire, and whether they can be used.
+"""Monitors the configured TLS certificates for expiry and unusable files.
 
-A node closes a connection with an expired certificate without a message. So status, metrics and
-alerts announce the date before.
+Connections that use an expired certificate are closed without an explanation, so the status,
+metrics and alerts report expiry dates in advance.
 """
 
 import ssl
@@ -23,16 +23,17 @@ if TYPE_CHECKING:  # imported only by nodes that have certificates
 
 
 class CertificateFile(msgspec.Struct, frozen=True):
-    """A file with certificates, and the setting that names it. ``key``: None for an authority."""
+    """A certificate file, and the setting that refers to it."""
 
     setting: str
     path: Path
+    # The private key file, or None for a certificate authority.
     key: Path | None = None
     is_authority: bool = False
 
     @property
     def key_setting(self) -> str:
-        """The setting that names ``key``."""
+        """The name of the setting for the private key file."""
         return self.setting.replace("certificate-file", "key-file")
 
 
@@ -46,14 +47,14 @@ class CertificateExpiry(msgspec.Struct, frozen=True):
 
 
 class CertificateFault(msgspec.Struct, frozen=True):
-    """The reason why a node can't use the present files of a certificate."""
+    """The reason why a certificate's current files can't be used."""
 
     setting: str
     reason: str
 
 
 def certificate_files(config: Config) -> Iterator[CertificateFile]:
-    """Yields the certificate files that the settings name."""
+    """Yields all configured certificate files."""
     cluster, etcd, invoker = config.cluster, config.etcd, config.invoker
     for setting, path, key in (
         ("tls.certificate-file", config.tls.certificate_file, config.tls.key_file),
@@ -74,13 +75,13 @@ def certificate_files(config: Config) -> Iterator[CertificateFile]:
 
 
 def read_deciding(file: CertificateFile) -> "x509.Certificate":
-    """Returns the certificate whose end makes the file useless.
+    """Returns the certificate that determines when the file expires.
 
-    A chain fails with the first certificate that expires. Of several authorities, one is enough:
-    during a change, a file has the old one and the new one.
+    A chain becomes invalid as soon as any of its certificates expires. A CA bundle remains usable
+    until the last one does, because it contains both the old and the new CA during a rotation.
 
     Raises:
-        OSError, ValueError: the file can't be read, or has no certificate in PEM form.
+        OSError, ValueError: The file is unreadable, or contains no PEM certificate.
     """
     from cryptography import x509
 
@@ -90,7 +91,7 @@ def read_deciding(file: CertificateFile) -> "x509.Certificate":
 
 
 class CertificateReader:
-    """Checks the certificate files of a node. Only changed files are read again."""
+    """Checks a node's certificate files, rereading them only when they change."""
 
     def __init__(self, config: Config, clock: Clock) -> None:
         self._files = tuple(certificate_files(config))
@@ -99,7 +100,7 @@ class CertificateReader:
         self._checked: dict[CertificateFile, tuple[tuple[FileStamp, ...], str | None]] = {}
 
     def read(self) -> tuple[CertificateExpiry, ...]:
-        """Returns the files that can be read. While a file is replaced, its last value counts."""
+        """Returns each file's expiry, using the last known value if the file is unreadable."""
         now_ms = self._clock.now_ms()
         for file in self._files:
             try:
@@ -108,7 +109,7 @@ class CertificateReader:
                     until = read_deciding(file).not_valid_after_utc
                     self._known[file] = stamp, _to_ms(until)
             except (InvalidConfiguration, OSError, ValueError):
-                continue  # connections go on with the previous certificate, too
+                continue  # connections also keep using the previous certificate
         return tuple(
             CertificateExpiry(file.setting, str(file.path), until_ms, until_ms - now_ms)
             for file, (_, until_ms) in self._known.items()

@@ -1,4 +1,4 @@
-"""Interface between the admin API and the cluster: status, control plane, logs, metadata."""
+"""The admin API's interface to the cluster's status, control plane, logs and metadata."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -10,20 +10,20 @@ from perdure.admin.maintenance.log_maintenance import LogMaintenance
 from perdure.admin.maintenance.metadata_inspection import MetadataInspector
 from perdure.node.partition.leader_directory import LeaderDirectory
 
-if TYPE_CHECKING:  # a single node starts sooner without them
+if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane
 
 
 class ClusterAccess(msgspec.Struct, frozen=True):
-    """The parts of a node that the admin endpoints for operators use.
+    """The components that the cluster management endpoints use.
 
-    ``control_plane`` and ``leaders`` are None on a single node. ``backend`` says where the metadata
-    is kept: ``local``, ``members`` or ``etcd``.
+    ``control_plane`` and ``leaders`` are None on a single node.
     """
 
     status: Callable[[], ClusterStatus]
     control_plane: "ControlPlane | None" = None
     logs: LogMaintenance | None = None
     metadata: MetadataInspector | None = None
+    # Where the metadata is stored: "local", "members" or "etcd".
     backend: str = "local"
     leaders: LeaderDirectory | None = None

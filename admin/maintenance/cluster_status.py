@@ -1,7 +1,8 @@
-"""Status of the cluster as one node sees it, for operators and metrics.
+"""One node's view of the cluster's status, for operators and metrics.
 
-It combines the registers, which may be a few seconds old, gossip, which may be a second old, and
-what the node knows itself. A dead node has its last known values. No decision uses this status.
+The status combines local state with registers that may be a few seconds old, and gossip that may be
+a second old. Dead nodes are shown with their last known values. The cluster never bases its own
+decisions on this status.
 """
 
 import re
@@ -41,26 +42,23 @@ from perdure.core.limits import HAND_OVER_MS
 from perdure.node.runtime.base import PartitionStatistics, Runtime, partition_statistics
 from perdure.node.runtime.identity import Identity
 
-if TYPE_CHECKING:  # a single node starts sooner without them
+if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane
 
 NODE_NUMBER = re.compile(r"\bnode (\d{1,9})\b(?![.-]\w)")
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A replica of a partition.
-
-    ``role`` is ``unknown`` until the replica reports one, and ``gone`` if its node is dead. The
-    LSNs are the last known ones. ``lag_records`` counts the records that the leader has applied and
-    this replica has not; without a leader it is None. ``is_coming`` is True while the replica is
-    being added.
-    """
+    """The last known status of one of a partition's replicas."""
 
     node: NodeId
+    # "unknown" until the replica reports its role, and "gone" if its node is dead.
     role: str
     applied_lsn: int
     durable_lsn: int
+    # How many records the replica is behind the leader, or None if there is no leader.
     lag_records: int | None
+    # True while the replica is being added.
     is_coming: bool = False
 
     @property
@@ -70,97 +68,81 @@ class ReplicaStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PartitionStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A partition, with some facts that only its leader or this node knows.
-
-    ``committed_lsn`` is known if this node leads the partition. ``state`` and ``broken_because``
-    describe the replica on this node, if it has one. ``waiting`` names the nodes that a takeover by
-    this node waits for. ``tables`` has the latest comparison of the replicas' tables.
-    ``is_moving`` is True while a planned change of leader is under way, and not yet overdue.
-    """
+    """The status of a partition, including details that only this node knows."""
 
     partition: int
     leader: NodeId | None
     epoch: int
     meta: PartitionMeta
     replicas: tuple[ReplicaStatus, ...]
+    # Known only if this node leads the partition.
     committed_lsn: int | None = None
+    # The state of this node's replica, if it has one.
     state: ReplicaState | None = None
     broken_because: str | None = None
+    # The nodes that a takeover by this node is waiting for.
     waiting: Wait | None = None
+    # The latest comparison of the replicas' tables.
     tables: TablesComparison | None = None
+    # True while a planned leader change is in progress and not yet overdue.
     is_moving: bool = False
 
 
 class Silence(msgspec.Struct, frozen=True, order=True):
-    """How long a dead node has not been heard from.
-
-    Unless ``is_exact``, the node was already down when the observer started.
-    """
+    """The time since a dead node was last heard from."""
 
     duration_ms: int = 0
+    # False if the duration is a lower bound, because the node was down when the observer started.
     is_exact: bool = True
 
 
 class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that leads ``led_count`` partitions, and has the tables of ``held_count``.
-
-    ``clock_error_ms``: how far its clock is ahead of the others', or None if that is unknown.
-    ``silence`` is meaningful only for a dead node.
-    """
+    """The status of one cluster member."""
 
     node: NodeId
     value: NodeMeta
     state: NodeState
     loop_lag_ms: int
     is_disk_unfit: bool
+    # The number of partitions that the node leads.
     led_count: int
+    # The number of partitions whose tables the node stores.
     held_count: int
+    # How far the node's clock is ahead of the other clocks, or None if unknown.
     clock_error_ms: int | None = None
     is_clock_wrong: bool = False
+    # Meaningful only for a dead node.
     silence: Silence = Silence()
 
 
 class MaintenanceResults(msgspec.Struct, frozen=True):
-    """Results of background checks: the metadata members, the comparisons of logs, the snapshots.
-
-    ``snapshot_failure`` is None while snapshots work, or are not configured. ``certificates`` are
-    those of this node. ``certificate_faults`` are files that it can't use.
-    ``exposed_ports`` of this node serve other machines without credentials.
-    ``expiring_keys``: API keys, with the milliseconds that are left. ``access_files``: digests of
-    the nodes' access files by name; empty if this node has none. ``refused``: addresses that keep
-    sending wrong credentials to this node, and how often they did. ``recorded_credentials``:
-    headers with credentials that this node has recorded in journals. ``handlers``: of programs that
-    connect to this node. ``failing``: what doesn't work in the parts of this node
-    (``component_problems``).
-    """
+    """The results of this node's background checks and component checks."""
 
     metadata: MetadataStatus = msgspec.field(default_factory=MetadataStatus)
     verified: tuple[Verification, ...] = ()
+    # None if snapshots are working or aren't configured.
     snapshot_failure: str | None = None
     certificates: tuple[CertificateExpiry, ...] = ()
+    # Certificate files that this node can't use.
     certificate_faults: tuple[CertificateFault, ...] = ()
+    # Ports that accept remote requests without credentials.
     exposed_ports: tuple[str, ...] = ()
+    # The remaining lifetime, in milliseconds, of each API key that expires soon.
     expiring_keys: dict[str, int] = {}
+    # The digest of each node's access file, by node name. Empty if this node has no such file.
     access_files: dict[str, bytes] = {}
+    # Request counts for addresses that keep sending invalid credentials.
     refused: dict[str, int] = {}
+    # The names of headers that may contain credentials and were recorded in journals.
     recorded_credentials: tuple[str, ...] = ()
+    # Findings about the programs whose workers connect to this node.
     handlers: HandlerFindings = HandlerFindings()
+    # Failures by component. See ``component_problems``.
     failing: Mapping[str, Mapping[str, str]] = {}
 
 
 class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The whole status, as node ``seen_by`` sees it.
-
-    ``is_isolated``: this node can't reach the others, or they can't reach it. ``conflicts`` counts
-    heartbeats of a second process with this node's identity, ``claims_lost`` the takeovers in which
-    another node was faster, and ``pin_conflicts`` the writes that this node has rejected because
-    they came from a second writer of a log segment. ``refusals`` has the nodes that reject
-    connections of this one, or are rejected. ``clocks_apart_ms``: how far the nodes' clocks differ
-    while no majority of them agrees, otherwise 0. ``tables_replaced`` counts the partitions whose
-    tables differed from those of other nodes, and were replaced here. ``held_back`` has the
-    features that wait for the upgrade of other nodes. ``removed`` has the names of former members.
-    ``damaged_tables`` has the partitions whose damaged file this node has set aside.
-    """
+    """The status of the whole cluster, as seen by node ``seen_by``."""
 
     cluster: ClusterMeta
     seen_by: NodeId
@@ -168,26 +150,36 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     nodes: tuple[NodeStatus, ...]
     partitions: tuple[PartitionStatus, ...]
     is_single_node: bool = False
+    # True if this node can't reach the other nodes, or they can't reach it.
     is_isolated: bool = False
+    # The number of heartbeats from a second process with this node's identity.
     conflicts: int = 0
+    # Rejected connections between this node and its peers, in either direction.
     refusals: tuple[Rejection, ...] = ()
+    # The number of takeovers that this node lost to a faster node.
     claims_lost: int = 0
+    # The number of writes rejected because they came from a second writer of a log segment.
     pin_conflicts: int = 0
+    # How far the nodes' clocks differ, or 0 if a majority of them agree.
     clocks_apart_ms: int = 0
+    # The number of partitions whose local tables were replaced because they had diverged.
     tables_replaced: int = 0
+    # Features that are waiting for other nodes to be upgraded.
     held_back: tuple[HeldBack, ...] = ()
+    # Partitions whose damaged table file this node has set aside.
     damaged_tables: frozenset[int] = frozenset()
+    # The names of former members.
     removed: Mapping[NodeId, str] = {}
     zone_quorum: ZoneQuorumState = ZoneQuorumState.SINGLE_ZONE
     findings: MaintenanceResults = msgspec.field(default_factory=MaintenanceResults)
 
     @property
     def own(self) -> NodeStatus | None:
-        """The node that made this status, or None once it was removed from the cluster."""
+        """The reporting node, or None if it has been removed from the cluster."""
         return next((node for node in self.nodes if node.node == self.seen_by), None)
 
     def is_up(self, node: NodeStatus) -> bool:
-        """True also for this node when it is cut off from the others."""
+        """Returns whether a node is up. The reporting node always is, even when isolated."""
         return node.node == self.seen_by or not node.state.is_gone
 
     def name_of(self, node: NodeId) -> str:
@@ -213,7 +205,7 @@ def read_cluster_status(
 ) -> ClusterStatus:
     """Returns the status of the cluster, or of a single node.
 
-    ``addresses`` are those of this node. A single node has no register with them.
+    ``addresses`` contains this node's addresses, which a single node doesn't store in a register.
     """
     own = {int(part.partition): part for part in map(partition_statistics, runtime.partitions)}
     cluster = runtime.as_cluster()
@@ -222,7 +214,8 @@ def read_cluster_status(
             runtime.identity, own, runtime.metas, addresses, runtime.is_disk_unfit
         )
     else:
-        # Leaders raise the version only after reports. A node without tables can't see if they did.
+        # Leaders raise the apply version only once all nodes have reported support for it. A node
+        # without tables can't see whether that has happened.
         older_nodes = cluster.plane.older_nodes if own else cluster.older_nodes
         seen = replace(
             clustered_status(cluster.plane, own, cluster.blocked_takeovers()),
@@ -241,7 +234,7 @@ def read_cluster_status(
 
 
 def _apply_version(runtime: Runtime) -> int:
-    """Returns the latest version that a partition has. It has one only if all nodes know it."""
+    """Returns the highest apply version of any local partition, which all nodes support."""
     stores = (local.processor.store for local in runtime.partitions)
     return max((store.apply_version for store in stores), default=1)
 
@@ -251,9 +244,11 @@ def clustered_status(
     own: Mapping[int, PartitionStatistics],
     waiting: Mapping[int, Wait] | None = None,
 ) -> ClusterStatus:
-    """Returns the status as a node of a cluster sees it.
+    """Returns the status as seen by a member of a cluster.
 
-    ``own`` has the partitions of this node by number, ``waiting`` the takeovers that are blocked.
+    Args:
+        own: The statistics of this node's partitions, by partition number.
+        waiting: This node's blocked takeovers, by partition number.
     """
     seen = view(plane.membership, plane.detector)
     invariant(seen is not None, "a started node has read the cluster's register")
@@ -394,7 +389,7 @@ def _replica(
 ) -> ReplicaStatus:
     writer = seen.detector.writer(node)
     report = seen.detector.replica_report(writer, partition) if writer is not None else None
-    # A node that is cut off reports itself as failing over, but its own replicas are there.
+    # An isolated node reports itself as failing over, but its own replicas are still present.
     is_gone = seen.detector.state(node).is_gone and node != seen.detector.me.node
     if report is None:
         return ReplicaStatus(
@@ -441,7 +436,7 @@ def _single_node_partition(
 
 
 class ClusterStatistics(msgspec.Struct, frozen=True):
-    """Status and transport statistics, for the metrics of a cluster."""
+    """The cluster status and transport statistics, from which cluster metrics are derived."""
 
     status: ClusterStatus
     transport: TransportStatistics

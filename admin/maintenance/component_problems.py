@@ -1,8 +1,8 @@
-"""Finds what doesn't work in the parts of a node: sources, hooks, webhooks, schedules, streams …
+"""Health checks for a node's components, such as sources, hooks, schedules and streams.
 
-``PARTS`` is the list of them. A part that can fail by itself has a row there, and its problems are
-then in `perdure cluster status`, `perdure doctor`, the overview of the web UI, and the metric that
-alerts use.
+Every component that can fail independently has an entry in ``PARTS``. That is enough for its
+problems to appear in `perdure cluster status`, `perdure doctor`, the web UI's overview, and the
+metric that alerts use.
 """
 
 import socket
@@ -28,7 +28,7 @@ SLOW_QUEUE_MS = 60_000
 
 
 Failing = Mapping[str, str]
-"""What doesn't work, by name, and why."""
+"""Maps the name of each failing item to the reason for its failure."""
 
 _WORKER_LABELS = {
     "workers": "frozen",
@@ -39,27 +39,27 @@ _WORKER_LABELS = {
 
 
 class Component(NamedTuple):
-    """A part of a node.
+    """A component's health check, and the text with which its failures are reported."""
 
-    ``find`` returns what doesn't work now. It gets the statistics of the node's runtime, too.
-    ``what`` names it, and has a place for the names. ``advice`` is the next step.
-    """
-
+    # Returns the items that are currently failing.
     find: Callable[[NodeComponents, RuntimeStatistics], Failing]
+    # The problem's description, with a placeholder for the names of the failing items.
     what: str
+    # What the operator should do next.
     advice: str
     severity: Severity = Severity.WARNING
 
 
 def find_failing(node: NodeComponents) -> dict[str, Failing]:
-    """Returns what doesn't work in each part that has a problem."""
-    running = node.runtime.statistics()  # they read a row for each part of a source
+    """Runs all health checks, and returns the failures by component."""
+    # Collect the statistics only once, because that reads a row for each part of every source.
+    running = node.runtime.statistics()
     by_part = {name: part.find(node, running) for name, part in PARTS.items()}
     return {name: failing for name, failing in by_part.items() if failing}
 
 
 def part_problems(by_part: Mapping[str, Failing]) -> Iterator[Problem]:
-    """Yields a problem for each part and cause."""
+    """Yields one problem for each combination of component and cause."""
     for name, failing in by_part.items():
         part, by_reason = PARTS[name], defaultdict[str, list[str]](list)
         for subject, reason in failing.items():
@@ -70,7 +70,7 @@ def part_problems(by_part: Mapping[str, Failing]) -> Iterator[Problem]:
 
 
 def count_worker_problems(by_part: Mapping[str, Failing]) -> dict[str, int]:
-    """Returns the number of workers with each kind of problem, by its label in the metrics."""
+    """Returns the number of workers with each kind of problem, keyed by metric label."""
     return {label: len(by_part.get(part, ())) for part, label in _WORKER_LABELS.items()}
 
 
@@ -102,7 +102,7 @@ def _name(source: str, subscription: str) -> str:
 def _hooks(node: NodeComponents, _: RuntimeStatistics) -> Failing:
     failing, hooks = node.webhooks.delivery.failing(), node.rule_store.ruleset.hooks
     for name, reason in failing.items():
-        url = hooks[name].to  # its path often is a secret
+        url = hooks[name].to  # the URL's path often contains a secret
         failing[name] = reason.replace(url, without_path(url))
     for name, hook in hooks.items():
         if hook.to.startswith(HANDLER_PREFIX) and not hook.disabled:
@@ -136,7 +136,7 @@ def _stream_workers(node: NodeComponents, _: RuntimeStatistics) -> Failing:
 
 
 def _workers(node: NodeComponents, _: RuntimeStatistics) -> Failing:
-    # An idle worker that freezes loses its connection, so only its supervisor still knows it.
+    # An idle worker that freezes is disconnected, so only its supervisor still knows about it.
     own = group.workers if (group := node.worker_group()) is not None else []
     frozen = [(socket.gethostname(), each.child.pid) for each in own if each.is_unresponsive]
     frozen += [(each.machine, each.pid) for each in node.unresponsive_processes()]

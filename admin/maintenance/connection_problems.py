@@ -1,4 +1,4 @@
-"""Finds rejected connections between nodes, and certificates that fail or expire. Pure."""
+"""Detects rejected connections between nodes, and unusable or expiring certificates."""
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -11,7 +11,7 @@ from perdure.core.limits import CERTIFICATE_EXPIRY_DAYS
 
 _DAY_MS = 86_400_000
 _RENEW = "renew it: nodes reload changed files without a restart"
-# By error code. Other refusals end by themselves.
+# Advice by error code. Rejections with other codes are transient, and aren't reported.
 _REJECTED_ADVICE = {
     WrongCluster.code: "that process uses the settings or data directory of another "
     "cluster: correct them, or stop it",
@@ -23,7 +23,7 @@ _REJECTED_ADVICE = {
 
 
 def connection_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Yields the problems that this node has with connections to others."""
+    """Yields problems with this node's connections to its peers."""
     name = status.name_of(status.seen_by)
     for rejection in status.refusals:
         if rejection.code in _REJECTED_ADVICE:
@@ -39,7 +39,7 @@ def connection_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def certificate_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Yields the problems with the files of this node."""
+    """Yields problems with this node's certificate files."""
     name = status.name_of(status.seen_by)
     for fault in status.findings.certificate_faults:
         yield Problem(
@@ -54,8 +54,8 @@ def certificate_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def certificate_advice(reason: str, peer: str) -> str | None:
-    """Returns the next step after a failed TLS handshake with ``peer``, if the reason shows it."""
-    if "alert certificate expired" in reason.lower().replace("_", " "):  # the peer says so
+    """Returns advice for a failed TLS handshake, or None if the reason isn't recognized."""
+    if "alert certificate expired" in reason.lower().replace("_", " "):  # sent by the peer
         return "renew this node's certificate: nodes reload changed files without a restart"
     if "certificate has expired" in reason:
         return (

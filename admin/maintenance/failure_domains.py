@@ -1,4 +1,4 @@
-"""The zones and hosts of a cluster: which are down, and what the loss of each would cause. Pure."""
+"""Failure domains: which zones and hosts are down, and what losing each of them would cause."""
 
 from collections.abc import Iterable, Iterator
 from enum import Enum
@@ -64,13 +64,13 @@ def nodes_in_use(status: ClusterStatus) -> list[NodeStatus]:
 
 
 def find_zones(status: ClusterStatus) -> list[Domain]:
-    """Returns the zones, or nothing if there is only one."""
+    """Returns the cluster's zones, or an empty list if there is only one."""
     zones = _group("zone", {node.node: node.value.zone for node in nodes_in_use(status)})
     return zones if len(zones) > 1 else []
 
 
 def find_domains(status: ClusterStatus) -> list[Domain]:
-    """Returns the zones, then the hosts with several nodes. A host that is a zone is left out."""
+    """Returns the zones, followed by the multi-node hosts that don't make up a whole zone."""
     zones = find_zones(status)
     hosts = _group("host", {node.node: node.value.host_name for node in nodes_in_use(status)})
     known = {zone.nodes for zone in zones}
@@ -95,10 +95,10 @@ def down_domains(status: ClusterStatus) -> list[Domain]:
 
 
 def cut_off_domain(status: ClusterStatus) -> Domain | None:
-    """Returns this node's zone or host if it reaches nothing beyond that, and is in a minority.
+    """Returns this node's zone or host if it is a minority that can't reach any other node.
 
-    The minority may be one of nodes, of voters, or of zones or hosts. The node can't tell then
-    whether the other nodes are down or have continued without it.
+    The minority may be measured in nodes, voters, zones or hosts. In this situation, the node can't
+    tell whether the other nodes are down or have continued without it.
     """
     up, nodes = up_nodes(status), nodes_in_use(status)
     around = (each for each in find_domains(status) if status.seen_by in up and up <= each.nodes)
@@ -111,7 +111,7 @@ def cut_off_domain(status: ClusterStatus) -> Domain | None:
 
 
 def last_zone(status: ClusterStatus) -> Domain | None:
-    """Returns the zone that is left if writes wait because the other one of two is unreachable."""
+    """Returns the surviving zone if writes are blocked because one of two zones is down."""
     zones, up = find_zones(status), up_nodes(status)
     left = [zone for zone in zones if zone.nodes & up]
     is_waiting = status.cluster.zone_quorum is ZoneQuorum.ON and (len(zones), len(left)) == (2, 1)
@@ -119,9 +119,9 @@ def last_zone(status: ClusterStatus) -> Domain | None:
 
 
 def risks_of(status: ClusterStatus, domain: Domain, up: frozenset[NodeId]) -> Risks:
-    """Returns what the loss of a domain would cause while the nodes in ``up`` are running.
+    """Returns the consequences of losing a domain while the nodes in ``up`` are running.
 
-    Whatever has stopped already is left out, and so is a cluster without replication.
+    Anything that has already stopped is omitted, as are the risks of running without replication.
     """
     loss = _Loss(status.cluster, {node.node: node.value for node in status.nodes}, domain.nodes, up)
     risks: Risks = {}
@@ -157,7 +157,7 @@ class _Loss(msgspec.Struct, frozen=True):
         saved_lsn = max((each.durable_lsn for each in outside), default=0)
         for segment in part.meta.chain:
             if segment.tail_lsn is not None and segment.tail_lsn - 1 <= saved_lsn:
-                continue  # tables elsewhere have all of its records
+                continue  # all of its records are already in tables on surviving nodes
             rule = segment.rule
             disks = {m.node for m in segment.nodeset if not is_permanently_lost(self.nodes, m)}
             running = disks & self.up

@@ -1,6 +1,6 @@
-"""Finds programs without a process, and invocations that wait for code that fits. Pure.
+"""Detects programs without a worker, and invocations that are waiting for compatible code.
 
-It is about programs whose processes connect by themselves: ``perdure up shop.py``.
+This applies to programs whose workers connect to the node, as with ``perdure up shop.py``.
 """
 
 import shlex
@@ -21,7 +21,7 @@ _NO_HANDLER = "the connected workers have no such handler, so it may have been r
 
 
 class Incompatibility(msgspec.Struct, frozen=True):
-    """Invocations of a handler that wait, because all connected code differs in one way."""
+    """A group of invocations that are blocked by the same mismatch with all connected workers."""
 
     handler: str
     message: str
@@ -30,31 +30,29 @@ class Incompatibility(msgspec.Struct, frozen=True):
 
 
 class MissingHost(msgspec.Struct, frozen=True):
-    """Invocations that wait, because their host has no worker for them.
+    """A group of invocations that are waiting for a worker on a specific host.
 
-    ``pools`` are pools and scopes in which they hold slots. Like ``example``, they are looked up
-    only for the hosts with the longest queues.
+    ``example`` and ``pools`` are looked up only for the hosts with the longest queues.
     """
 
     host: str
     count: int
     example: str = ""
+    # The pools and scopes in which the invocations hold slots.
     pools: tuple[str, ...] = ()
 
 
 class HandlerFindings(msgspec.Struct, frozen=True):
-    """The programs that connect to this node.
+    """Findings about the programs whose workers connect to this node."""
 
-    ``processes``: how many there are for new calls of each service.
-    """
-
+    # The number of workers available for new calls, by service.
     processes: dict[str, int] = {}
     incompatibilities: tuple[Incompatibility, ...] = ()
     missing_hosts: tuple[MissingHost, ...] = ()
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
-    """Returns the invocations that wait for code that fits, in groups."""
+    """Groups the invocations that are waiting for compatible code by handler and error."""
     groups: dict[tuple[str, str], list[InvocationSession]] = defaultdict(list)
     for session in sessions:
         if session.lacks_handler:
@@ -88,7 +86,7 @@ def find_missing_hosts(waits: Iterable[HostWait]) -> tuple[MissingHost, ...]:
 
 
 def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
-    """Yields the problems that a node knows of. ``name`` is that of the node."""
+    """Yields the handler problems of the node called ``name``."""
     absent = sorted(service for service, count in findings.processes.items() if not count)
     if absent:
         yield Problem(
@@ -114,11 +112,12 @@ def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
 
 
 def _message(session: InvocationSession) -> str:
-    """Returns the lines of a message that name the record and the line of code, or all of it."""
+    """Summarizes a session's mismatch error in one line."""
     if session.lacks_handler:
         return _NO_HANDLER
     assert session.last_failure is not None
     lines = session.last_failure.failure.message[:_MESSAGE_CHARACTERS].splitlines()
+    # The indented lines, if any, identify the journal entry and the source location.
     facts = [line for line in lines if line.startswith(" ")] or lines
     return ", ".join(" ".join(line.split()) for line in facts)
 

@@ -1,8 +1,8 @@
-"""Compares the replicas of partitions' logs, and seals open segments for operators.
+"""Log verification, which compares a log's replicas, and manual sealing of open segments.
 
-A comparison reads a whole log, so it runs in the background, one at a time. Status and metrics show
-the latest result of each partition. Operators start comparisons; besides, each leader compares its
-logs at intervals, with pauses that keep the load low.
+A verification reads a whole log, so verifications run in the background, one at a time. The status
+and metrics show the latest result for each partition. Operators can start a verification on demand,
+and each leader also verifies its logs periodically, pausing between reads to limit the load.
 """
 
 import asyncio
@@ -30,26 +30,26 @@ log = logger("log")
 
 
 class Verification(msgspec.Struct, frozen=True, kw_only=True):
-    """A comparison of a log's replicas, and its result.
-
-    ``ended_at_ms`` is None while it runs. ``failure`` says why it could not be completed.
-    ``tables`` has the result for the tables, and ``tables_failure`` says why there is none. Only
-    comparisons by operators include them. ``is_passing``: replicas only lack records that all
-    tables have, and have not done so for long. The next trim removes such records.
-    """
+    """A comparison of a log's replicas, and its result."""
 
     partition: int
     began_at_ms: int
+    # None while the comparison is running.
     ended_at_ms: int | None = None
     reports: tuple[SegmentReport, ...] = ()
+    # Why the comparison couldn't be completed.
     failure: str | None = None
+    # The result of comparing the tables, which is done only at an operator's request.
     tables: TablesComparison | None = None
+    # Why the tables couldn't be compared.
     tables_failure: str | None = None
+    # True if the finding is probably transient: it is recent, and the only missing records are
+    # already in every replica's tables, so the next trim will remove them.
     is_passing: bool = False
 
     @property
     def is_sound(self) -> bool:
-        """True if the comparison was completed and has found nothing wrong."""
+        """True if the comparison completed without finding any problems."""
         has_wrong_tables = self.tables is not None and bool(self.tables.wrong)
         is_completed = self.failure is None and not has_wrong_tables
         return is_completed and all(report.is_sound for report in self.reports)
@@ -63,7 +63,7 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def lacks_only(self, below_lsn: int) -> bool:
-        """True if nothing is wrong but that replicas lack some records below an LSN."""
+        """Returns whether the only problem is that replicas lack records below ``below_lsn``."""
         lacking = [
             finding.upper
             for report in self.reports
@@ -75,14 +75,12 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SealResult(msgspec.Struct, frozen=True):
-    """Replicas that were sealed, and those that didn't answer.
-
-    ``is_ended``: the sealed replicas are a seal quorum, so the segment accepts no more records.
-    """
+    """The replicas that were sealed, and the replicas that didn't respond."""
 
     segment: int
     sealed: tuple[Member, ...]
     absent: tuple[Member, ...]
+    # True if the sealed replicas form a seal quorum, so the segment accepts no more records.
     is_ended: bool
 
 
@@ -91,10 +89,10 @@ CompareTables = Callable[[int], Awaitable[TablesComparison]]
 
 
 class LogMaintenance:
-    """Comparisons and seals started by this node.
+    """Verifies logs and seals segments from this node.
 
-    ``transport`` and ``compare_tables`` are None on a single node. ``durable_lsn`` returns up to
-    which LSN all tables of a partition have its records on disk.
+    ``transport`` and ``compare_tables`` are None on a single node. ``durable_lsn`` returns the
+    highest LSN that all of a partition's replicas have flushed to their tables.
     """
 
     def __init__(
@@ -119,7 +117,7 @@ class LogMaintenance:
         self._results: dict[int, Verification] = {}
 
     def verify(self, partition: int, meta: PartitionMeta) -> Verification:
-        """Starts to compare the replicas of a partition's log, unless that is running already."""
+        """Starts verifying a partition's log, unless a verification is already running."""
         if partition not in self._under_way:
             self._results[partition] = Verification(
                 partition=partition, began_at_ms=self._clock.now_ms()
@@ -132,11 +130,11 @@ class LogMaintenance:
         return self._results[partition]
 
     def verification(self, partition: int) -> Verification | None:
-        """Returns the latest comparison of the partition, which may still run."""
+        """Returns a partition's latest verification, which may still be running."""
         return self._results.get(partition)
 
     def verifications(self) -> tuple[Verification, ...]:
-        """Returns the latest comparison of each partition that has ended and isn't passing."""
+        """Returns each partition's latest verification, unless it is unfinished or transient."""
         return tuple(
             verification
             for verification in self._results.values()
@@ -144,12 +142,12 @@ class LogMaintenance:
         )
 
     async def seal(self, partition: int, meta: PartitionMeta) -> SealResult:
-        """Makes the open segment reject further records, so that the next leader opens a new one.
+        """Seals the open segment, so that the next leader has to open a new one.
 
-        Sealing again is harmless.
+        This operation is idempotent.
 
         Raises:
-            PartitionUnavailable: the log has no open segment.
+            PartitionUnavailable: The log has no open segment.
         """
         opened = open_segment(meta)
         if opened is None:
@@ -176,10 +174,10 @@ class LogMaintenance:
         return result
 
     async def run(self, interval_ms: int, led: Callable[[], Mapping[int, PartitionMeta]]) -> None:
-        """Compares the logs of the partitions in ``led`` at this interval, until cancelled.
+        """Periodically verifies the logs of the partitions that ``led`` returns.
 
-        A log with an absent replica is compared later: the records that it lacks are no problem.
-        One whose result is passing is compared again soon.
+        Verification is postponed while a replica is unreachable, since its copies would appear to
+        be missing. A log with a transient finding is verified again soon. Runs until cancelled.
         """
         compared: dict[int, float] = {}
         while True:
@@ -196,7 +194,7 @@ class LogMaintenance:
     async def _compare_in_background(
         self, partition: int, led: Callable[[], Mapping[int, PartitionMeta]]
     ) -> bool:
-        """Returns True if the comparison had a result."""
+        """Runs a throttled verification, and returns whether it recorded a result."""
         began_at_ms = self._clock.now_ms()
         meta = led().get(partition)
         if meta is None or partition in self._under_way:
@@ -206,6 +204,7 @@ class LogMaintenance:
         except PerdureError as failure:
             log.warning("log.verify.failed", partition=partition, reason=failure)
             return False
+        # Leadership may have moved, or the log may have been trimmed, while it was being read.
         meta = led().get(partition)
         if meta is None or partition in self._under_way:
             return False
@@ -227,7 +226,7 @@ class LogMaintenance:
         return True
 
     async def aclose(self) -> None:
-        """Cancels all comparisons that run."""
+        """Cancels all running verifications."""
         await cancel_and_wait(*self._under_way.values())
 
     async def _verify(self, partition: int, meta: PartitionMeta) -> None:

@@ -1,4 +1,4 @@
-"""Shows the cluster's metadata to operators: its members, its registers, and a backup of them."""
+"""Read-only access to the metadata store: member status, registers and backups."""
 
 import asyncio
 from typing import Protocol, cast, runtime_checkable
@@ -19,7 +19,7 @@ from perdure.node.workers import hash_seed_store
 
 log = logger("metadata")
 
-# How often a node checks which members can be reached, and how often while one can't.
+# How often a node polls the metadata members, normally and while one of them is unhealthy.
 METADATA_CHECK_MS = 10_000
 METADATA_RECHECK_MS = 1_000
 
@@ -34,7 +34,7 @@ _TYPES: tuple[tuple[str, type[msgspec.Struct]], ...] = (
 
 @runtime_checkable
 class ReplicatedStore(Protocol):
-    """A store with several members: those of a Raft quorum, or etcd servers."""
+    """A metadata store with several members, which are Raft voters or etcd servers."""
 
     async def member_statuses(self) -> list[MemberStatus]:
         """Asks each member for its status."""
@@ -42,28 +42,27 @@ class ReplicatedStore(Protocol):
 
 
 class MetadataStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Status of the metadata. ``members`` is empty on a single node.
+    """The status of the metadata store."""
 
-    ``failure`` says why the registers can't be read now.
-    """
-
+    # Empty on a single node.
     members: tuple[MemberStatus, ...] = ()
     register_count: int | None = None
+    # Why the registers can't currently be read.
     failure: str | None = None
 
     @property
     def reached_count(self) -> int:
-        """Number of members that answered."""
+        """The number of members that responded."""
         return sum(member.failure is None for member in self.members)
 
     @property
     def term(self) -> int:
-        """The latest Raft term that a member reports."""
+        """The highest Raft term that any member reports."""
         return max((member.term for member in self.members), default=0)
 
 
 class Register(msgspec.Struct, frozen=True):
-    """A register. ``value`` has only JSON types; bytes are written in hex."""
+    """A register whose value has been converted to JSON types, with bytes in hexadecimal."""
 
     key: str
     version: int
@@ -79,7 +78,7 @@ class MetadataInspector:
         self.latest = MetadataStatus()
 
     async def run(self) -> None:
-        """Updates ``latest`` at intervals, until cancelled."""
+        """Refreshes ``latest`` periodically, until cancelled."""
         while True:
             self.latest = await self.status()
             is_well = all(member.has_leader for member in self.latest.members)
@@ -100,20 +99,20 @@ class MetadataInspector:
         return MetadataStatus(members=members, register_count=count)
 
     async def registers(self, prefix: str) -> list[Register]:
-        """Returns the registers whose key begins with ``prefix``, sorted by key.
+        """Returns the registers whose keys start with ``prefix``, sorted by key.
 
         Raises:
-            MetadataUnavailable: the metadata can't be read now.
+            MetadataUnavailable: The metadata can't currently be read.
         """
         stored = await self._store.scan(prefix)
         return [_register(key, at) for key, at in sorted(stored.items())]
 
     async def get(self, key: str) -> Register:
-        """Returns the register with this key.
+        """Returns the register with the given key.
 
         Raises:
-            NotFound: it doesn't exist.
-            MetadataUnavailable: the metadata can't be read now.
+            NotFound: The register doesn't exist.
+            MetadataUnavailable: The metadata can't currently be read.
         """
         stored = await self._store.get(key)
         if stored is None:
@@ -121,13 +120,14 @@ class MetadataInspector:
         return _register(key, stored)
 
     async def backup(self) -> bytes:
-        """Returns the content of a backup file with all registers, as of one moment.
+        """Returns the contents of a backup file with a consistent snapshot of the registers.
 
         Raises:
-            MetadataUnavailable: the metadata can't be read now.
+            MetadataUnavailable: The metadata can't currently be read.
         """
         registers = await self._store.scan("")
-        registers.pop(sessions.KEY, None)  # with them, a stolen backup would let its reader sign in
+        # Omit the session secrets, which would let anyone with a stolen backup sign in.
+        registers.pop(sessions.KEY, None)
         return encode_backup(self._fingerprint, registers)
 
 
@@ -146,7 +146,7 @@ def _register(key: str, stored: Versioned) -> Register:
 
 
 def readable(value: object) -> object:
-    """Converts a value to JSON types: structs become objects, bytes hex."""
+    """Converts a value to JSON types. Structs become objects, and bytes become hex strings."""
     if isinstance(value, msgspec.Struct):
         fields = msgspec.structs.fields(value)
         return {field.name: readable(getattr(value, field.name)) for field in fields}

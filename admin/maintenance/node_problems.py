@@ -1,4 +1,4 @@
-"""Finds the nodes that are down, unwell or leaving. These cause most other problems. Pure."""
+"""Detects nodes that are down, unhealthy or leaving, which cause most other problems."""
 
 from collections.abc import Iterator, Sequence
 
@@ -50,7 +50,7 @@ def removal_blockers(status: ClusterStatus, node: NodeStatus) -> list[str]:
 
 
 def format_seconds(milliseconds: int) -> str:
-    """Returns a duration in whole seconds, such as ``2d 3s``."""
+    """Formats a duration, rounded to whole seconds, such as ``2d 3s``."""
     return format_duration(round(milliseconds, -3))
 
 
@@ -87,7 +87,7 @@ def _of_dead(status: ClusterStatus, dead: Sequence[NodeStatus]) -> Problem:
 
 
 def _describe_silence(silence: Silence) -> str:
-    """Rounds down to minutes, so that nodes that are asked one after another agree."""
+    """Describes an outage's length in whole minutes, so that different nodes' reports agree."""
     minutes = silence.duration_ms // _MINUTE_MS
     if not minutes:
         return "for less than a minute" if silence.is_exact else "since the other nodes started"
@@ -105,7 +105,7 @@ def _of_lost(status: ClusterStatus, lost: Sequence[NodeStatus]) -> Problem:
         down = [node for node in status.nodes if not status.is_up(node) and node not in lost]
         start = f"start {list_names(node.value.name for node in down)} if you can. Otherwise, "
         running = [node.value.name for node in lost if status.is_up(node)]
-        stop = f"stop {list_names(running)}, and "  # a recovery refuses while lost nodes respond
+        stop = f"stop {list_names(running)}, and "  # recovery is rejected while lost nodes respond
         advice = f"{start * bool(down)}{stop * bool(running)}run: {recover_command(status)}"
     else:
         is_empty = status.is_up(lost[0]) and not lost[0].value.is_disk_lost

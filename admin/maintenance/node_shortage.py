@@ -1,4 +1,4 @@
-"""Says how a cluster gets enough nodes again for its logs and tables. Pure."""
+"""Advice for a cluster that has too few nodes to store its logs and tables."""
 
 from perdure.admin.maintenance.cluster_status import ClusterStatus, PartitionStatus
 from perdure.admin.maintenance.failure_domains import has_majority, up_nodes
@@ -31,9 +31,9 @@ def missing_disks(status: ClusterStatus, part: PartitionStatus) -> tuple[Member,
 
 
 def is_log_unrecoverable(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """True if too few disks are left to find the end of the log, as a new leader must.
+    """Returns whether too few disks remain for a new leader to find the end of the log.
 
-    This follows from the registers, so all nodes agree on it, whichever is trying to take over.
+    This is derived from the registers, so all nodes agree, whichever of them is taking over.
     """
     opened = open_segment(part.meta)
     if opened is None or status.is_single_node:
@@ -49,7 +49,7 @@ def needs_recovery(status: ClusterStatus) -> bool:
 
 
 def recover_command(status: ClusterStatus) -> str:
-    """Returns the command that continues without the nodes that are down or have lost a disk."""
+    """Returns the command for recovering without the nodes that are down or have lost a disk."""
     lost = (
         node.node
         for node in status.nodes
@@ -83,10 +83,10 @@ def can_replace_tables(status: ClusterStatus) -> bool:
 
 
 def regain_nodes(status: ClusterStatus) -> str:
-    """Returns the next step while too few nodes are in use.
+    """Returns advice on how to get enough usable nodes.
 
-    Nodes that are down come first, then those that can't store anything, then those that are
-    being drained. If there are none of them, the cluster is too small.
+    In order of preference, it suggests starting nodes that are down, fixing nodes that can't store
+    records, or cancelling a drain. If none of these apply, the cluster needs another node.
     """
     working = [node for node in status.nodes if node.value.worker is WorkerState.ACTIVE]
     down = [node for node in working if not status.is_up(node) and not node.value.is_disk_lost]

@@ -1,4 +1,4 @@
-"""Finds the problems of partitions and their logs. Pure."""
+"""Detects problems with partitions and their logs."""
 
 from collections.abc import Iterator
 
@@ -23,7 +23,7 @@ from perdure.core.errors import StoreUnreadable
 from perdure.core.limits import REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
 from perdure.node.runtime.damaged_tables import damaged_file
 
-# With this many segments in a partition's log, operators are warned that it isn't trimmed.
+# A log with this many segments causes a warning that it isn't being trimmed.
 CHAIN_SEGMENTS_WARNING = 200
 
 
@@ -52,7 +52,7 @@ def partition_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def replica_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Finds what only this node knows about its replicas: blocked takeovers and broken tables."""
+    """Yields problems that only this node can see: blocked takeovers and broken tables."""
     waits, broken = dict[Wait, list[int]](), dict[str, list[int]]()
     for part in status.partitions:
         if part.waiting is not None and not is_log_unrecoverable(status, part):
@@ -147,7 +147,7 @@ def _of_tables(status: ClusterStatus, partition: int, comparison: TablesComparis
 
 
 def _of_waiting(status: ClusterStatus, partitions: list[int], waiting: Wait) -> Problem:
-    """Reports logs that no new leader can continue without some disks."""
+    """Reports logs that a new leader can't recover until some missing disks return."""
     known = {node.node: node.value for node in status.nodes}
     names = status.names_of(member.node for member in waiting.members)
     awaited = status.names_of(m.node for m in waiting.members if not is_permanently_lost(known, m))
@@ -172,7 +172,7 @@ def _of_waiting(status: ClusterStatus, partitions: list[int], waiting: Wait) -> 
 
 
 def _of_unsafe(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports segments that are closed without a quorum, until the log is trimmed after them."""
+    """Reports segments that were closed without a quorum, until they have been trimmed."""
     pending, closed = dict[str, list[int]](), list[Problem]()
     advice = (
         "this is shown until the log is trimmed. If you use snapshots, take a set: perdure "
@@ -271,7 +271,7 @@ def _be(partitions: list[int]) -> str:
 
 
 def _without_tables(status: ClusterStatus, partitions: list[int]) -> tuple[str, ...]:
-    """Returns the names of the replicas of these partitions that have no usable tables."""
+    """Returns the names of the nodes whose replicas of these partitions have no usable tables."""
     return status.names_of(
         replica.node
         for part in status.partitions
@@ -295,7 +295,7 @@ def _is_blocked(status: ClusterStatus, part: PartitionStatus) -> bool:
 
 
 def _is_under_replicated(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """True after a disk was lost, or for the old log of a promoted single node."""
+    """True if a segment lacks copies, as after a disk loss or a single node's promotion."""
     return any(
         segment.is_under_replicated or segment.replication < status.cluster.replication
         for segment in part.meta.chain
@@ -303,7 +303,7 @@ def _is_under_replicated(status: ClusterStatus, part: PartitionStatus) -> bool:
 
 
 def _has_no_spare(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """True if the log needs all nodes that it uses, although more are available."""
+    """True if the open segment can't tolerate a failure, although spare nodes are available."""
     opened = open_segment(part.meta)
     storing = {node.node for node in status.nodes if node.value.may_store and status.is_up(node)}
     if opened is None or opened.replication == 1 or len(storing) <= opened.replication:

@@ -1,4 +1,4 @@
-"""Features that wait for an upgrade: until all nodes know them, or it is finalized. Pure."""
+"""Features that are unavailable until all nodes are upgraded, or the upgrade is finalized."""
 
 from collections.abc import Callable, Iterator, Sequence
 
@@ -35,17 +35,16 @@ FEATURES = {
         "compressed tables",
     ),
 }
-"""What began with each apply version, as users know it."""
+"""The user-facing names of the features that each apply version introduced."""
 
 
 class HeldBack(msgspec.Struct, frozen=True):
-    """An apply version that no partition has yet, and the names of the nodes without it.
-
-    ``is_held``: the version also waits for an operator to finalize the upgrade.
-    """
+    """An apply version that no partition uses yet."""
 
     version: int
+    # The names of the nodes that don't support the version.
     nodes: tuple[str, ...]
+    # True if the version is also waiting for an operator to finalize the upgrade.
     is_held: bool = False
 
 
@@ -55,15 +54,18 @@ def features_after(version: int) -> list[str]:
 
 
 def find_held(held_version: int, nodes: Sequence[NodeMeta]) -> tuple[HeldBack, ...]:
-    """Describes a hold. Held nodes announce the old version, so their registers are consulted."""
+    """Describes a held upgrade.
+
+    Held nodes announce the old apply version, so their releases are read from their registers.
+    """
     return (HeldBack(held_version + 1, _not_upgraded(nodes), is_held=True),)
 
 
 def check_finalizable(nodes: Sequence[tuple[NodeMeta, bool]]) -> None:
-    """Checks that all members run this release. Each comes with whether it is up.
+    """Checks that all members run this release, given ``(node, is_up)`` pairs.
 
     Raises:
-        MembershipRefused: A member has an older release, or is down and may be getting one.
+        MembershipRefused: A member runs an older release, or is down and may be rolling back.
     """
     if older := _not_upgraded([node for node, _ in nodes]):
         raise MembershipRefused(
@@ -86,7 +88,7 @@ def _not_upgraded(nodes: Sequence[NodeMeta]) -> tuple[str, ...]:
 def find_held_back(
     present: int, older_nodes: Callable[[int], Sequence[str]]
 ) -> tuple[HeldBack, ...]:
-    """Returns the versions after ``present`` that some nodes don't know."""
+    """Returns the apply versions after ``present`` that some nodes don't support."""
     later = ((version, tuple(older_nodes(version))) for version in VERSIONS if version > present)
     return tuple(HeldBack(version, nodes) for version, nodes in later if nodes)
 
@@ -94,10 +96,10 @@ def find_held_back(
 def held_back_problems(
     held_back: Sequence[HeldBack], starting: frozenset[str]
 ) -> Iterator[Problem]:
-    """Names the features, and the nodes to upgrade.
+    """Reports the unavailable features, and the nodes that have to be upgraded.
 
-    ``starting``: nodes of this release that are up. They only have to report what they know, which
-    takes a moment.
+    ``starting`` contains the live nodes that already run this release. They don't cause a report,
+    because they will announce their supported version shortly.
     """
     for hold in held_back:
         if hold.is_held:

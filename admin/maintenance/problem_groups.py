@@ -1,7 +1,7 @@
-"""Merges the problems that several nodes report, and lists consequences below their causes. Pure.
+"""Merges the problems that several nodes report, and groups consequences by cause.
 
-The result doesn't depend on the order in which the nodes' reports arrive, so that every node
-returns the same list.
+The result doesn't depend on the order in which the reports arrive, so every node returns the same
+list.
 """
 
 import re
@@ -11,14 +11,14 @@ from msgspec.structs import replace
 
 from perdure.admin.maintenance.problem_types import Problem, list_names
 
-_NODES = "\0"  # stands for the reporting nodes in a description
+_NODES = "\0"  # a placeholder for the reporting nodes in a description
 
 
 def merge_reports(reports: Mapping[str, Iterable[Problem]]) -> list[tuple[str, Problem]]:
-    """Returns each problem once, with the first node that reports it.
+    """Returns each distinct problem, with the first node that reports it.
 
-    ``reports`` has the problems that only one node can know of, by that node's name. Problems that
-    differ only in that name become one: "… on n1" and "… on n2" turn into "… on n1, n2".
+    ``reports`` maps each node's name to its node-local problems. Problems that differ only in that
+    name are merged: "… on n1" and "… on n2" become "… on n1, n2".
     """
     alike: dict[tuple[str, str], list[tuple[str, Problem]]] = {}
     for name, reported in sorted(reports.items()):
@@ -69,7 +69,7 @@ def group_problems(detected: Iterable[Problem]) -> list[Problem]:
 
 
 def _explains(cause: Problem, problem: Problem) -> bool:
-    """A problem that is itself a cause must be explained for all of its nodes."""
+    """Returns whether ``cause`` explains a problem, including all nodes that it affects."""
     nodes = set(cause.nodes)
     return not nodes.isdisjoint(problem.caused_by) and nodes.issuperset(problem.nodes)
 

@@ -1,4 +1,4 @@
-"""A problem of a cluster, and how its description names nodes and partitions."""
+"""The types that describe cluster problems, and helpers for formatting their descriptions."""
 
 from collections.abc import Iterable
 from enum import IntEnum
@@ -9,35 +9,30 @@ _LISTED_MAX = 8
 
 
 class Severity(IntEnum):
-    """Urgency of a problem.
+    """The severity of a problem. Lower values are more severe."""
 
-    CRITICAL: requests fail, or data may get lost. WARNING: the cluster works, but fewer nodes may
-    fail than configured, or a part of a node doesn't do its work. NOTE: an operator has started a
-    change, and it isn't finished; or a default setting may not be what the operator wants.
-    """
-
+    # Requests are failing, or data is at risk.
     CRITICAL = 0
+    # The cluster works, but tolerates fewer failures than configured, or a component is failing.
     WARNING = 1
+    # An operator's change is still in progress, or a default setting may be unsuitable.
     NOTE = 2
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """A problem with its next step: ``advice`` says what an operator should do.
-
-    Attributes:
-        is_of_node: Only the node that reports the problem can know of it.
-        nodes: The names of the nodes that the problem takes out of service, wholly or in part.
-        caused_by: The names of the nodes whose absence leads to the problem. It is listed below
-            the problem that has one of them in ``nodes``, or on its own if there is none.
-        consequences: The problems that are listed below this one.
-    """
+    """A problem, with advice on what the operator should do next."""
 
     severity: Severity
     what: str
     advice: str
+    # True if only the reporting node can detect the problem.
     is_of_node: bool = False
+    # The names of the nodes that the problem takes wholly or partly out of service.
     nodes: tuple[str, ...] = ()
+    # The names of the nodes whose absence causes the problem. If another problem has one of them in
+    # ``nodes``, this problem is listed below it.
     caused_by: tuple[str, ...] = ()
+    # The problems that are listed below this one.
     consequences: tuple["Problem", ...] = ()
 
 
@@ -47,7 +42,7 @@ def list_partitions(numbers: list[int]) -> str:
 
 
 def list_names(names: Iterable[str]) -> str:
-    """Joins names with commas. Of a long list, it only counts the last ones."""
+    """Joins names with commas, abbreviating a long list with "and N more"."""
     listed = list(names)
     more = len(listed) - _LISTED_MAX
     return ", ".join(listed[:_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")

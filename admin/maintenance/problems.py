@@ -1,7 +1,7 @@
-"""Finds the problems of a cluster, as ``perdure cluster status`` lists them. Pure.
+"""Problem detection, as shown by ``perdure cluster status``.
 
-Each problem has a severity, a description and the next step for an operator. Consequences are
-listed below their cause (``problem_groups``). Metrics count the causes.
+Each problem has a severity, a description and advice for the operator. ``problem_groups`` lists
+consequences below their causes, and the metrics count only the causes.
 """
 
 import math
@@ -30,7 +30,7 @@ from perdure.cluster.protocol.leader_zones import leader_zones
 from perdure.cluster.protocol.membership import MemberState
 from perdure.cluster.protocol.voter_placement import can_vote
 
-_VOTERS_MIN = 3  # the fewest that can lose one and still have a majority
+_VOTERS_MIN = 3  # the smallest group that keeps a majority after losing one voter
 _DAY_MS = 86_400_000
 _LOG_FINDINGS = {
     "diverging": (
@@ -60,14 +60,14 @@ def problems(status: ClusterStatus) -> list[Problem]:
 
 def detect_problems(status: ClusterStatus) -> list[Problem]:
     """Returns all problems that this node knows of, before they are grouped by cause."""
-    # These follow from the registers and from gossip, so all nodes find the same.
+    # These problems are derived from the registers and gossip, so all nodes agree on them.
     detected = [*outage_problems(status), *node_problems(status), *_of_view(status)]
     detected += partition_problems(status)
     if not status.is_single_node:
         detected += [*_of_voters(status), *_of_log_servers(status)]
         detected += [*zone_problems(status), *_of_idle_nodes(status)]
     detected += held_back_problems(status.held_back, _of_this_release(status))
-    # Other nodes have to ask for these.
+    # The rest are visible only to this node, so other nodes have to query it.
     name = status.name_of(status.seen_by)
     own = [*_of_this_node(status, name), *_of_access(status, name), *connection_problems(status)]
     own += [*replica_problems(status), *_of_metadata(status), *_of_comparisons(status)]
@@ -128,7 +128,7 @@ def _of_this_node(status: ClusterStatus, name: str) -> Iterator[Problem]:
 
 
 def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:
-    """Yields the problems that a node knows of. ``name`` is the node's name."""
+    """Yields notes about credentials and open ports on the node called ``name``."""
     for address, times in status.findings.refused.items():
         yield Problem(
             Severity.NOTE,
@@ -153,7 +153,7 @@ def _of_access(status: ClusterStatus, name: str) -> Iterator[Problem]:
 
 
 def _of_access_files(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports nodes whose access files differ, or of which only some have one."""
+    """Reports access files that differ between nodes, or are missing on some of them."""
     files, by_digest = status.findings.access_files, dict[bytes | None, list[str]]()
     for name in status.names_of(node.node for node in status.nodes if status.is_up(node)):
         by_digest.setdefault(files.get(name), []).append(name)
@@ -281,7 +281,11 @@ def _of_snapshots(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _of_comparisons(status: ClusterStatus) -> Iterator[Problem]:
-    """Each leader verifies its own logs. Equal descriptions let their findings be merged."""
+    """Reports the findings of log verification.
+
+    Each leader verifies its own logs. The top-level descriptions omit the partition, so that
+    findings from different nodes can be merged.
+    """
     for check in status.findings.verified:
         for kind, (severity, what, advice) in _LOG_FINDINGS.items():
             is_covered = kind == "under_replicated" and check.count("missing")

@@ -25,7 +25,7 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment
 from perdure.cluster.protocol.unsafe_close import is_permanently_lost
 from perdure.core.errors import MembershipRefused
 
-if TYPE_CHECKING:  # a single node starts sooner without it
+if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane
 
 
@@ -45,11 +45,11 @@ class RecoveryPlan(msgspec.Struct, frozen=True):
 
 
 async def plan_recovery(plane: "ControlPlane", names: Sequence[str]) -> RecoveryPlan:
-    """Checks that the cluster can continue without the named nodes, and changes nothing.
+    """Checks that the cluster can continue without the named nodes, without changing anything.
 
     Raises:
-        MembershipRefused: a lost node responds, a survivor doesn't, or too much is lost.
-        MetadataUnavailable: the registers can't be read.
+        MembershipRefused: A lost node responds, a survivor doesn't, or too much has been lost.
+        MetadataUnavailable: The registers can't be read.
     """
     membership, state = plane.membership, plane.detector.state
     await membership.refresh()
@@ -103,7 +103,7 @@ async def reopen_logs(
 
 
 def replica_reports(plane: "ControlPlane", partition: int) -> dict[NodeId, ReplicaReport | None]:
-    """Returns the report of each remaining replica of a partition; None if it hasn't sent one."""
+    """Returns each surviving replica's report on a partition, or None if it hasn't sent one."""
     nodes, detector = plane.membership.nodes, plane.detector
     return {
         node: detector.replica_report(writer, partition) if writer is not None else None
@@ -124,7 +124,7 @@ def _is_led(plane: "ControlPlane", partition: int) -> bool:
 async def _permit_close(
     plane: "ControlPlane", closer: UnsafeCloser, partition: int, meta: PartitionMeta, by: str
 ) -> str:
-    """Permits the unsafe close of one log. Returns why that isn't possible yet, if it isn't."""
+    """Permits the unsafe close of a log. Returns "" on success, or the reason for waiting."""
     nodes, opened = plane.membership.nodes, open_segment(meta)
     lost = {each for each in meta.witnesses if is_permanently_lost(nodes, each)}
     is_complete = opened is not None and opened.replication == 1 and lost <= {*opened.nodeset}
@@ -133,7 +133,8 @@ async def _permit_close(
     reports = replica_reports(plane, partition)
     if silent := [nodes[node].name for node, report in reports.items() if report is None]:
         return f"the tables on {', '.join(silent)} haven't been reported yet"
-    # After an earlier close, a replica without usable tables may have applied what it cut off.
+    # After an earlier unsafe close, a replica without usable tables may have applied records that
+    # the close discarded.
     usable = {
         node: report
         for node, report in reports.items()

@@ -1,4 +1,4 @@
-"""Decides whether the next node can be restarted, for ``perdure cluster wait``. Pure.
+"""Safety checks for rolling restarts, used by ``perdure cluster wait``.
 
 A restart is safe if the cluster works now, and would keep working without any one machine. Problems
 that a restart doesn't make worse, such as a failing webhook or a pending upgrade, don't count.
@@ -41,7 +41,7 @@ def restart_blockers(status: ClusterStatus) -> list[str]:
 
 
 def _is_standalone(status: ClusterStatus) -> bool:
-    """True for the engine processes of a machine outside a cluster, which never has redundancy."""
+    """True if the nodes are one standalone machine's engine processes, without redundancy."""
     hosts = {node.value.addresses.fabric.rpartition(":")[0] for node in status.nodes}
     return len(hosts) == 1 and status.cluster.replication == 1
 
@@ -90,7 +90,7 @@ def _of_redundancy(status: ClusterStatus) -> Iterator[str]:
     by_effect: dict[str, list[str]] = {}
     for machine in _machines(status):
         risks = risks_of(status, machine, up_nodes(status))
-        # ``risks_of`` accepts single copies as intended, but they stop all the same.
+        # ``risks_of`` ignores deliberately unreplicated partitions, but a restart still stops them.
         if alone := _stored_only_on(status, machine):
             risks.setdefault(Impact.PARTITIONS_STOP, alone)
         effects = (_IMPACTS[impact].format(list_partitions(risks[impact])) for impact in risks)

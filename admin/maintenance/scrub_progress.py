@@ -21,7 +21,7 @@ _CAUSES: dict[ScrubTarget, str] = {
 def estimate_wait_ms(
     node: NodeComponents, scrub_target: ScrubTarget, *, is_forced: bool = False
 ) -> int | None:
-    """Returns how long a place waits for snapshots and trimming after a scrub is due, if known."""
+    """Estimates how long a due scrub waits for snapshots and trimming, or returns None."""
     if scrub_target == "tables" or (scrub_target == "log" and not node.config.is_clustered):
         return 0
     policy, snapshots = trim_policy(node.config), node.config.snapshots
@@ -38,7 +38,7 @@ def estimate_wait_ms(
 
 
 def find_stuck_scrubs(node: NodeComponents) -> dict[ScrubTarget, str]:
-    """Returns the reason for each place whose scrub fails, or takes much longer than estimated."""
+    """Returns a reason for each scrub target whose scrub is failing or long overdue."""
     overdue = dict[ScrubTarget, str]()
     for scrub_target, began_ms in node.scrubber.began_ms.items():
         wait_ms = estimate_wait_ms(node, scrub_target)

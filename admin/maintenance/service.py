@@ -1,6 +1,6 @@
-"""Background checks and status of one node, for the admin API and the metrics.
+"""The maintenance service, which runs a node's background checks and assembles its status.
 
-``access`` is for the admin endpoints, ``statistics`` for the metrics.
+The admin API uses the service through ``access``, and the metrics through ``statistics``.
 """
 
 from collections.abc import Callable
@@ -29,7 +29,7 @@ from perdure.node.runtime.base import Runtime
 
 
 class MaintenanceService:
-    """Owns the checks of metadata and logs. Call ``start`` when it is used."""
+    """Owns the metadata and log checks, which run once ``start`` has been called."""
 
     def __init__(self, node: NodeComponents, read_handlers: Callable[[], HandlerFindings]) -> None:
         runtime, transport = node.runtime, node.transport
@@ -85,7 +85,7 @@ class MaintenanceService:
         return {number: metas[number] for number, _ in self._cluster.plane.leaderships.led()}
 
     def _durable_lsn(self, partition: int) -> int:
-        """Returns up to which LSN all replicas have a partition's records in their tables."""
+        """Returns the highest LSN that all of a partition's replicas have flushed to tables."""
         status = next(each for each in self.status().partitions if each.partition == partition)
         return min((replica.durable_lsn for replica in status.replicas), default=0)
 
@@ -110,7 +110,7 @@ class MaintenanceService:
         return read_cluster_status(self._runtime, self._addresses, findings)
 
     def statistics(self, status: ClusterStatus) -> ClusterStatistics | None:
-        """Returns None on a single node, which has no cluster metrics."""
+        """Returns the statistics for the cluster metrics, or None on a single node."""
         if self._transport is None:
             return None
         return ClusterStatistics(status, self._transport.statistics())

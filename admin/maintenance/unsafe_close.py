@@ -1,7 +1,7 @@
-"""Closes a log segment without a quorum of its replicas, after too many disks were lost.
+"""Unsafe close: ends a log segment without a quorum, after too many disks have been lost.
 
-This is the last resort of operators, because acknowledged records may be lost. ``examine`` only
-reads. ``allow`` writes the permission to the partition's register, and the next leader closes the
+This is a last resort, because acknowledged records may be lost. ``examine`` is read-only. ``allow``
+records the operator's authorization in the partition's register, and the next leader closes the
 segment during its takeover.
 """
 
@@ -50,13 +50,14 @@ class UnsafeCloser:
         tables: Mapping[NodeId, int],
         applied_epoch: int = 0,
     ) -> UnsafeCloseAssessment:
-        """Finds out what is left of the partition's open segment.
+        """Assesses what remains of a partition's open segment.
 
-        ``tables`` has the last applied LSN of each living node, and ``applied_epoch`` the latest
-        epoch among them.
+        Args:
+            tables: The last applied LSN on each live node.
+            applied_epoch: The highest epoch that any of those nodes has applied.
 
         Raises:
-            UnsafeCloseRefused: the partition has no open segment.
+            UnsafeCloseRefused: The partition has no open segment.
         """
         opened = segment_chain.open_segment(meta)
         if opened is None:
@@ -72,11 +73,11 @@ class UnsafeCloser:
     async def allow(
         self, membership: Membership, partition: int, examined: UnsafeCloseAssessment, by: str
     ) -> PartitionMeta:
-        """Allows the next leader to close the segment as examined. Returns the changed register.
+        """Authorizes the next leader to close the segment, and returns the updated register.
 
         Raises:
-            UnsafeCloseRefused: the examination forbids it, or the segment isn't open any longer.
-            MetadataConflict, MetadataUnavailable: the register can't be written now.
+            UnsafeCloseRefused: The assessment forbids closing, or the segment is no longer open.
+            MetadataConflict, MetadataUnavailable: The register can't currently be written.
         """
         if examined.refusal is not None:
             raise UnsafeCloseRefused(
@@ -118,9 +119,9 @@ class UnsafeCloser:
     async def _request_state(
         self, partition: int, segment: SegmentMeta, member: Member
     ) -> tuple[SegmentState | None] | None:
-        """Returns the replica's state in a tuple, or None if it doesn't answer or doesn't count.
+        """Returns a replica's state in a 1-tuple, or None without an authoritative response.
 
-        The state itself is None if the replica has nothing of the segment.
+        The state itself is None if the replica stores no part of the segment.
         """
         request = GetSegmentStates((segment.params(partition).ref,))
         response = await query_replica(self._server, self._transport, member, request)
@@ -131,9 +132,10 @@ class UnsafeCloser:
     async def _find_holes(
         self, partition: int, meta: PartitionMeta, nodes: Nodes
     ) -> list[tuple[int, int]]:
-        """Returns the ranges of committed records that no replica has.
+        """Returns the ranges of committed records that no replica stores.
 
-        Records that an absent replica may still have are left out, unless its disk was given up.
+        Records that may still be on an unreachable replica are omitted, unless its disk has been
+        declared lost.
         """
         reports = await self._verifier.verify(partition, meta)
         return [

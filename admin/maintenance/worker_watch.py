@@ -1,8 +1,8 @@
-"""Asks a node's workers for their status regularly, so that their problems can be reported.
+"""Polls the status of a node's workers, so that their problems can be reported.
 
-A request has no timeout: a busy worker would collect stream resets, and lose its connection because
-of them. It is cancelled once the worker misses pings, because an open request would keep the node
-from closing the connection of an idle, frozen worker.
+Status requests have no timeout, because the resulting stream resets would accumulate on a busy
+worker and cost it its connection. Instead, a request is cancelled when the worker misses pings.
+Leaving it open would prevent the node from disconnecting an idle, frozen worker.
 """
 
 import asyncio
@@ -25,23 +25,25 @@ from perdure.web.buffered_response import WholeResponse, fetch
 from perdure.web.connection_pool import HttpClient
 from perdure.web.request_stream import Origin
 
-# How often a node asks each worker for its status, and the size of the answer.
+# The polling interval, and the maximum size of a worker's response.
 WORKER_STATUS_MS = 5_000
 WORKER_STATUS_BYTES_MAX = 64 * KIB
 
 
 class StatusResponse(msgspec.Struct, frozen=True):
-    """A worker's last answer. ``status`` is None if it runs release 0.5.0."""
+    """A worker's latest response. ``status`` is None if the worker runs release 0.5.0."""
 
     at_ms: int
     status: WorkerStatus | None
 
 
 class WorkerWatch:
-    """Has the last answer of each worker.
+    """Polls workers, and stores the latest response from each.
 
-    ``connected`` returns the workers in other processes, and ``unresponsive`` those missing pings.
-    ``zone`` is this node's zone, or empty.
+    Args:
+        connected: Returns the workers that run in other processes.
+        unresponsive: Returns the workers that aren't responding to pings.
+        zone: This node's zone, if it has one.
     """
 
     def __init__(
@@ -64,7 +66,7 @@ class WorkerWatch:
         self._requests: dict[str, asyncio.Task[bool]] = {}
 
     def workers(self) -> list[WorkerInfo]:
-        """Returns all workers. Services in the node's own process are one with an empty id."""
+        """Returns all workers. In-process services appear as one worker with an empty ID."""
         deployments = self._registry.registry.deployments
         processes = [each for each in self._connected() if each.deployment in deployments]
         for deployment in deployments.values():
@@ -81,14 +83,14 @@ class WorkerWatch:
         return processes
 
     def statuses(self) -> list[tuple[WorkerInfo, WorkerStatus]]:
-        """Returns the workers that have reported a status, each with its last one."""
+        """Returns the latest status of each worker that has reported one."""
         responses = ((each, self.responses.get(each.id)) for each in self.workers())
         return [
             (each, response.status) for each, response in responses if response and response.status
         ]
 
     def request_status(self, worker: WorkerInfo) -> "asyncio.Task[bool]":
-        """Returns the open request to a worker, or a new one. Its result: whether it answered."""
+        """Starts or reuses a status request. The task returns whether the worker responded."""
         request = self._requests.get(worker.id)
         if request is None or request.done():
             origin = _origin_of(self._registry.registry.deployments[worker.deployment])
@@ -97,7 +99,7 @@ class WorkerWatch:
         return request
 
     async def run(self) -> None:
-        """Polls until it is cancelled."""
+        """Polls the workers until cancelled."""
         try:
             while True:
                 await asyncio.sleep(WORKER_STATUS_MS / 1000)

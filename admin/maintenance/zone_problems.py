@@ -1,4 +1,4 @@
-"""Finds zones and hosts that are down or are single points of failure, and wrong settings. Pure."""
+"""Detects zone and host outages, single points of failure, and inconsistent zone settings."""
 
 from collections.abc import Iterable, Iterator
 
@@ -59,7 +59,7 @@ _WITHOUT_ZONE_QUORUM = {
 
 
 def outage_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports the zones and hosts that are down, or that this node is cut off with its own."""
+    """Reports zones and hosts that are down, or that this node's own zone or host is cut off."""
     if (own := cut_off_domain(status)) is not None:
         yield _of_cut_off(status, own)
         return
@@ -82,7 +82,7 @@ def outage_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def zone_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports what the loss of one zone or host would cause, and settings that don't fit."""
+    """Reports the consequences of losing any one zone or host, and inconsistent settings."""
     everyone = frozenset(node.node for node in nodes_in_use(status))
     by_design = {domain: risks_of(status, domain, everyone) for domain in find_domains(status)}
     yield from _of_zone_quorum(status, by_design)
@@ -277,7 +277,7 @@ def _spread_copies(status: ClusterStatus, domain: Domain, risks: Risks) -> Itera
 
 
 def _has_better_voters(status: ClusterStatus) -> bool:
-    """True if running nodes could spread the metadata better."""
+    """True if other live nodes would spread the metadata voters over more failure domains."""
     nodes = {node.node: node.value for node in status.nodes}
     spare = [node for node in up_nodes(status) if can_vote(nodes[node])]
     return spread_voters(nodes, _voters(status), spare) is not None

@@ -1,1 +1,1 @@
-"""What all endpoints share: routing, permissions, forwarding and queries to other nodes."""
+"""Shared infrastructure for endpoints: routing, permissions, forwarding and scatter-gather."""

@@ -1,7 +1,7 @@
-"""The subject of a request, as the audit log names it. Pure.
+"""Summarizes the target of a request for the audit log.
 
-It consists of names, ids and settings. Payloads, state, headers and credentials are never in it:
-only listed fields are shown.
+The summary contains only names, IDs and settings. Fields are selected by an allowlist, so payloads,
+state, headers and credentials never reach the log.
 """
 
 import re
@@ -20,7 +20,7 @@ Claims = dict[str, Any]
 
 
 class _Filter(msgspec.Struct):
-    """Fields of a job's filter."""
+    """The fields of a job's filter that are logged."""
 
     service: Shown = None
     handler: Shown = None
@@ -30,7 +30,7 @@ class _Filter(msgspec.Struct):
 
 
 class _Body(msgspec.Struct, rename={"filter_": "filter"}):
-    """Fields of bodies that are shown. All others are skipped unread."""
+    """The request body fields that are logged. The decoder skips all others."""
 
     name: Shown = None
     role: Shown = None
@@ -94,11 +94,11 @@ _QUERY = frozenset(
 
 
 def subject_of(parameters: dict[str, str], query: dict[str, str], body: bytes) -> str:
-    """Returns the names of the path, and listed fields of the query and of a JSON body."""
+    """Formats a request's path parameters and its allowlisted query and body fields."""
     words = ["/".join(parameters.values())] if parameters else []
     words += [f"{name}={_cut(value)}" for name, value in query.items() if name in _QUERY]
     if body:
-        # A body that can't be decoded isn't JSON, or the endpoint refuses it.
+        # If decoding fails, either the body isn't meant to be JSON or the endpoint will reject it.
         with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             words += _fields(msgspec.json.decode(body, type=_Body))
     return " ".join(words)
@@ -123,7 +123,7 @@ def _show(value: Shown | Claims) -> str:
 
 
 def _without_credentials(value: Shown) -> str:
-    """Returns a URL without user, password and query, even if it lacks the scheme."""
+    """Strips the user name, password and query from a URL, even if it has no scheme."""
     url = re.split(r"[?#]", str(value), maxsplit=1)[0]
     scheme, separator, rest = url.rpartition("://")
     host, slash, path = rest.partition("/")

@@ -1,6 +1,7 @@
-"""Long reads that run in the background, so that a request never waits for more than a moment.
+"""Background scans, which let a request return promptly even if it needs a long read.
 
-Requests with the same key share one scan. Unlike ``SharedResults``, a scan has a partial result.
+Requests with the same key share one scan. Unlike ``SharedResults``, a scan provides a partial
+result while it runs.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ SCAN_WAIT_S = 0.1
 # smaller factor applies regardless, so that a very long scan doesn't run most of the time.
 _REUSE_FACTOR, _REUSE_FACTOR_MIN = 20, 5
 _REUSE_S_MAX = 30.0
-# A scan that nobody has asked about for this long is stopped, and its result is dropped.
+# A scan is stopped and its result dropped if no client has requested it for this long.
 _IDLE_S = 30.0
 _SCANS_MAX = 64
 
@@ -30,15 +31,17 @@ log = logger("admin")
 
 
 class ScanResult(msgspec.Struct, Generic[T], frozen=True):
-    """``is_partial``: no scan has finished yet. ``is_stale``: a newer result is on its way."""
+    """The latest result of a scan."""
 
     value: T
+    # True if no scan has finished yet.
     is_partial: bool
+    # True if a scan is still running, and will produce a newer result.
     is_stale: bool
 
 
 class _Scan:
-    """The scans of one key. ``result`` is partial until the first of them has finished."""
+    """The scan state for one key. ``result`` is partial until the first scan finishes."""
 
     def __init__(self, initial: Any) -> None:
         self.result = initial
@@ -58,6 +61,7 @@ class _Scan:
         try:
             async with aclosing(progress):
                 async for latest in progress:
+                    # During a refresh, keep serving the previous complete result.
                     if self.is_partial:
                         self.result = latest
                     if loop.time() - self.requested_at > _IDLE_S:
@@ -75,7 +79,7 @@ class _Scan:
 
 
 class BackgroundScans:
-    """The scans that clients have recently asked about, the least recent first."""
+    """A least-recently-used cache of scans."""
 
     def __init__(self) -> None:
         self._scans: dict[Hashable, _Scan] = {}
@@ -113,6 +117,7 @@ class BackgroundScans:
     def _find(self, key: Hashable, initial: object) -> _Scan:
         now = asyncio.get_running_loop().time()
         self._drop_idle(now)
+        # Reinserting the scan keeps the dictionary ordered by last use.
         scan = self._scans[key] = self._scans.pop(key, _Scan(initial))
         scan.requested_at = now
         return scan

@@ -1,4 +1,4 @@
-"""The parts of a node that endpoints of the admin API use."""
+"""The context that is passed to every endpoint, and the decorator that declares routes."""
 
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar, Unpack
@@ -23,14 +23,12 @@ from perdure.node.partition.gateway import Gateway, propose_and_wait
 
 
 class Context(NodeComponents, frozen=True, kw_only=True):
-    """The parts of a node for endpoints, with those that only the admin API needs.
-
-    ``admin_url`` returns the URL of the open admin port.
-    """
+    """The node's components, plus the state that only the admin API needs."""
 
     query: QueryService
     cluster: ClusterAccess
     forwarder: LeaderForwarder
+    # Returns the URL of the admin port, once it is listening.
     admin_url: Callable[[], str]
     shared: SharedResults = msgspec.field(default_factory=SharedResults)
     scans: BackgroundScans = msgspec.field(default_factory=BackgroundScans)
@@ -52,21 +50,21 @@ class Context(NodeComponents, frozen=True, kw_only=True):
         return endpoint
 
     async def propose(self, command: Command, partition_key: int) -> Outcome:
-        """Proposes a command to its partition; returns the outcome once it is applied.
+        """Proposes a command to its partition, and returns the outcome once it is applied.
 
         Raises:
-            PerdureError: the command was rejected, or its outcome can't be known here.
+            PerdureError: The command was rejected, or its outcome is unknown.
         """
         return await propose_and_wait(self.gateway, command, partition_key)
 
 
 Endpoint = Callable[[Context, Request], Coroutine[Any, Any, object]]
-"""Returns the body of its route's response, None if it has none, or else a whole ``Response``."""
+"""A coroutine function that returns a response body, None for no body, or a ``Response``."""
 EndpointT = TypeVar("EndpointT", bound=Endpoint)
 
 
 async def respond(route: Route[Endpoint], context: Context, request: Request) -> Response:
-    """Has the endpoint of a route handle a request."""
+    """Calls a route's endpoint, and converts its return value to a response."""
     returned = await route.endpoint(context, request)
     if isinstance(returned, Response):
         return returned
@@ -75,7 +73,7 @@ async def respond(route: Route[Endpoint], context: Context, request: Request) ->
 
 
 class Routes(list[Route[Endpoint]]):
-    """The routes of a group: a tag of the OpenAPI document, a section of the page."""
+    """A group of routes, published as an OpenAPI tag and a section of the API reference."""
 
     def __init__(self, group: str) -> None:
         super().__init__()
@@ -90,10 +88,11 @@ class Routes(list[Route[Endpoint]]):
         meaning: str = "",
         **options: Unpack[RouteOptions],
     ) -> Callable[[EndpointT], EndpointT]:
-        """Returns a decorator that adds a route to its endpoint.
+        """Returns a decorator that registers a function as the endpoint of a route.
 
-        Without ``returns``, the endpoint's type is that of the body. ``status`` is 200 by default,
-        and 204 without a body. The query parameters of ``routing`` are appended to ``query``.
+        Unless ``returns`` is given, the endpoint's return annotation is the type of the response
+        body. ``status`` defaults to 200, or to 204 if there is no body. The query parameters of
+        ``routing`` are appended to ``query``.
         """
         if "routing" in options:
             query = options.get("query", ())

@@ -48,7 +48,7 @@ from perdure.node.partition.leader_directory import LeaderDirectory
 
 # Timeout of a request that is forwarded to another node.
 ADMIN_FORWARD_MS = 10_000
-# Timeout of a query whose response can omit a node that is late.
+# A shorter timeout, for queries whose response can omit a slow node.
 ADMIN_FORWARD_ONCE_MS = 2_000
 
 
@@ -59,19 +59,17 @@ ONE_PARTITION = parameters.number(
 
 
 class ForwardedResponse(Message, frozen=True, tag=0x0480):
-    """The response of a forwarded request."""
+    """The response to a forwarded request."""
 
     status: int
     headers: tuple[tuple[bytes, bytes], ...]
     body: bytes
-    is_checked: bool = False  # the node knows callers and their rights
+    # True if the responding node enforces the caller's permissions. Older releases don't.
+    is_checked: bool = False
 
 
 class ForwardRequest(Request[ForwardedResponse], frozen=True, tag=0x0481):
-    """A request about a partition that the receiver leads, or with ``is_of_node`` about itself.
-
-    ``caller`` None: the sending node asks for itself.
-    """
+    """An admin request that is forwarded to a partition's leader or to a specific node."""
 
     partition: int
     method: str
@@ -79,14 +77,17 @@ class ForwardRequest(Request[ForwardedResponse], frozen=True, tag=0x0481):
     content_type: str | None
     accept: str | None
     body: bytes
+    # None if the sending node makes the request on its own behalf.
     caller: CallerMessage | None = None
+    # True if the request is about the receiving node, which then needn't lead the partition.
     is_of_node: bool = False
 
 
 class OtherNode(NamedTuple):
-    """Another node that is up, and a partition that it leads; None if it leads none."""
+    """A live node other than this one."""
 
     node: NodeId
+    # One of the partitions that the node leads, or None if it leads none.
     partition: PartitionId | None
 
 
@@ -139,7 +140,7 @@ This is for endpoints that report on nodes, where any partition means "only this
 
 
 class LeaderForwarder:
-    """Forwards requests to leaders, and serves those that other nodes forward."""
+    """Forwards requests to partition leaders, and serves requests forwarded by other nodes."""
 
     def __init__(self, gateway: Gateway, members: LeaderDirectory | None) -> None:
         self._gateway = gateway
@@ -149,13 +150,13 @@ class LeaderForwarder:
         self._me = members.me if members is not None else None
 
     def start(self, serve: Serve) -> None:
-        """Accepts requests from now on; ``serve`` handles one on this node."""
+        """Starts accepting forwarded requests, which are passed to ``serve``."""
         self._serve = serve
         if self._members is not None:
             self._members.transport.serve(ForwardRequest, self._serve_forwarded)
 
     def is_local(self, partition: PartitionId) -> bool:
-        """Returns whether this node handles the requests of a partition."""
+        """Returns whether this node handles requests for a partition."""
         return self._members is None or self._gateway.leads(partition)
 
     def other_nodes(self) -> list[OtherNode]:
@@ -174,16 +175,13 @@ class LeaderForwarder:
         handle: Callable[[], Awaitable[Response]],
         extra_wait_ms: int = 0,
     ) -> Response:
-        """Returns the response of this node, by ``handle``, if it leads the partition.
-
-        Otherwise this is ``forward``.
-        """
+        """Calls ``handle`` if this node leads the partition, or otherwise forwards the request."""
         partition = PartitionId(request.partition)
         if self.is_local(partition):
             try:
                 await self._gateway.confirm(partition)
             except PartitionUnavailable:
-                pass  # the next leader responds
+                pass  # leadership was lost, so forward the request to the next leader
             else:
                 return await handle()
         return await self.forward(request, extra_wait_ms=extra_wait_ms)
@@ -191,12 +189,12 @@ class LeaderForwarder:
     async def forward(
         self, request: ForwardRequest, *, wait_for_leader: bool = True, extra_wait_ms: int = 0
     ) -> Response:
-        """Returns the leader's response.
+        """Sends a request to the partition's leader, and returns its response.
 
-        Retries for ``ROUTE_TIMEOUT_MS``, or with ``wait_for_leader=False`` not at all.
+        The request is retried for up to ``ROUTE_TIMEOUT_MS``, unless ``wait_for_leader`` is false.
 
         Raises:
-            PerdureError: no leader responded. A change may have been made nevertheless.
+            PerdureError: No leader responded. The request may still have taken effect.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (ROUTE_TIMEOUT_MS / 1000 if wait_for_leader else 0)
@@ -206,6 +204,7 @@ class LeaderForwarder:
             try:
                 return await self._send(request, (timeout_ms + extra_wait_ms) / 1000)
             except (PartitionUnavailable, Unreachable, OutcomeUnknown) as error:
+                # Retrying a change whose outcome is unknown could apply it twice.
                 may_be_done = isinstance(error, OutcomeUnknown) and request.method != "GET"
                 if may_be_done or loop.time() >= deadline:
                     raise
@@ -237,22 +236,22 @@ class LeaderForwarder:
     async def get_from(
         self, other: OtherNode, path: str, query: dict[str, str], viewer: Caller | None = None
     ) -> dict[str, object]:
-        """Returns the JSON body that another node has for a path, about itself.
+        """Sends a GET request to another node, and returns the decoded JSON response.
 
-        ``viewer``: a caller that may see only some services. The node leaves out the others.
+        If ``viewer`` is given, the node omits services that this caller may not see.
 
         Raises:
-            PerdureError: the node doesn't answer, or it returned an error.
+            PerdureError: The node didn't respond, or returned an error.
         """
         request = _get(other.partition or 0, path, query, viewer, is_of_node=True)
         response = await self._send_to(other.node, request, ADMIN_FORWARD_ONCE_MS / 1000)
         return _read(f"node {other.node}", response)
 
     async def query_node(self, node: NodeId, request: ForwardRequest) -> dict[str, object]:
-        """Returns the JSON body of another node's response to a request about itself.
+        """Sends a request to a specific node, and returns the decoded JSON response.
 
         Raises:
-            PerdureError: the node doesn't answer, or it returned an error.
+            PerdureError: The node didn't respond, or returned an error.
         """
         return _read(f"node {node}", await self._send_to(node, request, ADMIN_FORWARD_MS / 1000))
 
@@ -265,12 +264,12 @@ class LeaderForwarder:
         wait_for_leader: bool = True,
         viewer: Caller | None = None,
     ) -> dict[str, object]:
-        """Returns the JSON body that a partition's leader has for a path.
+        """Sends a GET request to a partition's leader, and returns the decoded JSON response.
 
-        ``viewer``: a caller that may see only some services. The leader leaves out the others.
+        If ``viewer`` is given, the leader omits services that this caller may not see.
 
         Raises:
-            PerdureError: no leader responded, or it returned an error.
+            PerdureError: No leader responded, or the leader returned an error.
         """
         return await self.query_leader(
             _get(partition, path, query, viewer), wait_for_leader=wait_for_leader
@@ -279,10 +278,10 @@ class LeaderForwarder:
     async def query_leader(
         self, request: ForwardRequest, *, wait_for_leader: bool = False
     ) -> dict[str, object]:
-        """Returns the JSON body of the leader's response.
+        """Sends a request to its partition's leader, and returns the decoded JSON response.
 
         Raises:
-            PerdureError: no leader responded, or it returned an error.
+            PerdureError: No leader responded, or the leader returned an error.
         """
         response = await self.forward(request, wait_for_leader=wait_for_leader)
         return _read(f"the leader of partition {request.partition}", response)
@@ -327,7 +326,7 @@ def _read(sender: str, response: Response) -> dict[str, object]:
 
 
 def _is_unknown_route(response: ForwardedResponse) -> bool:
-    """Returns whether another node has no such route. This one has, or it had not forwarded."""
+    """Returns whether the responding node's release lacks a route that this node supports."""
     if response.status == MethodNotAllowed.http_status:
         return True
     if response.status != NotFound.http_status:

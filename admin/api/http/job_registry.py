@@ -1,7 +1,8 @@
-"""A job: one verb for all invocations that match a filter, page by page and behind users' calls.
+"""Bulk jobs, which apply an operation to every invocation that matches a filter.
 
-Only invocations that existed when it began are changed. A job lives in the memory of one node. If
-the node stops, the rest of the work is left, and a new job with the same filter goes on with it.
+Jobs are throttled so that they don't delay users' calls, and affect only invocations that existed
+when they started. A job exists only in one node's memory. If that node stops, a new job with the
+same filter can process the remainder.
 """
 
 import asyncio
@@ -18,7 +19,7 @@ from perdure.core.structured_logging import logger
 
 log = logger("admin")
 
-# Jobs change invocations in small steps, no faster than this, so that calls come first.
+# Jobs work in small, rate-limited batches, so that users' calls take priority.
 JOB_INVOCATIONS_PER_SECOND = 500
 JOB_INVOCATIONS_PER_STEP = 25
 # Number of jobs that a node remembers, and of failures and failed ids that each job remembers.
@@ -54,7 +55,7 @@ FITTING: dict[Verb, tuple[str, ...]] = {
     "purge": ("completed",),
     "purge-journal": ("completed",),
 }
-"""Statuses of the invocations that a verb changes."""
+"""The invocation statuses to which each operation applies."""
 
 
 class JobFailure(msgspec.Struct, kw_only=True):
@@ -92,7 +93,7 @@ class JobStatus(msgspec.Struct, kw_only=True):
 
 
 class Matches(NamedTuple):
-    """Ids of a page of matching invocations. ``cursor``: of the next page."""
+    """A page of matching invocation IDs, and the cursor for the next page."""
 
     ids: Sequence[str]
     cursor: str | None
@@ -100,11 +101,14 @@ class Matches(NamedTuple):
 
 ReadPage = Callable[[str | None], Awaitable[Matches]]
 Apply = Callable[[Sequence[str]], Awaitable[Sequence[tuple[str, str | None]]]]
-"""Applies the verb to invocations; returns the refused ones with the reason, or None if skipped."""
+"""Applies a job's operation to a batch of invocations.
+
+Returns the ID of each unchanged invocation, with the reason for rejection or None if skipped.
+"""
 
 
 class Job:
-    """Applies a verb, and counts the outcome in ``status``."""
+    """A bulk job, which records its progress in ``status``."""
 
     def __init__(
         self,
@@ -123,16 +127,16 @@ class Job:
         self._failures: dict[str, JobFailure] = {}
 
     def start(self) -> None:
-        """Starts the work in the background."""
+        """Starts the job in a background task."""
         self._task = asyncio.create_task(self._run(), name=f"admin {self.status.id}")
 
     async def wait(self) -> None:
-        """Waits until the job changes nothing any longer."""
+        """Waits until the job has stopped making changes."""
         if self._task is not None:
             await self._task
 
     def stop(self) -> None:
-        """Ends the work after the invocations that are being changed."""
+        """Stops the job after the current batch."""
         if self.status.state == "running":
             self._end("stopped")
 
@@ -155,7 +159,7 @@ class Job:
             self._end("done")
 
     async def _change(self, ids: Sequence[str]) -> None:
-        """Applies the verb to a few invocations at a time, no faster than the limit."""
+        """Applies the operation in small batches, subject to the rate limit."""
         loop = asyncio.get_running_loop()
         step = JOB_INVOCATIONS_PER_STEP
         for start in range(0, len(ids), step):
@@ -177,6 +181,7 @@ class Job:
         self.status.failed += 1
         if len(self.status.failed_ids) < JOB_FAILED_IDS_MAX:
             self.status.failed_ids.append(id)
+        # Remove the ID, so that failures with the same cause are grouped.
         reason = reason.replace(id, "it")
         known = self._failures.get(reason)
         if known is not None:
@@ -199,16 +204,16 @@ class Job:
 
 
 class JobRegistry:
-    """The jobs of a node, running ones and the latest that have ended."""
+    """A node's running and recently finished jobs."""
 
     def __init__(self) -> None:
         self.jobs: dict[str, Job] = {}
 
     def add(self, job: Job) -> None:
-        """Starts a job; forgets the oldest ones.
+        """Starts a job, evicting the oldest finished jobs if necessary.
 
         Raises:
-            TooManyRequests: too many jobs are running.
+            TooManyRequests: Too many jobs are already running.
         """
         running = [each for each in self.jobs.values() if each.status.state == "running"]
         if len(running) >= JOBS_RUNNING_MAX:

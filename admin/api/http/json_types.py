@@ -1,7 +1,7 @@
-"""Types and formats that the bodies of responses are made of. Pure.
+"""Common field types for JSON response bodies.
 
-A body is a msgspec struct: its fields and its docstring are the published schema. A field of type
-``Given[T]`` is left out while nothing is known or nothing applies.
+Each body is a msgspec struct, whose fields and docstring are published as its schema. A field of
+type ``Given[T]`` is omitted if its value is unknown or doesn't apply.
 """
 
 from typing import Annotated, Any, TypeVar, Union
@@ -29,11 +29,11 @@ class Document(msgspec.Struct):
 
 
 def given(value: T | None) -> Given[T]:
-    """Returns the value, or what leaves its field out if there is none."""
+    """Converts None to ``UNSET``, so that the field is omitted from the response."""
     return UNSET if value is None else value
 
 
 def to_document(body: msgspec.Struct) -> Json:
-    """Returns the body of a response as a client decodes it."""
+    """Converts a response body to the plain JSON types that a client would decode."""
     document: Json = msgspec.to_builtins(body)
     return document

@@ -1,4 +1,4 @@
-"""Query parameters of the admin API, each with its schema and its parser. Pure."""
+"""Query parameter declarations, each of which combines a JSON schema with a parser."""
 
 from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, datetime, timedelta
@@ -18,18 +18,19 @@ _BOOLEANS = {"true": True, "false": False}
 
 
 class Parameter(msgspec.Struct, Generic[T], frozen=True):
-    """A query parameter. ``parse`` raises ValueError with what it expected."""
+    """A query parameter."""
 
     name: str
     schema: Schema
+    # Raises ValueError for invalid input, with a message that describes the expected format.
     parse: Callable[[str], T]
     default: T
 
     def read(self, query: Mapping[str, str]) -> T:
-        """Returns the parameter's value, or its default if the query lacks it.
+        """Returns the parameter's value, or its default if it is absent.
 
         Raises:
-            BadRequest: the value can't be parsed.
+            BadRequest: The value can't be parsed.
         """
         text = query.get(self.name)
         if text is None:
@@ -41,12 +42,12 @@ class Parameter(msgspec.Struct, Generic[T], frozen=True):
 
 
 def text(name: str, meaning: str) -> Parameter[str | None]:
-    """Declares a text that may be absent."""
+    """Declares an optional string parameter."""
     return Parameter(name, {"type": "string", "description": meaning}, str, None)
 
 
 def flag(name: str, meaning: str) -> Parameter[bool]:
-    """Declares ``true`` or ``false``; false by default."""
+    """Declares a Boolean parameter that defaults to false."""
 
     def parse(text: str) -> bool:
         if text not in _BOOLEANS:
@@ -58,7 +59,7 @@ def flag(name: str, meaning: str) -> Parameter[bool]:
 
 
 def number(name: str, meaning: str, lowest: int, highest: int, default: D) -> Parameter[int | D]:
-    """Declares a number in ``[lowest, highest]``."""
+    """Declares an integer parameter in the inclusive range ``[lowest, highest]``."""
     schema = {"type": "integer", "minimum": lowest, "maximum": highest, "description": meaning}
     if default is not None:
         schema["default"] = default
@@ -73,16 +74,16 @@ def number(name: str, meaning: str, lowest: int, highest: int, default: D) -> Pa
 
 
 def time(name: str, meaning: str) -> Parameter[int | None]:
-    """Declares an RFC 3339 time, read as milliseconds since 1970."""
+    """Declares an RFC 3339 timestamp parameter, which is parsed to Unix milliseconds."""
     schema = {"type": "string", "format": "date-time", "description": meaning}
     return Parameter(name, schema, parse_time, None)
 
 
 def parse_time(text: str) -> int:
-    """Converts an RFC 3339 time to milliseconds since 1970.
+    """Converts an RFC 3339 timestamp to milliseconds since the Unix epoch.
 
     Raises:
-        ValueError: the text is not a time, or has no offset.
+        ValueError: The timestamp is invalid, or has no UTC offset.
     """
     try:
         parsed = datetime.fromisoformat(text)
@@ -94,7 +95,7 @@ def parse_time(text: str) -> int:
 
 
 def choice(name: str, meaning: str, choices: Collection[str], default: str) -> Parameter[str]:
-    """Declares one of a few words, in any letter case."""
+    """Declares a case-insensitive parameter with a fixed set of values."""
 
     def parse(text: str) -> str:
         if text.lower() not in choices:

@@ -1,7 +1,7 @@
-"""Responses with the bytes of a value, which browsers save and never show or run. Pure.
+"""Serves raw payloads as downloads that browsers won't render or execute.
 
-A value is data of a service's callers: it may be a page with scripts. So it is sent as an
-attachment without a type, and in a sandbox.
+Payloads come from a service's callers, and could be HTML containing scripts. They are therefore
+sent as binary attachments, with a content security policy that sandboxes them.
 """
 
 import re
@@ -19,10 +19,10 @@ _UNSAFE = re.compile(r"[^0-9A-Za-z_.-]+", re.ASCII)
 
 
 def payload_response(value: bytes, name: str, byte_range: str | None) -> Response:
-    """Makes a response with a value, or with the range of it that is wanted.
+    """Builds a download response for a payload, or for the requested byte range.
 
     Raises:
-        BadRequest: the range can't be read.
+        BadRequest: The range is malformed.
     """
     headers = [
         (b"content-type", b"application/octet-stream"),
@@ -33,7 +33,7 @@ def payload_response(value: bytes, name: str, byte_range: str | None) -> Respons
     if byte_range is None:
         return Response(200, headers, value)
     start, end = _parse_range(byte_range, len(value))
-    if not value:  # it has no bytes that a range could name
+    if not value:  # no range is satisfiable for an empty payload
         return Response(200, headers)
     if start >= end:
         error = Error(
@@ -45,11 +45,11 @@ def payload_response(value: bytes, name: str, byte_range: str | None) -> Respons
 
 
 def _parse_range(byte_range: str, size: int) -> tuple[int, int]:
-    """Returns the first byte of a range, and the one after its last."""
+    """Parses a ``Range`` header into a half-open range of byte offsets."""
     match = _RANGE.fullmatch(byte_range)
     if match is None or not any(match.groups()):
         raise BadRequest(f"range {byte_range!r}: expected one range like bytes=0-65535")
     first, last = match.groups()
-    if not first:  # the last bytes
+    if not first:  # a suffix range, such as bytes=-500
         return max(size - int(last), 0), size
     return int(first), min(int(last) + 1, size) if last else size

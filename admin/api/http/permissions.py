@@ -1,7 +1,7 @@
-"""Checks whether a caller may send a request to the admin API, by its route. Pure.
+"""Route-based authorization for the admin API.
 
-The target of a request is the service, handler and object that its path names, or that its query
-filters by. The target of a request about an invocation is known only to the leader.
+A request's target is the service, handler and object key in its path or query filters. If the path
+contains an invocation ID instead, only the partition's leader can look up and check the target.
 """
 
 from typing import Any
@@ -18,10 +18,10 @@ _INVOCATION = "/invocations/{id}"
 
 
 def check_request(caller: Caller, match: Match[Any]) -> None:
-    """Checks all that the path and the query of a request say.
+    """Authorizes a request as far as is possible from its path and query.
 
     Raises:
-        RightMissing: the caller lacks the right.
+        RightMissing: The caller lacks the route's permission.
     """
     route = match.route
     if isinstance(route.permission, PublicAccess):
@@ -45,17 +45,18 @@ def limited_viewer(caller: Caller) -> Caller | None:
 
 
 def names_invocation(route: Route[Any]) -> bool:
-    """Returns whether the path of a route has the id of an invocation."""
+    """Returns whether a route's path contains an invocation ID."""
     return _INVOCATION in route.pattern
 
 
 def check_invocation(
     caller: Caller, permission: Permission, id: InvocationId, target: Target | None
 ) -> None:
-    """Checks the target of an invocation. What a caller may not see is not found.
+    """Checks that a caller has a permission for an invocation's target.
 
     Raises:
-        NotFound: the caller lacks the right for the target.
+        NotFound: The invocation doesn't exist, or the caller lacks the permission. The two
+            cases look the same, so that a hidden invocation's existence isn't revealed.
     """
     if target is None or not caller.may(permission, target.service, target.handler, target.key):
         raise NotFound(f"there is no invocation {format_invocation_id(id)}")

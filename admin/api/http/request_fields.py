@@ -1,9 +1,9 @@
-"""Finds the fields and query parameters of a request that nothing reads. Pure.
+"""Detects unknown fields and query parameters in requests.
 
-With a misspelt `dry_run` or `secrets`, a caller would otherwise get the opposite of the request.
-The API's own paths refuse unknown fields at the top level of a body. Anything else only draws a
-warning, because compatible clients of newer versions may send more than this server knows. The
-exception is a near miss of a field that protects data or access, which is always refused.
+Silently ignoring a misspelt `dry_run` or `secrets` would do the opposite of what the caller
+intended. Routes under /perdure therefore reject unknown top-level body fields. Anything else only
+causes a warning, because newer Restate clients may send fields that this server doesn't know. The
+exception is a likely misspelling of a field that protects data or access, which is always rejected.
 """
 
 from collections.abc import Iterator, Mapping
@@ -36,8 +36,9 @@ _BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 
 
 class _Unread(NamedTuple):
-    """A field that its object doesn't have. ``prefix`` is the path of that object, or empty."""
+    """An unknown field in a request body."""
 
+    # The path of the enclosing object, or empty at the top level.
     prefix: str
     name: str
     value: bytes
@@ -45,13 +46,13 @@ class _Unread(NamedTuple):
 
 
 def check_fields(route: Route[Any], body: bytes) -> list[str]:
-    """Returns a warning for each field that the route ignores.
+    """Returns a warning for each body field that the route ignores.
 
-    Malformed bodies are left to the endpoint. Settings can be sent back as they were read, with
-    fields that only responses have.
+    Malformed bodies are left for the endpoint to reject. A PUT request may include read-only
+    response fields, so that clients can send back the settings that they fetched.
 
     Raises:
-        Unprocessable: a field is unknown, and must not be ignored.
+        Unprocessable: An unknown field can't safely be ignored.
     """
     if not body or route.has_raw_body:
         return []
@@ -78,7 +79,7 @@ def check_query(route: Route[Any], query: Mapping[str, str]) -> list[str]:
     """Returns a warning for each query parameter that the route ignores.
 
     Raises:
-        Unprocessable: one of them must not be ignored.
+        Unprocessable: An unknown parameter can't safely be ignored.
     """
     known = {each.name for each in route.query}
     if "{key}" in route.pattern:
@@ -90,9 +91,10 @@ def check_query(route: Route[Any], query: Mapping[str, str]) -> list[str]:
 
 
 def _check_safeguards(route: Route[Any], name: str, is_false: bool, known: tuple[str, ...]) -> None:
-    """Refuses a name that looks like a safeguard. Any change may be meant as a dry run."""
+    """Rejects an unknown name that resembles one of ``_SAFEGUARDS``."""
     if route.method == "GET":
         return
+    # Check for `dry_run` even if the route doesn't support it: the caller expects no change.
     guards = [each for each in _SAFEGUARDS if (not is_false if each == _DRY_RUN else each in known)]
     for meant in get_close_matches(name.lower(), guards, 1, _SIMILARITY_MIN):
         if meant in known:
@@ -105,7 +107,7 @@ def _check_safeguards(route: Route[Any], name: str, is_false: bool, known: tuple
 
 
 def _find_unread(value: Raw, shape: Type | None, prefix: str) -> Iterator[_Unread]:
-    """Walks the objects that ``shape`` describes. None stands for an object without fields."""
+    """Yields unknown fields recursively. A ``shape`` of None means that no fields are known."""
     if isinstance(shape, Metadata):
         yield from _find_unread(value, shape.type, prefix)
     elif isinstance(shape, UnionType):

@@ -1,6 +1,6 @@
-"""Records requests of the admin API in the audit log.
+"""Audit logging for admin API requests.
 
-The node that a client asks records a request, even if another node handles it.
+A request is recorded by the node that received it, even if it is forwarded to another node.
 """
 
 from collections.abc import Awaitable, Callable
@@ -36,28 +36,28 @@ CONFIDENTIAL = frozenset(
         *("list_registers", "get_register", "back_up_metadata"),
     }
 )
-"""Operations with another right than ``read`` that may show payloads, state or credentials."""
+"""Operations that may expose payloads, state or credentials, but don't require ``read``."""
 
 
 class RequestRecorder:
-    """Records the requests of one node. ``audit``: None if it has no audit log."""
+    """Records requests in the node's audit log, if it has one."""
 
     def __init__(self, audit: AuditLog | None) -> None:
         self._audit = audit
 
     def reject(self, exchange: Exchange, error: PerdureError) -> None:
-        """Records a refusal, unless it has nothing to do with the caller."""
+        """Records a rejected request if it failed authentication or authorization."""
         if self._audit is not None and isinstance(error, REJECTIONS):
             self._audit.reject(_audited(exchange, REJECTED, error.code), error.http_status)
 
     async def respond(
         self, exchange: Exchange, match: Match[Endpoint], handle: Callable[[], Awaitable[Response]]
     ) -> Response:
-        """Returns the response of ``handle``. A change is recorded before that is called.
+        """Calls ``handle`` and audits the request. Changes are recorded before they are made.
 
         Raises:
-            AuditUnwritable: the change can't be recorded, and was not made.
-            PerdureError: any error of ``handle``.
+            AuditUnwritable: The change couldn't be recorded, so it wasn't made.
+            PerdureError: Propagated from ``handle``.
         """
         audit, operation = self._audit, match.route.operation_id
         if audit is None:
@@ -82,7 +82,7 @@ class RequestRecorder:
 
 
 def is_change(route: Route[Endpoint]) -> bool:
-    """Returns whether a route can change something."""
+    """Returns whether a route can modify state."""
     is_reading = route.method in _READING_METHODS or route.permission in (
         Permission.LOOK,
         Permission.READ,
@@ -96,9 +96,9 @@ def is_read(route: Route[Endpoint]) -> bool:
 
 
 def client_address(exchange: Exchange) -> str:
-    """Returns the IP address of a client; empty on a Unix socket, and within a process.
+    """Returns the client's IP address, or "" for Unix sockets and in-process clients.
 
-    Behind a proxy that names its users, it is that of the user.
+    Behind an authenticating proxy, this is the end user's address.
     """
     if exchange.client_address:
         return exchange.client_address

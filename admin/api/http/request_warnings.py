@@ -10,10 +10,10 @@ from perdure.core.structured_logging import logger
 
 log = logger("admin")
 
-# Warnings about ignored parts of an admin request. Proxies limit the size of response headers.
+# Warnings are limited in number and length, because proxies limit the size of response headers.
 WARNINGS_SENT_MAX = 8
 WARNING_CHARACTERS_MAX = 200
-# So that a client that polls doesn't fill the log, a node remembers what it has logged.
+# How many logged warnings a node remembers, so that a polling client doesn't flood the log.
 WARNINGS_LOGGED_MAX = 1000
 
 
@@ -24,7 +24,7 @@ class RequestWarnings:
         self._logged: set[tuple[str, str]] = set()
 
     def attach(self, route: Route[Any], response: Response, warnings: Sequence[str]) -> Response:
-        """Returns the response with the warnings."""
+        """Returns the response with a ``Warning`` header for each warning."""
         if not warnings:
             return response
         texts = [each[:WARNING_CHARACTERS_MAX] for each in dict.fromkeys(warnings)]

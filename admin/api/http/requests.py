@@ -1,4 +1,4 @@
-"""Requests and responses of the admin API as values, and the one format of its errors. Pure."""
+"""The admin API's request and response types, and its error format."""
 
 from codecs import BOM_UTF8
 from collections.abc import AsyncIterator
@@ -32,7 +32,7 @@ class Error(msgspec.Struct):
 
 
 class Chunks(Protocol):
-    """Chunks of a response body that is still produced; closed when the client disconnects."""
+    """A streamed response body, which is closed if the client disconnects."""
 
     def __aiter__(self) -> AsyncIterator[bytes]: ...
 
@@ -40,32 +40,32 @@ class Chunks(Protocol):
 
 
 class Response(NamedTuple):
-    """A response without length and date. ``chunks``: what follows ``body``, if it is streamed."""
+    """An HTTP response. The server adds the length and date headers."""
 
     status: int
     headers: Headers
     body: bytes = b""
+    # For a streamed response, the data that follows ``body``.
     chunks: Chunks | None = None
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """A request at its endpoint.
-
-    ``version``: of the API, from the path's prefix; 0 without one. ``target`` and ``headers`` are
-    as the client sent them, and ``address`` is the client's. A request of another node has neither
-    headers nor address.
-    """
+    """A request, as it is passed to an endpoint."""
 
     method: str
+    # The API version from the path prefix, or 0 if there is no prefix.
     version: int
     parameters: dict[str, str]
     query: dict[str, str]
     content_type: str | None
     body: bytes
     accept: str | None = None
+    # The unparsed path and query.
     target: str = ""
+    # The client's headers. Empty if the request came from another node.
     headers: Headers = []
     caller: Caller = ANONYMOUS
+    # The client's IP address. Empty if the request came from another node.
     address: str = ""
     warnings: list[str] = []
 
@@ -74,11 +74,12 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         self.warnings.extend(f"`{name}` is ignored: {reason}" for name in fields if fields[name])
 
     def json(self, shape: type[T]) -> T:
-        """Decodes the body as JSON of a type.
+        """Decodes the JSON body into the given type.
 
         Raises:
-            UnsupportedMediaType: the content type is not JSON.
-            BadRequest, Unprocessable: the body is not JSON; it doesn't fit the type.
+            UnsupportedMediaType: The content type isn't JSON.
+            BadRequest: The body isn't valid JSON.
+            Unprocessable: The body doesn't match the type.
         """
         media = (self.content_type or "").partition(";")[0].strip().lower()
         if media != "application/json" and not media.endswith("+json"):
@@ -91,36 +92,34 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
             raise BadRequest(f"the body is not valid JSON: {error}") from error
 
     def get(self, parameter: Parameter[T]) -> T:
-        """Returns a parameter of the query.
+        """Returns the parsed value of a query parameter.
 
         Raises:
-            BadRequest: its value can't be parsed.
+            BadRequest: The value can't be parsed.
         """
         return parameter.read(self.query)
 
 
 def json_response(status: int, document: object, *headers: tuple[bytes, bytes]) -> Response:
-    """Makes a response with a JSON body."""
     return Response(status, [_JSON, *headers], _ENCODE(document))
 
 
 def empty_response(status: int) -> Response:
-    """Makes a response without a body."""
     return Response(status, [])
 
 
 def error_response(error: PerdureError, *headers: tuple[bytes, bytes]) -> Response:
-    """Makes the response for an error; known clients read ``message`` and ``restate_code``."""
+    """Builds an error response in the format that Restate's clients can decode."""
     if isinstance(error, MethodNotAllowed):
         headers = (*headers, (b"allow", error.allowed.encode()))
     return json_response(error.http_status, Error(str(error), error.code), *headers)
 
 
 def parse_invocation(text: str) -> InvocationId:
-    """Parses an invocation id of a path or body.
+    """Parses an invocation ID from a request.
 
     Raises:
-        BadRequest: the text is not an invocation id.
+        BadRequest: The ID is invalid.
     """
     try:
         return parse_invocation_id(text)
@@ -129,10 +128,10 @@ def parse_invocation(text: str) -> InvocationId:
 
 
 def check_deployment_id(text: str) -> str:
-    """Returns a deployment id of a path or query.
+    """Validates a deployment ID from a request, and returns it unchanged.
 
     Raises:
-        BadRequest: the text is not a deployment id.
+        BadRequest: The ID is invalid.
     """
     try:
         parse_deployment_id(text)

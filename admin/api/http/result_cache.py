@@ -1,4 +1,4 @@
-"""Results that all requests within some time share, so that many open pages cost as much as one."""
+"""A short-lived result cache, so that many open dashboards cost no more than one."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -8,34 +8,36 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 T = TypeVar("T")
 
-# A result is kept for this many times as long as the process worked meanwhile. So it takes at most
-# 0.5 % of the time, and a busy node makes it less often.
+# A result is cached for this multiple of the CPU time that the process used while computing it.
+# This limits recomputation to 0.5% of the time, and makes it less frequent on a busy node.
 _KEPT_FACTOR = 200
 _KEPT_SECONDS_MAX = 10.0
 
 
 class _CacheEntry(NamedTuple):
-    """A result. ``cpu_seconds``: work of the process while it was made."""
-
     result: Any
     started_at: float
+    # The CPU time that the whole process used while the result was being computed.
     cpu_seconds: float
 
     def fits(self, seconds: float, now: float) -> bool:
-        """Returns whether the result is at most so old, or took too long to be made again."""
+        """Returns whether the entry is fresh, given a TTL that is extended for costly results."""
         kept = max(seconds, min(self.cpu_seconds * _KEPT_FACTOR, _KEPT_SECONDS_MAX))
         return now - self.started_at < kept
 
 
 class SharedResults:
-    """The latest result of each kind of work."""
+    """Caches results by name. Concurrent requests share a single computation."""
 
     def __init__(self) -> None:
         self._made: dict[str, _CacheEntry] = {}
         self._tasks: dict[str, asyncio.Task[Any]] = {}
 
     async def get(self, name: str, seconds: float, make: Callable[[], Awaitable[T]]) -> T:
-        """Returns a result that is at most so old; while a new one is made, the one before."""
+        """Returns the cached result, calling ``make`` to refresh it after ``seconds``.
+
+        While a refresh is running, the stale result is returned if it is still reasonably recent.
+        """
         now = asyncio.get_running_loop().time()
         made = self._made.get(name)
         if made is not None and made.fits(seconds, now):
@@ -47,7 +49,7 @@ class SharedResults:
             self._tasks[name] = task
         if made is not None and made.fits(_KEPT_SECONDS_MAX, now):
             return cast(T, made.result)
-        # One client that disconnects doesn't end the work for the others.
+        # If this client disconnects, the computation must continue for the others.
         return cast(T, await asyncio.shield(task))
 
     async def _run(self, name: str, make: Callable[[], Awaitable[T]]) -> T:
@@ -63,4 +65,6 @@ class SharedResults:
     def _on_done(self, name: str, task: asyncio.Task[Any]) -> None:
         del self._tasks[name]
         if not task.cancelled():
-            task.exception()  # retrieved, so that asyncio doesn't log it: a client may have left
+            # All clients may have disconnected. Retrieve the exception so that asyncio doesn't log
+            # it.
+            task.exception()

@@ -1,8 +1,8 @@
-"""Routes of the admin API, and the router that finds the endpoint of a request. Pure.
+"""Route definitions and the router for the admin API.
 
-A route carries all that is published of it: the OpenAPI document and docs/admin-api.md are made
-from routes. The whole API is mounted without a prefix and under ``/v2`` to ``/v5``; endpoints
-handle the differences between versions.
+Routes also carry their documentation, from which the OpenAPI document and docs/admin-api.md are
+generated. The whole API is mounted both at the root and under ``/v2`` to ``/v5``. Endpoints handle
+the differences between versions themselves.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -23,27 +23,24 @@ E_co = TypeVar("E_co", covariant=True)
 
 VERSION_MIN = 2
 VERSION_MAX = 5
-# An object's key may be the empty string; nothing else that a path names is.
+# An object key is the only path parameter that may be empty.
 _EMPTY_ALLOWED = "{key}"
 NO_ROUTE = "there is nothing at"
-"""How the error for an unknown path begins. Nodes of other releases rely on it."""
+"""The start of the error message for an unknown path. Nodes of other releases match on it."""
 _PREFIXES = {f"v{version}": version for version in range(VERSION_MIN, VERSION_MAX + 1)}
 
 
 class Success(msgspec.Struct, frozen=True):
-    """A successful response: its status, the type of its body, and its meaning.
-
-    Without ``meaning``, the first line of the type's docstring is published. ``media_type``: of a
-    body that isn't JSON.
-    """
+    """Documents one of a route's successful responses."""
 
     status: int
     body: type | None = None
+    # The published description. Defaults to the first line of the body type's docstring.
     meaning: str = ""
+    # Set only if the body isn't JSON.
     media_type: str = ""
 
     def describe(self) -> str:
-        """Returns the description of the response."""
         return self.meaning or (_first_line(self.body) if self.body is not None else "Done.")
 
 
@@ -61,35 +58,35 @@ class Routing(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Route(Generic[E_co]):
-    """A method and a path, their endpoint, and what is published of them.
-
-    ``pattern``: a segment in braces matches any text and names it. ``permission``: what callers
-    need, as ``permissions`` checks it. ``is_filtered``: the endpoint checks each service or needs
-    none, so a right with limits is enough. ``returns``: the type of a 200 response, or all
-    successful responses. ``errors``: statuses of errors besides those that any
-    request may get. ``id``: the operation's id, by default the endpoint's name. ``only``: the one
-    version of the API that has the route. ``summary``: by default the first line of the endpoint's
-    docstring. ``has_raw_body``, ``has_raw_query``: the endpoint passes it on, so it has no unknown
-    fields.
-    """
+    """Maps a method and path to an endpoint, and holds the operation's documentation."""
 
     method: str
+    # The path. A segment in braces is a named parameter that matches any text.
     pattern: str
     endpoint: E_co
     _: KW_ONLY
+    # The permission that callers need, which is enforced by ``permissions.py``.
     permission: Permission | PublicAccess
+    # True if a permission that is restricted to some services is enough, because the endpoint
+    # checks each service itself or doesn't involve any.
     is_filtered: bool = False
     # Selects the leader that handles a request. By default, the receiving node handles it.
     routing: Routing | None = None
     body: type | None = None
+    # True if the endpoint passes the body or query through, so no field counts as unknown.
     has_raw_body: bool = False
     has_raw_query: bool = False
     query: tuple[Parameter[Any], ...] = ()
+    # The body type of a 200 response, or a description of every successful response.
     returns: type | tuple[Success, ...] = ()
+    # Error statuses, other than those that any request can return.
     errors: tuple[int, ...] = ()
+    # Defaults to the first line of the endpoint's docstring.
     summary: str = ""
+    # The OpenAPI operation ID. Defaults to the endpoint's name.
     id: str = ""
     group: str = ""
+    # Set if the route belongs to only this version of the API.
     only: int | None = None
     is_deprecated: bool = False
 
@@ -108,7 +105,7 @@ class Route(Generic[E_co]):
 
 
 class RouteOptions(TypedDict, total=False):
-    """The named fields of ``Route``, for ``Routes.add``."""
+    """The keyword arguments of ``Route``, as accepted by ``Routes.add``."""
 
     group: str
     permission: Required[Permission | PublicAccess]
@@ -127,7 +124,7 @@ class RouteOptions(TypedDict, total=False):
 
 
 class Match(msgspec.Struct, Generic[E_co], frozen=True):
-    """The route of a request, with the parameters of its path and query."""
+    """The route that matched a request, with its path and query parameters."""
 
     route: Route[E_co]
     version: int
@@ -147,10 +144,10 @@ class Match(msgspec.Struct, Generic[E_co], frozen=True):
 
 
 class Router(Generic[E_co]):
-    """A table of routes that is searched by method and path. Patterns begin with a fixed name."""
+    """Looks up routes by method and path. Every pattern must start with a literal segment."""
 
     def __init__(self, routes: Sequence[Route[E_co]]) -> None:
-        self._fixed: dict[str, list[Route[E_co]]] = {}  # those without parameters, by path
+        self._fixed: dict[str, list[Route[E_co]]] = {}  # routes without parameters, by path
         self._routes: dict[tuple[int, str], list[tuple[Route[E_co], list[str]]]] = {}
         for route in routes:
             path = route.pattern.strip("/")
@@ -161,11 +158,12 @@ class Router(Generic[E_co]):
                 self._fixed.setdefault(path, []).append(route)
 
     def match(self, method: str, target: str) -> Match[E_co]:
-        """Returns the endpoint of a request.
+        """Returns the route that matches a request.
 
         Raises:
-            NotFound, BadRequest: there is no such path; it can't be read.
-            MethodNotAllowed: the path exists for other methods.
+            NotFound: No route has this path.
+            BadRequest: The path or query is malformed.
+            MethodNotAllowed: The path doesn't support this method.
         """
         path, _, query = decode_text(target.encode("latin-1", "replace")).partition("?")
         segments = path.split("/")[1:]
@@ -177,7 +175,7 @@ class Router(Generic[E_co]):
             raise BadRequest(f"admin API v1 is not served: use v{VERSION_MIN} to v{VERSION_MAX}")
         route_method = "GET" if method == "HEAD" else method
         matches = self._find(segments)
-        # A fixed name is never a parameter: `/deployments/bulk-delete` is not a deployment.
+        # Literal segments take precedence: `/deployments/bulk-delete` is not a deployment.
         fewest = min((len(parameters) for _, parameters in matches), default=0)
         allowed: set[str] = set()
         for route, parameters in matches:
@@ -185,7 +183,8 @@ class Router(Generic[E_co]):
                 continue
             if route.method == route_method:
                 values = _parse_query(query)
-                # Browsers remove the segments `.` and `..` from paths, even if they are encoded.
+                # Browsers remove `.` and `..` segments from paths, even if they are encoded, so
+                # such keys must be passed in the query.
                 if parameters.get("key") == "" and "key" in values:
                     parameters["key"] = values["key"]
                 return Match(route, version, parameters, values)
@@ -198,7 +197,7 @@ class Router(Generic[E_co]):
         raise MethodNotAllowed(f"{path} supports {methods}, not {method}", methods)
 
     def _find(self, segments: list[str]) -> list[tuple[Route[E_co], dict[str, str]]]:
-        """Returns the routes of a path, of any method, with the path's parameters."""
+        """Returns the routes that match a path, regardless of method, with their parameters."""
         if (fixed := self._fixed.get("/".join(segments))) is not None:
             return [(route, {}) for route in fixed]
         near = self._routes.get((len(segments), segments[0]), ()) if segments else ()
@@ -207,7 +206,7 @@ class Router(Generic[E_co]):
 
 
 def _first_line(documented: object) -> str:
-    """Returns the first paragraph of a docstring in one line."""
+    """Returns the first paragraph of a docstring as a single line."""
     return " ".join((getdoc(documented) or "").partition("\n\n")[0].split())
 
 

@@ -1,4 +1,4 @@
-"""Reads the table of invocations of one or several partitions, a few hundred rows at a time."""
+"""Scans the invocation tables of local partitions, a few hundred rows at a time."""
 
 from typing import NamedTuple
 
@@ -11,7 +11,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 
 
 class Position(NamedTuple):
-    """The next row to read: the first one from ``lower`` on in a partition's table."""
+    """A scan position: the first row in a partition whose key is at least ``lower``."""
 
     partition: int
     lower: bytes
@@ -20,9 +20,9 @@ class Position(NamedTuple):
 def scan(
     context: Context, position: Position, end: int
 ) -> tuple[list[tuple[InvocationId, Invocation]], Position | None]:
-    """Reads some rows from a position on, before partition ``end``.
+    """Reads a batch of rows, starting at ``position`` and stopping before partition ``end``.
 
-    Returns them with the position to go on from, or None at the end.
+    Returns the rows and the next position, which is None once the scan is complete.
     """
     lower = position.lower
     for partition in range(position.partition, end):
@@ -44,6 +44,6 @@ def store_of(context: Context, partition: int) -> PartitionStore:
 
 
 def behind(context: Context, invocation: InvocationId) -> Position:
-    """Returns the position of the row after that of an invocation."""
+    """Returns the position immediately after an invocation's row."""
     partition = partition_of(partition_key_of(invocation), context.gateway.partition_count)
     return Position(partition, invocation_key(invocation) + b"\0")

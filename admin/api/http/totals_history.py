@@ -1,6 +1,6 @@
-"""Numbers of invocations in flight by status, one for each minute of the last hour. Pure.
+"""A time series of in-flight invocation counts, with one sample per minute for the last hour.
 
-Each node keeps the numbers of all partitions, so they survive the failure of other nodes.
+Every node stores the cluster-wide counts, so the history survives the failure of other nodes.
 """
 
 from collections.abc import Iterable, Mapping
@@ -23,23 +23,23 @@ class InFlightPoint(msgspec.Struct, kw_only=True):
 
 
 class TotalsHistory:
-    """The numbers of the last hour. Minutes that could not be counted are left out."""
+    """The last hour's samples. Minutes in which counting failed are omitted."""
 
     def __init__(self) -> None:
         self._points: dict[str, InFlightPoint] = {}
 
     def add(self, now_ms: int, counts: Mapping[PublicStatus, int]) -> None:
-        """Adds the numbers of a minute; they replace earlier ones of the same minute."""
+        """Records a sample, replacing any earlier sample for the same minute."""
         at = format_time(now_ms - now_ms % MINUTE_MS)
         self._points[at] = InFlightPoint(at=at, counts=dict(counts))
         self._points = {point.at: point for point in self.points(now_ms)}
 
     def learn(self, points: Iterable[InFlightPoint]) -> None:
-        """Adds minutes that another node has counted and this one has not."""
+        """Fills gaps in the history with another node's samples."""
         for point in points:
             self._points.setdefault(point.at, point)
 
     def points(self, now_ms: int) -> list[InFlightPoint]:
-        """Returns the numbers of the last hour, the oldest first."""
+        """Returns the last hour's samples, oldest first."""
         since = format_time(now_ms - _HOUR_MS)
         return [self._points[at] for at in sorted(self._points) if at > since]
