@@ -95,7 +95,8 @@ class DurableModel(BaseLlm):  # type: ignore[misc]  # google-adk is an extra
             return whole.model_dump(mode="json", exclude_none=True)
 
         recorded = await request_model(f"model {self.model}", self._retry, ask)
-        yield LlmResponse.model_validate_json(to_json(recorded))  # only JSON decodes its bytes
+        # Validate as JSON, because pydantic decodes base64 `bytes` fields only in that mode.
+        yield LlmResponse.model_validate_json(to_json(recorded))
 
 
 class DurableRunner(Runner):  # type: ignore[misc]

@@ -41,13 +41,15 @@ def agent_run() -> Iterator[None]:
     try:
         yield
     finally:
-        _run_clock.set(outer)  # no token, because a generator may be closed in another context
+        # `reset(token)` would fail if the generator were closed in another context.
+        _run_clock.set(outer)
 
 
 def _get_time() -> float:
     if is_in_handler():
         found = (_run_clock.get() or current().read_clock)()
-        if found is not None:  # journals of release 0.5.0 have no time outside of runs
+        # Journals written by release 0.5.0 record no timestamps outside of agent runs.
+        if found is not None:
             return found
     return _clock.now_ms() / 1000
 

@@ -133,10 +133,11 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
         return (each for each in self._entries.values() if "events" in each)
 
     def _read(self, stored: Stored, events: list[Any], shared: dict[str, Any]) -> Session:
-        """Returns a copy of a session. Its bytes are decoded only if it is read as JSON."""
+        """Returns a copy of a session, with the shared user and app state merged in."""
         state = {k: v for k, v in stored["state"].items() if not k.startswith(State.TEMP_PREFIX)}
         for prefix in _SHARED:
             state |= shared.get(_shared_key(stored, prefix), {})
+        # Validate as JSON, because pydantic decodes base64 `bytes` fields only in that mode.
         return Session.model_validate_json(to_json(stored | {"events": events, "state": state}))
 
     def _update(self, stored: Stored, values: dict[str, Any]) -> None:
@@ -148,7 +149,11 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
                 stored["state"][name] = value
 
     def _shared_state(self) -> dict[str, dict[str, Any]]:
-        """Returns the state of all users and apps by key. Shared handlers can't write state."""
+        """Returns the state of every user and app, by key.
+
+        Legacy values are merged into a copy rather than migrated, because shared handlers can't
+        write state.
+        """
         found = {key: {**each} for key, each in self._entries.items() if "events" not in each}
         for stored, name in self._old_values():
             found.setdefault(_shared_key(stored, name), {})[name] = stored["state"][name]
@@ -159,7 +164,7 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
             self._update(stored, {name: stored["state"].pop(name)})
 
     def _old_values(self) -> list[tuple[Stored, str]]:
-        """Returns the shared values that are stored in sessions, the most recent ones last."""
+        """Returns the user and app values that are still stored inside sessions, oldest first."""
         found = [
             (stored, name)
             for stored in self._sessions()

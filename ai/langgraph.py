@@ -62,7 +62,8 @@ class _Steps(HandlerExecutor):
         return asyncio.get_running_loop().create_task(self._record(work))
 
     async def _record(self, work: Callable[[], R]) -> R:
-        # ``work`` calls a wrapper with copied context variables, and that calls the function.
+        # `work` runs a LangChain wrapper in a copied context. The user's function and its arguments
+        # are in the wrapper's closure.
         within, wrapper = (work.func, work.args[0]) if isinstance(work, partial) else (_call, work)
         found = getclosurevars(wrapper).nonlocals
         function = found.get("func", wrapper)
@@ -93,7 +94,7 @@ def _name_of(function: Any) -> str:
 
 
 executors["langchain_core.runnables.config"] = _Steps()
-# LangSmith traces the middleware of agents, and needs no thread for it.
+# LangSmith uses an executor to trace agent middleware, but that work doesn't need a thread.
 for _module in ("run_helpers", "run_trees", "client"):
     executors[f"langsmith.{_module}"] = HandlerExecutor()
 
@@ -138,7 +139,9 @@ def _with_steps(tool: StructuredTool, retry: Retry, timeout: float | None) -> St
         try:
             return await function(*args, **kwargs)
         except ToolException as error:
-            if callable(explain):  # it may look at the class, which isn't recorded
+            # Call the error handler here, because it may depend on the exception's class, which the
+            # journal doesn't record.
+            if callable(explain):
                 raise ToolException(explain(error)) from error
             raise
 
@@ -148,7 +151,7 @@ def _with_steps(tool: StructuredTool, retry: Retry, timeout: float | None) -> St
     async def read(*args: Any, **kwargs: Any) -> Any:
         found: Any = await steps(*args, **kwargs)
         is_pair = tool.response_format == "content_and_artifact"
-        return tuple(found) if is_pair else found  # a recorded tuple is a list
+        return tuple(found) if is_pair else found  # tuples are deserialized as lists
 
     changes: dict[str, Any] = {"coroutine": read}
     if callable(explain):

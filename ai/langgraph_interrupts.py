@@ -45,7 +45,10 @@ class Run(AbstractContextManager["Run"]):
         return self
 
     def call(self, function: Callable[..., R], *args: Any, **kwargs: Any) -> R:
-        """Calls the function. It may pass on the config of the graph to tools and subgraphs."""
+        """Calls the function, adding the answers to any graph config among its arguments.
+
+        The function may pass that config on to tools and subgraphs, which can interrupt too.
+        """
         given = {name: self._with_answers(value) for name, value in kwargs.items()}
         return function(*map(self._with_answers, args), **given)
 
@@ -65,7 +68,7 @@ class Run(AbstractContextManager["Run"]):
             schema = getattr(question, "response_schema", None)
             options = {"response_schema": schema} if schema is not None else {}
             self._raised = {"question": question.value, "options": options}
-        elif isinstance(error, ToolException):  # the model should read it
+        elif isinstance(error, ToolException):  # meant for the model, so it isn't retried
             self._raised = {"problem": error.args}
         elif getattr(error, "_langgraph_invalid_resume", False):
             raise StepFailed(f"the resume value was rejected: {error}") from error
@@ -98,7 +101,7 @@ class Run(AbstractContextManager["Run"]):
 
 
 async def run_asking(record: Callable[[list[Any]], Awaitable[bytes]]) -> Any:
-    """Runs a function until it has all answers, and returns its result.
+    """Reruns a function until all its interrupts have been answered, and returns its result.
 
     ``record`` executes a ``Run`` in a step with the answers so far, and returns its encoded
     outcome.
@@ -135,7 +138,8 @@ async def run_asking(record: Callable[[list[Any]], Awaitable[bytes]]) -> Any:
 
 # A task's functions share its answers, so they must ask in the order in which they started.
 _turns: WeakKeyDictionary[Any, list[asyncio.Event]] = WeakKeyDictionary()
-# The questions already asked, by attempt, task and function. They don't require another run.
+# The questions already asked, by attempt, task and function. When the graph resumes, they are
+# raised again without rerunning the step.
 _questions: WeakKeyDictionary[Any, dict[Any, list[dict[str, Any]]]] = WeakKeyDictionary()
 
 

@@ -33,6 +33,7 @@ def _of_attempt(method: Callable[..., Any]) -> Callable[..., Any]:
             if id(shared) not in savers:
                 own = InMemorySaver(serde=saver.serde)
                 savers[id(shared)] = shared, own
+                # Map the new saver to itself, so that its calls to its own methods stay with it.
                 savers[id(own.storage)] = own.storage, own
             saver = savers[id(shared)][1]
         return method(saver, *args, **kwargs)

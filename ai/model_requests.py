@@ -24,7 +24,8 @@ async def request_model(
 ) -> Any:
     """Runs a request as a step and returns its JSON-serializable result.
 
-    The step honours the provider's ``Retry-After`` header, and doesn't retry errors that are final.
+    The step honours the provider's ``Retry-After`` header. Errors for which ``is_final`` returns
+    True aren't retried.
     """
     if not is_in_handler():
         return await request()

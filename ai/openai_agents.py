@@ -55,7 +55,8 @@ OnEvent = Callable[[TResponseStreamEvent], Awaitable[None]]
 """A callback that receives a response's events, such as tokens, as they arrive."""
 
 _response = TypeAdapter(ModelResponse)
-# The framework compares items with what it has sent, and sends them back to the provider.
+# Serialize items exactly as they were received, because the Agents SDK compares them with earlier
+# items and sends them back to the provider.
 _AS_RECEIVED: Any = {"mode": "json", "by_alias": True, "exclude_unset": True}
 
 
@@ -184,7 +185,7 @@ def _is_final(error: Exception) -> bool:
 
 
 def _check_tools() -> None:
-    """Raises the error of a tool that used a file, the network or a thread.
+    """Re-raises the error of a tool that used a file, the network or a thread outside a step.
 
     The Agents SDK catches this error, and would otherwise pass it to the model.
     """

@@ -124,9 +124,8 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
     ) -> None:
         super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
         self._retry = retry
-        self._instances = WeakValueDictionary[
-            str, Model
-        ]()  # unnamed models, such as those in tests
+        # Models that have no registered name, such as test models.
+        self._instances = WeakValueDictionary[str, Model]()
 
     @property
     def in_durable_context(self) -> bool:
@@ -162,7 +161,8 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
             return await super().wrap_run(ctx, handler=handler)
         with (
             Agent.using_thread_executor(IN_HANDLER),
-            external_event_scope(_Awakeables()),  # before 2.82, the method isn't called
+            # Before 2.82, pydantic-ai doesn't call `external_event_waiter`.
+            external_event_scope(_Awakeables()),
             replay_scope(),
             RunClock().installed(),
         ):
@@ -226,7 +226,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
 
 
 class _Tools:
-    """Chooses how a tool runs: as a step with these options, or False for the handler."""
+    """Returns a tool's step options when called, or False if the tool runs in the handler."""
 
     def __init__(self, default: StepOptions) -> None:
         self._default = default
@@ -280,6 +280,7 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
             except Exception as error:  # bulkhead: the step decides whether to retry
                 is_final = isinstance(error, config.final) or _is_final(error, is_request)
                 if is_final or current_step().is_last_attempt:
+                    # Record the error as the step's result, so that its class survives a replay.
                     recorded = encode_error(error)
                     if recorded is not None:
                         return {"error": recorded}
@@ -342,11 +343,11 @@ class _Awakeables(ExternalEventWaiter):
 
 
 def _is_final(error: Exception, is_request: bool) -> bool:
-    """Returns whether a request to a model, or a tool, fails in the same way on every retry."""
+    """Returns whether an error from a model request or a tool is non-retryable."""
     if isinstance(error, FallbackExceptionGroup):
         return all(_is_final(each, is_request) for each in error.exceptions)
     if isinstance(error, UserError | PydanticUserError):
-        return False  # the program or its settings can be corrected
+        return False  # a retry succeeds once the code or its settings are fixed
     if isinstance(error, ModelRequestRejectedError | ModelQuotaExceededError):
         return True
     if isinstance(error, _MAY_HEAL):

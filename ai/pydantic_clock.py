@@ -21,7 +21,7 @@ class RunClock:
 
     @contextmanager
     def installed(self) -> Iterator[None]:
-        """Makes this the clock of the run."""
+        """Makes this the current run's clock for the duration of the block."""
         token = _clock.set(self)
         try:
             yield

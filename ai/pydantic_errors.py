@@ -15,7 +15,7 @@ _LEFT_OUT = ("headers",)
 
 
 def encode_error(error: Exception) -> dict[str, Any] | None:
-    """Returns an error as JSON, or None if it isn't one that agent runs raise."""
+    """Serializes an ``AgentRunError`` to JSON, or returns None for any other exception."""
     if not isinstance(error, AgentRunError):
         return None
     fields = {
@@ -31,7 +31,10 @@ def encode_error(error: Exception) -> dict[str, Any] | None:
 
 
 def decode_error(recorded: dict[str, Any]) -> Exception:
-    """Returns the recorded error. Its class may be missing in another version of the library."""
+    """Deserializes a recorded error.
+
+    Falls back to ``StepFailed`` if the installed version of pydantic-ai can't construct its class.
+    """
     kind = getattr(exceptions, recorded["class"], None)
     fields = dict(recorded["fields"])
     message = fields.pop("message")

@@ -1,17 +1,20 @@
-"""Decides whether a model provider might accept the same request later.
+"""Classifies model providers' errors as retryable or non-retryable.
 
-A request that is invalid, too long, against a policy, or lacks a valid key or credit is refused
+A request that is invalid, too long, against a policy, or lacks a valid key or credit is rejected
 every time, and may be billed every time. Client libraries report this with an HTTP status, an error
 code or a flag. None of them is imported here: their errors are recognized by their attributes.
+
+Each ``_by_*`` classifier returns True for a non-retryable error, False for a retryable one, and
+None if it can't tell.
 """
 
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-# Statuses below 500 that ask for a retry. Groq uses 498 for capacity, and Google 499 for CANCELLED.
+# Retryable statuses below 500. Groq uses 498 for lack of capacity, and Google 499 for CANCELLED.
 _RETRYABLE = (408, 409, 425, 429, 498, 499)
-# Parts of codes that ask for a retry. All other codes describe a fault in the request.
+# Substrings of retryable error codes. Any other code is taken to mean that the request is invalid.
 _MAY_HEAL = re.compile(
     "rate_?limit|too_many|server_?error|api_error|internal|overload|capacity|busy|unavailable|"
     "time_?out|timed_out|deadline|slow_down|try_again|temporar|connection|processing|throttl|"
@@ -33,10 +36,11 @@ _CAUSES_MAX = 8
 
 
 def is_refused(error: BaseException) -> bool:
-    """Returns whether a request to a model would fail in the same way on every retry.
+    """Returns whether a failed model request is non-retryable.
 
-    Frameworks wrap the errors of clients, so the first error in the chain of causes that gives a
-    reason decides. A group of errors, one for each fallback model, is refused if all of them are.
+    Frameworks wrap client errors, so the result comes from the first exception in the cause chain
+    that can be classified. An exception group, which has one error per fallback model, is
+    non-retryable only if all its errors are.
     """
     for each in causes_of(error):
         if isinstance(each, BaseExceptionGroup):
@@ -48,7 +52,7 @@ def is_refused(error: BaseException) -> bool:
 
 
 def has_final_status(error: BaseException) -> bool:
-    """Returns whether the error's own status or code is final, regardless of its causes."""
+    """Returns whether the error's own status or code is non-retryable, ignoring its causes."""
     return bool(_by_status(error))
 
 
@@ -70,20 +74,21 @@ def causes_of(error: BaseException) -> Iterator[BaseException]:
 
 
 def _by_flag(error: BaseException) -> bool | None:
-    """Classifies LangChain's ``ModelError``, which counts missing credit as a rate limit."""
+    """Classifies LangChain's ``ModelError`` by its ``is_retryable`` flag."""
     is_retryable = getattr(error, "is_retryable", None)
     if not isinstance(is_retryable, bool):
         return None
+    # LangChain treats exhausted credit as a rate limit, and therefore as retryable.
     return not is_retryable or _lacks_credit(_find_code(error))
 
 
 def _by_aws_response(error: BaseException) -> bool | None:
-    """Classifies botocore's ``ClientError``. An error within a stream has only a code."""
+    """Classifies botocore's ``ClientError``. Mid-stream errors have a code but no status."""
     response = getattr(error, "response", None)
     if not isinstance(response, Mapping) or not isinstance(response.get("Error"), Mapping):
         return None
     code = str(response["Error"].get("Code") or "")
-    # The status of the model itself, which Bedrock and SageMaker pass on as 424.
+    # Bedrock and SageMaker report a model's errors as 424, so prefer the model's original status.
     status = _find_status(response.get("originalStatusCode"), response.get("OriginalStatusCode"))
     if status is None and not _AWS_MAY_HEAL.search(code):
         status = _find_status((response.get("ResponseMetadata") or {}).get("HTTPStatusCode"))
@@ -131,12 +136,12 @@ def _lacks_credit(code: Any) -> bool:
 
 
 def _find_status(*candidates: Any) -> int | None:
-    """Returns the first error status. An error within a response has the response's 200."""
+    """Returns the first 4xx or 5xx status, skipping the 200 that mid-stream errors carry."""
     return next((int(each) for each in map(str, candidates) if _ERROR_STATUS.match(each)), None)
 
 
 def _find_code(error: BaseException) -> Any:
-    """Returns the code in an error of a provider's client, which has the body of the response."""
+    """Extracts the provider's error code from an exception's attributes or response body."""
     if isinstance(number := getattr(error, "code", None), int):
         return number
     body = getattr(error, "body", getattr(error, "payload", None))

@@ -53,7 +53,7 @@ class Reloader:
     """Runs the most recent version of a program that loads successfully."""
 
     def __init__(self, options: Options, on_report: Callable[[Report], None]) -> None:
-        """``on_report`` is called with each report about a version of the program."""
+        """Opens the ports. Status reports from each version will be passed to ``on_report``."""
         ingress, admin = options.config.ingress, options.config.admin
         self._ports = _open_ports(str(ingress.bind_address), str(admin.bind_address))
         numbers = tuple(port.fileno() for port in self._ports)
@@ -131,6 +131,7 @@ class Reloader:
             return bool(self._files)
         if report.differences:
             self._on_report(report)
+        # Stop the old version first, because it holds the lock on the data directory.
         if self._serving is not None:
             self._serving.stop()
         self._serving = process
@@ -139,9 +140,10 @@ class Reloader:
 
 
 class _Process:
-    """Runs one version of the program. ``files`` holds the files that it has read so far."""
+    """A child process that runs one version of the program."""
 
     def __init__(self, ports: tuple[int, ...] = (), seed: HashSeed | None = None) -> None:
+        # The source files that the process has read so far, with their modification times.
         self.files: dict[Path, int] = {}
         self.is_slow = False
         self.pipe, other = Pipe()
@@ -183,10 +185,11 @@ class _Process:
             self.pipe.send(STOP)
             while self.pipe.poll(_STOP_S) and self.pipe.recv() != STOPPED:
                 pass
+        # The data directory is unlocked by now, so the next version needn't wait for the exit.
         Thread(target=self._end).start()
 
     def _end(self) -> None:
-        """Lets the program clean up."""
+        """Gives the process time to exit cleanly, and then kills it."""
         self._child.poll_for(_STOP_S)
         self.kill()
 

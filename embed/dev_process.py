@@ -48,26 +48,22 @@ _OPTIONS: dict[type[PerdureError], str] = {
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """The program to run, as for ``load_app``, and the configuration of its engine.
+    """The program to run, and the configuration of its engine."""
 
-    ``running`` is the admin URL of the version that is currently running. ``ports`` holds the
-    sockets for both addresses, which the parent process keeps open across reloads.
-    """
-
+    # A file, a module or `module:app`, as accepted by `load_app`.
     program: str
     config: Config
+    # The admin URL of the version that is currently running, if any.
     running: str = ""
+    # File descriptors of the ingress and admin sockets, which the parent keeps open across reloads.
     ports: tuple[int, ...] = ()
 
 
 class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
-    """Reports that the program has loaded.
-
-    ``files`` lists its source files, and ``differences`` describes the in-flight invocations that
-    are incompatible with it.
-    """
+    """Reports that the program has loaded from these source files."""
 
     files: tuple[Path, ...]
+    # Descriptions of the in-flight invocations that are incompatible with this version.
     differences: tuple[str, ...] = ()
 
 
@@ -187,7 +183,7 @@ def _files_in(error: BaseException | None) -> list[str]:
 
 
 def _possible_files(module: str) -> Iterable[str]:
-    """Returns where the file of a missing module would be."""
+    """Yields the paths where a missing module could be created, so that they can be watched."""
     for folder in sys.path:
         place = Path(folder, *module.split("."))
         yield from (f"{place}.py", str(place / "__init__.py"))
@@ -241,9 +237,9 @@ async def _serve(
 
 
 def program_files(failed: Iterable[str] = ()) -> tuple[Path, ...]:
-    """Returns the files of all loaded modules that belong to no installed package.
+    """Returns the files of all loaded modules that aren't part of an installed package.
 
-    ``failed`` lists the files that could not be loaded.
+    The files in ``failed``, which couldn't be loaded, are included too.
     """
     loaded = [
         getattr(module, "__file__", None)

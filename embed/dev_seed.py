@@ -1,4 +1,7 @@
-"""Chooses the hash seed for the processes of ``perdure dev``, before there is an engine to ask."""
+"""Chooses the hash seed for the processes of ``perdure dev``.
+
+The seed is read directly from the data directory, because it is needed before the engine starts.
+"""
 
 import asyncio
 from contextlib import suppress

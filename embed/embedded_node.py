@@ -1,4 +1,8 @@
-"""A node that runs in the same process as its services."""
+"""A node that runs in the same process as its services.
+
+It is the same node that a server runs, with the same data directory. Calls follow the usual HTTP
+code path over in-process connections, so the ingress, invoker and SDK need no special cases.
+"""
 
 from functools import partial
 from itertools import count
@@ -38,7 +42,7 @@ _NUMBERS = count(1)  # numbers the engines in this process
 class EmbeddedNode:
     """Runs a node that calls this process's services without using the network.
 
-    ``wanted`` lists the ports to open, ``has_schedules`` enables the schedules that handlers
+    ``enabled`` lists the ports to open, ``has_schedules`` enables the schedules that handlers
     declare, and ``allows_private`` lets tests call private handlers through the ingress.
     """
 
@@ -120,7 +124,7 @@ class EmbeddedNode:
         return Client(URL, http=self.open_http(name))
 
     def open_http(self, name: Listener) -> HttpClient:
-        """Returns an HTTP client that finds the ingress or the admin API at ``URL``."""
+        """Returns an HTTP client that routes requests for ``URL`` to the ingress or admin API."""
         make_codec = partial(make_client_codec, "auto")
         return HttpClient(
             make_codec, SystemEntropy(), in_process={HOST: self._listeners.servers[name]}

@@ -8,10 +8,10 @@ from perdure.sdk.own_log import log as _log
 
 
 def check_environment(exposure: Risk) -> None:
-    """Logs a warning for each setting.
+    """Logs a warning for each server setting in the environment.
 
     Raises:
-        InvalidConfiguration: ignoring one would lose data or open access.
+        InvalidConfiguration: Ignoring a setting would lose data or leave a port unprotected.
     """
     environment = {name: os.environ[name] for name in find_node_variables(os.environ)}
     if not environment:

@@ -1,4 +1,4 @@
-"""The listeners of an embedded node: its ports are optional."""
+"""HTTP listeners for an embedded node, which can serve requests without opening any ports."""
 
 from collections.abc import Callable
 from functools import cached_property
@@ -17,15 +17,15 @@ _OWN_PROCESS = Caller("process", [EVERYTHING])
 
 
 class EmbeddedListeners(HttpListeners):
-    """Lets this process call the ingress and the admin API, and opens only the wanted ports."""
+    """Serves the ingress and the admin API in-process, and optionally on network ports."""
 
     last_request_ms = 50
 
     def __init__(
         self, config: Config, clock: Clock, enabled: frozenset[Listener], host: str
     ) -> None:
-        """``host`` is the ingress host name in the URLs that this process's services receive."""
         super().__init__(config, clock)
+        # The ingress host name in the URLs that this process's services receive.
         self._host = host
         self.servers: dict[Listener, InProcessServer] = {}
         self._wanted = enabled

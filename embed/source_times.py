@@ -14,10 +14,12 @@ from types import ModuleType
 
 
 class SourceTimes:
-    """An import finder that delegates to the others, and records the times of their files."""
+    """A meta path finder that records modification times, and delegates to the other finders.
+
+    ``on_read`` receives each source file and its modification time before the file is read.
+    """
 
     def __init__(self, on_read: Callable[[dict[Path, int]], None]) -> None:
-        """``on_read`` receives each source file and its modification time before it is read."""
         self._times: dict[Path, int] = {}
         self._on_read = on_read
 
@@ -46,8 +48,8 @@ class SourceTimes:
             return
         self._times[file] = time = changed_at(file)
         self._on_read({file: time})
-        # Python would treat this as up to date if the size is unchanged and two edits were less
-        # than a second apart.
+        # Delete stale bytecode. Python would consider it up to date if two edits were less than a
+        # second apart and didn't change the file's size.
         with suppress(OSError, NotImplementedError):
             compiled = Path(cache_from_source(str(file)))
             if compiled.stat().st_mtime_ns <= time:

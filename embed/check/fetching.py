@@ -87,6 +87,7 @@ async def fetch_frames(admin: Admin, invocation: str) -> bytes:
         is_paged = len(frames) < count
         while len(frames) < count and (page := await _fetch_page(admin, invocation, len(frames))):
             frames += page
+        # Only the first page identifies the run, so fetch it again to detect a new one.
         if is_paged and _run_of(await _fetch_page(admin, invocation, 0)) != _run_of(frames):
             continue
         if len(frames) < count:
@@ -100,7 +101,7 @@ async def fetch_frames(admin: Admin, invocation: str) -> bytes:
 
 
 def trim_journal(content: bytes) -> bytes | None:
-    """Returns the entries that a journal's start announces, or None if any of them is missing."""
+    """Trims a journal to the entry count in its start message. Returns None if it's incomplete."""
     frames = FrameReader(len(content)).feed(content)
     if not frames or frames[0].type != MessageType.START:
         return None
@@ -120,7 +121,7 @@ async def _fetch_page(admin: Admin, invocation: str, first: int) -> list[Frame]:
 
 
 def _run_of(frames: list[Frame]) -> list[object]:
-    """Returns what identifies the run of a journal."""
+    """Returns the start message's fields that identify the journal's run."""
     start = dict(wire.fields(frames[0].payload)) if frames else {}
     return [start.get(field) for field in _RUN_FIELDS]
 
@@ -130,7 +131,7 @@ def _journal_gone(invocation: str) -> TerminalError:
 
 
 def to_recording(row: dict[str, Any], frames: bytes) -> Recording:
-    """Combines a journal with its invocation, as the admin API describes it."""
+    """Builds a recording from a journal and its invocation's row in the admin API."""
     version = row.get("protocol_version", PROTOCOL_MAX)
     failure = row.get("last_failure", {}).get("message", "")
     has_begun = row["status"] not in _ACCEPTED

@@ -1,4 +1,4 @@
-"""Compares a program's handlers with those registered on a server. This module is pure."""
+"""Detects breaking changes between a program's handlers and those registered on a server."""
 
 import json
 from collections.abc import Iterator

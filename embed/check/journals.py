@@ -23,25 +23,25 @@ _NUMBERS = re.compile(r"(?<![:\d])\d+")  # except line numbers
 
 
 class Difference(msgspec.Struct):
-    """A journal mismatch, and the number of invocations that it affects.
-
-    ``is_warning`` is set if only arguments differ, which doesn't even fail a test.
-    """
+    """A journal mismatch, and the number of invocations that it affects."""
 
     target: str
     text: str
+    # The ID of one affected invocation.
     example: str
+    # True if the invocations can still continue, using their recorded values.
     is_harmless: bool
     count: int = 0
+    # True if only arguments differ, which doesn't fail a test.
     is_warning: bool = False
     hint: str = ""  # the likely cause, if it is known
 
 
 def save(folder: Path, invocation: str, recording: Recording) -> Path:
-    """Writes a journal into a folder, and returns its file.
+    """Saves a journal under a folder, and returns the file's path.
 
     Raises:
-        OSError: it can't be written.
+        OSError: The file can't be written.
     """
     disk = OsDisk(folder)
     place = f"{_escape(recording.service)}/{_escape(recording.handler)}"
@@ -66,10 +66,10 @@ def load_file(file: Path) -> tuple[str, Recording] | None:
 
 
 def load(folder: Path) -> Iterator[tuple[str, Recording]]:
-    """Yields the journals in a folder, with the ids of their invocations.
+    """Yields the journals in a folder, with the IDs of their invocations.
 
     Raises:
-        FileNotFoundError: there are none.
+        FileNotFoundError: The folder contains no journals.
     """
     is_empty = True
     for file in sorted(folder.glob("*/*/*")):
@@ -92,7 +92,7 @@ class Comparison:
         self._found: dict[tuple[str, str], Difference] = {}
 
     async def add(self, invocation: str, recording: Recording) -> None:
-        """Replays a journal, and reports where the code diverges from it."""
+        """Replays a journal, and records where the code diverges from it."""
         self.count += 1
         result = await replay(self._app, recording)
         problem = result.problem
@@ -134,6 +134,7 @@ def describe(difference: Difference) -> str:
 
 
 def _shape(text: str) -> str:
+    """Normalizes a mismatch's text, so that invocations on the same code path are grouped."""
     lines = (_SHOWN_VALUES.sub("", _KEYS.sub(r"\1/*/", line)) for line in text.splitlines())
     return _NUMBERS.sub("0", "\n".join(lines))
 

@@ -27,7 +27,7 @@ _running = set[CurrentStep]()
 
 
 class _RolledBack(BaseException):
-    """Replaces the commit of a ``once`` step."""
+    """Raised in place of a ``once`` step's commit, to roll its transaction back."""
 
 
 class _DiscardingWriter(StreamWriter):
@@ -37,17 +37,17 @@ class _DiscardingWriter(StreamWriter):
     async def __aexit__(self, *_: object) -> None: ...
 
     async def send(self, message: Any) -> None:
-        encode_message(message)  # which raises as in production
+        encode_message(message)  # reject unserializable messages, as production does
 
     async def flush(self) -> None: ...
 
 
 def run_locally(invocation: Invocation, command: ReplayedCommand, context: Context) -> Any:
-    """Runs a step with the arguments from a replay, and returns or raises what it does.
+    """Runs a step with its replayed arguments, and returns its result or raises its exception.
 
-    It has production's idempotency key, so an external service can tell that it is a retry. The
-    transaction of a ``once`` step is rolled back, because production would repeat its writes.
-    ``context`` has the handler's context variables.
+    The step gets the same idempotency key as in production, so an external service can tell that it
+    is a retry. The transaction of a ``once`` step is rolled back, because production would repeat
+    its writes. ``context`` holds the handler's context variables.
     """
     start, current = invocation.start, CurrentStep()
     current.invocation_id, current.name = start.name, command.name
@@ -61,7 +61,7 @@ def run_locally(invocation: Invocation, command: ReplayedCommand, context: Conte
         stand_in_writer.set(_DiscardingWriter)
         try:
             results.append(_call(command))
-        except BaseException as error:  # bulkhead: the caller gets it
+        except BaseException as error:  # bulkhead: re-raised in the calling thread
             errors.append(error)
         has_ended.set()
 
@@ -87,14 +87,15 @@ def _call(command: ReplayedCommand) -> Any:
     results: list[Any] = []
 
     def encode(result: Any) -> bytes:
-        """Raises as production would, if the result doesn't match the return annotation."""
+        """Serializes the result, failing as in production if it doesn't match the return type."""
         assert step._codec is not None, "the step was called"
         content: bytes = step._codec.record(result)[0]
         results.append(result)
         return content
 
     if step.is_once:
-        # With production's row ID, the step would block its retries or find their result.
+        # Use a random row ID. With the real one, this run would block production's retries or
+        # return their stored result.
         row = f"debug/{SystemEntropy().bits(64):x}"
         current_record.set(Record(row, step.name, encode, _roll_back, may_be_committed=False))
     call = partial(step.function, *command.args, **command.kwargs)

@@ -1,6 +1,7 @@
-"""Finds values that an old JSON schema accepts and a new one rejects. This module is pure.
+"""Backward compatibility checks for JSON schemas.
 
-It supports the keywords that the SDKs generate: types, fields, unions, enumerations and bounds.
+A schema has narrowed if it rejects values that its previous version accepted. Only the keywords
+that the SDKs generate are supported: types, fields, unions, enumerations and bounds.
 """
 
 import math
@@ -10,7 +11,7 @@ from typing import Any
 Schema = dict[str, Any]
 
 _DEPTH_MAX = 16  # types can be recursive
-# The bounds, with their defaults.
+# The keywords for lower bounds, with their default values.
 _LOWER = {
     **dict.fromkeys(("minimum", "exclusiveMinimum"), -math.inf),
     **dict.fromkeys(("minLength", "minItems", "minProperties"), 0),
@@ -25,7 +26,7 @@ def find_narrowing(old: Schema, new: Schema) -> list[str]:
 
 
 class _Comparison:
-    """The two schema documents, which contain the definitions that subschemas refer to."""
+    """Compares subschemas, resolving their references against the two root schemas."""
 
     def __init__(self, old: Schema, new: Schema) -> None:
         self._old, self._new = old, new
@@ -81,7 +82,7 @@ def _compare_values(old: Schema, new: Schema, name: str) -> Iterator[str]:
 
 
 def _resolve(schema: Any, document: Schema) -> Any:
-    """Follows references, which are all within the document."""
+    """Resolves ``$ref`` pointers, which must all be local to the document."""
     for _ in range(_DEPTH_MAX):
         reference = schema.get("$ref") if isinstance(schema, dict) else None
         if reference is None:

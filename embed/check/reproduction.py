@@ -45,17 +45,22 @@ class Replay:
         failing: Collection[int | str] = (),
         is_latest: Callable[[ReplayedCommand], bool] = lambda _: False,
     ) -> None:
-        """``failing`` has the numbers or names of the steps that the server reports as failing.
+        """Prepares a replay.
 
-        ``is_latest`` recognizes the one whose error it reports.
+        Args:
+            failing: The numbers or names of the steps that the server reports as failing.
+            is_latest: Returns whether the server's most recent error belongs to a given step.
         """
         self.nondeterminism: dict[str, None] = {}
         self._app = app
         self._recording = recording
         self._failing = failing
         self._is_latest = is_latest
-        self._contexts: dict[int, Context] = {}  # of the steps that haven't succeeded, by number
-        self._handling: dict[int, BaseException | None] = {}  # None: a saga is compensating
+        # The context variables of each step that hasn't succeeded, by command number.
+        self._contexts: dict[int, Context] = {}
+        # The exception that was being handled when each command was issued, by command number. The
+        # value is None if a saga was compensating.
+        self._handling: dict[int, BaseException | None] = {}
 
     async def run(self, on_halt: Callable[[], T]) -> T:
         """Replays the journal, and returns the result of ``on_halt``.
@@ -85,7 +90,7 @@ class Replay:
 
     @cached_property
     def failing_step(self) -> ReplayedCommand | None:
-        """The step that is being retried, or whose failure has failed the invocation."""
+        """The step that is being retried, or that caused the invocation to fail."""
         error, steps = self.halted.error, self.runnable_steps
         if error is None:
             numbers = {
@@ -117,33 +122,34 @@ class Replay:
         return next(map(self.index_of, cleanup), None)
 
     def index_of(self, command: ReplayedCommand) -> int:
-        """Returns a command's journal index. Unrecorded ones are numbered from the end on."""
+        """Returns a command's journal index, or the index it would get if it isn't recorded."""
         if command.index is not None:
             return command.index
         first = next(each for each in self.halted.commands if each.index is None)
         return self._invocation.start.known_entries + command.number - first.number
 
     def read_traceback(self, step: ReplayedCommand) -> str:
-        """Returns the traceback that the journal has for a failed step, if any."""
+        """Returns a failed step's recorded traceback, or an empty string."""
         failure = self._read_failure(step)
         return "" if failure is None else self.decode(failure.metadata.get(TRACEBACK, ""))
 
     def decode(self, text: str) -> str:
-        """Decodes a text from the server, if the program's codec is able to."""
+        """Decodes text with the program's codec, or returns it unchanged if that fails."""
         try:
             return self._app.payloads.decode_text(text)
         except UndecodablePayload:
             return text
 
     def run_step(self, step: ReplayedCommand) -> Any:
-        """Runs a step on this machine, and returns or raises what it does."""
+        """Runs a step locally, and returns its result or raises its exception."""
         return run_locally(self._invocation, step, self._contexts[step.number])
 
     def _on_start(self, invocation: Invocation) -> None:
         self._invocation = invocation
         if invocation.loop.watch is None:  # in a test, the fixture's guard is stricter
             guard.protect(invocation.loop, self.nondeterminism.setdefault)
-            # Only report: a debugger needs I/O, and the handler should behave as in production.
+            # Report I/O without blocking it. Debuggers need it, and the handler should behave as it
+            # does in production.
             invocation.loop.is_guarded = False
 
     def _on_command(self, command: ReplayedCommand) -> None:
@@ -178,14 +184,14 @@ async def find_recurring_error(
     if run_step is not None:
         failed_at = run_step + 1
     if failed_at is not None:
-        # A mismatch is reported with the number of its command, which doesn't count results.
+        # Convert the journal index to a command number, which is what mismatches report.
         entries = FrameReader(FRAME_BYTES_MAX).feed(recording.frames)[1:]
         failed_at = sum(is_command(entry.type) for entry in entries[:failed_at])
     elif recording.has_failed:
         journal = Journal(recording.version)
         journal.feed(recording.frames)
         failed_at = journal.commands_to_replay  # the last command is the result
-    # The end of the replay removes the tracebacks from its errors.
+    # Tracebacks are cleared when the replay ends, so save them and restore them afterwards.
     tracebacks: list[tuple[BaseException, TracebackType | None]] = []
 
     def on_halt() -> BaseException | None:
@@ -212,7 +218,8 @@ def _is_failure(
         return failed_at is None or number is None or int(number[1]) < failed_at
     if isinstance(error, asyncio.CancelledError):
         return False
-    if replay.halted.invocation.has_ended:  # with a terminal error, which may well be the fix
+    # The handler raised a terminal error, which may be the intended fix.
+    if replay.halted.invocation.has_ended:
         return recording.has_failed and run_step is None
     return True
 

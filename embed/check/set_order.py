@@ -1,4 +1,4 @@
-"""Finds out whether a mismatch comes from the order of a set, by replaying with other hash seeds.
+"""Detects mismatches caused by set iteration order, by replaying with other hash seeds.
 
 A seed is fixed when an interpreter starts, so each seed needs a process that imports the program.
 """
@@ -33,7 +33,10 @@ _MAIN = "from perdure.embed.check.set_order import main; main()"
 
 
 class SetOrderProbe:
-    """Create it before loading the program, which may change the directory or the environment."""
+    """Replays mismatched journals in subprocesses with different hash seeds.
+
+    Create it before loading the program, which may change the working directory or environment.
+    """
 
     def __init__(self, program: str) -> None:
         self._program = program
@@ -84,7 +87,7 @@ def main() -> None:
     """Replays the journals from stdin, and writes their outcomes to stdout."""
     examples: dict[str, Recording] = pickle.load(sys.stdin.buffer)
     with os.fdopen(os.dup(1), "wb") as results:
-        os.dup2(2, 1)  # the program may print
+        os.dup2(2, 1)  # keep the program's output out of the pickled results
         app = load_for_command(sys.argv[1])
         outcomes = dict[str, Difference | None]()
         for invocation, recording in examples.items():
@@ -96,6 +99,9 @@ def main() -> None:
 
 
 def _diverges_elsewhere(first: Difference, second: Difference) -> bool:
-    """Ignores harmless differences, whose values often come from the clock."""
+    """Returns whether two replays of a journal have different mismatches.
+
+    Harmless differences are ignored, because their values often come from the clock.
+    """
     is_same = _ADDRESS.sub("", first.text) == _ADDRESS.sub("", second.text)
     return not first.is_harmless and not is_same

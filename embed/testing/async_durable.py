@@ -1,4 +1,7 @@
-"""``AsyncDurable``: the fixture for async tests."""
+"""The ``durable_async`` fixture, for async tests.
+
+Event loops can't be nested, so it drives a ``Durable`` in a separate thread.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
@@ -160,7 +163,7 @@ class AsyncDurable:
         """
         return await self._do(lambda: run.rerun(from_step=from_step, interrupt=interrupt))
 
-    restart = rerun  # its name before 0.7.0
+    restart = rerun  # the name used before 0.7.0
 
     async def set_limit(self, pattern: str, **rule: Unpack[LimitOptions]) -> None:
         """Sets a concurrency or rate limit. See ``Durable.set_limit``."""
@@ -180,7 +183,9 @@ class AsyncDurable:
     async def _act(
         self, send: Callable[[], Coroutine[Any, Any, None]], act: Callable[[], None]
     ) -> None:
-        if self._durable.loop.is_running():  # its thread waits for a stub, or for ``meanwhile``
+        # When called from a stub or `meanwhile`, the engine's thread is waiting for the caller, so
+        # queueing work on that thread would deadlock.
+        if self._durable.loop.is_running():
             sent = asyncio.run_coroutine_threadsafe(send(), self._durable.loop)
             await asyncio.wrap_future(sent)
         else:

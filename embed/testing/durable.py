@@ -1,4 +1,4 @@
-"""``Durable``: runs handlers in tests, on the real engine and in virtual time."""
+"""The ``durable`` fixture, which runs handlers on the real engine in virtual time."""
 
 import asyncio
 import gc
@@ -61,9 +61,9 @@ R = TypeVar("R")
 T = TypeVar("T")
 Replay = Literal["once", "each", "never"]
 
-_GARBAGE_MAX = 50_000  # allocations between collections, which spans several runs
-_COMMAND_FIELDS = (11, 12)  # completion and name
-_NOTIFICATION_FIELDS = (1, 2, 3)  # completion, or number or name of a signal
+_GARBAGE_MAX = 50_000  # allocations between garbage collections, enough for several runs
+_COMMAND_FIELDS = (11, 12)  # the completion ID and the name
+_NOTIFICATION_FIELDS = (1, 2, 3)  # the completion ID, or a signal's index or name
 _JSON = {"content-type": "application/json"}
 
 
@@ -89,7 +89,8 @@ class Durable:
         """Creates the fixture. In a ``TestCase``, write ``self.enterContext(Durable())``.
 
         Args:
-            patch: Undoes the fixture's patches when the test ends. By default, ``close`` does.
+            patch: A ``MonkeyPatch`` that undoes the fixture's patches when the test ends. Without
+                one, ``close`` undoes them.
             seed: Shuffles the order in which steps and calls complete. 0 leaves it unchanged.
             module: The test's module, whose service is preferred if two have the same name.
             terminal: The file descriptor that receives reports about a test that seems to hang.
@@ -108,8 +109,8 @@ class Durable:
         self._called: asyncio.Future[str]  # the id of the invocation to interrupt
         self._interruption: Interruption | None = None  # applies to the next engine
         self._ways: set[Any] | None = None  # the shapes of journals already replayed
-        self._meanwhile: Callable[..., Any] | None = None  # of ``crashes`` or ``cancels``
-        self._answered = set[Wait]()  # the waits for which it has been called
+        self._meanwhile: Callable[..., Any] | None = None  # passed to `crashes` or `cancels`
+        self._answered = set[Wait]()  # the waits for which `_meanwhile` has been called
         self.tries = defaultdict[str, Counter[str]](Counter)  # by invocation id, then by step
         self._watchdog = Watchdog(self._engine, self._services, terminal)
         guard.install()
@@ -121,7 +122,7 @@ class Durable:
         if seed:
             patch.setattr(Invocation, "end_step", self._engine.shuffled(Invocation.end_step, seed))
 
-    # --- For tests --------------------------------------------------------------------------------
+    # --- Public API -------------------------------------------------------------------------------
 
     def serve(self, *services: Any, replay: Replay = "once") -> None:
         """Selects the services for this test. Call it before running the first handler.
@@ -385,7 +386,7 @@ class Durable:
         if error is not None:
             raise error
 
-    # --- For runs ---------------------------------------------------------------------------------
+    # --- Used by Run and AsyncDurable -------------------------------------------------------------
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
@@ -493,7 +494,7 @@ class Durable:
             stop_prepared()
         close_resources_of_test()
 
-    # --- Inside -----------------------------------------------------------------------------------
+    # --- Internals --------------------------------------------------------------------------------
 
     def _act(self, work: Coroutine[Any, Any, Any]) -> None:
         """Performs an external action, and runs handlers until they wait again."""
@@ -641,7 +642,7 @@ class Durable:
         return self._run_interrupted(call)
 
     def _run_interrupted(self, call: Callable[[], Coroutine[Any, Any, Run[R]]]) -> Run[R]:
-        """Starts a run as the target of the interruption, and answers its waits."""
+        """Starts the run to be interrupted, and calls ``meanwhile`` whenever it waits."""
         called = self._called = self.loop.create_future()
         run = self._do(call())
         called.set_result(run.id)
@@ -657,6 +658,7 @@ class Durable:
             waits = self._engine.find_waits() - known
             if run.has_ended or not waits:
                 return
+            # The wait is itself a crash point. After an interruption, let the engine settle again.
             if self._engine.link.reach_place():
                 continue
             if meanwhile is None:
@@ -672,6 +674,7 @@ class Durable:
         self._engine.start_task(self._engine.crash())
 
     def _cancel_run(self) -> None:
+        # Hold back the services' messages, so that the cancellation arrives at exactly this entry.
         self._engine.link.is_held = True
         self._engine.start_task(self._cancel_called())
 
@@ -737,7 +740,7 @@ def _raise_differences(comparison: Comparison) -> None:
 
 
 def _find_way(recording: Recording) -> tuple[object, ...]:
-    """Returns the types, names and numbers of a journal's entries, without values and times."""
+    """Returns a journal's shape: its entries' types, names and IDs, without values or times."""
     signature: list[object] = [recording.service, recording.handler]
     for frame in FrameReader(FRAME_BYTES_MAX).feed(recording.frames)[1:]:
         numbers = _COMMAND_FIELDS if is_command(frame.type) else _NOTIFICATION_FIELDS

@@ -54,7 +54,7 @@ _CONFIG = Config(
         initial_interval_ms=1, attempts_max=_ATTEMPTS, on_max_attempts=OnMaxAttempts.PAUSE
     ),
 )
-_WAL_SIZES = WalSizes(first_file=MIB)  # each start reads the free space of the last file
+_WAL_SIZES = WalSizes(first_file=MIB)  # small, because every start reads the unused space
 
 
 class EngineInTest:
@@ -82,7 +82,7 @@ class EngineInTest:
         self._quiet: asyncio.Future[None] | None = None
         self._until_ms: int | None = None
         self._jumps = 0
-        self._has_other_events = asyncio.Event()  # clear while time is skipped for a pool
+        self._has_other_events = asyncio.Event()  # cleared while time is skipped for a pool
         self._repeats = Counter[tuple[str, ...]]()  # since time last advanced
         self._is_done: Callable[[], bool] = lambda: False
         self.unretained = dict[str, Result]()  # results that the engine has discarded, by ID
@@ -108,7 +108,7 @@ class EngineInTest:
         self.note_repeat(f"{handler} was called")
 
     def keeping_results(self, on_end: Callable[[Termination], None]) -> Callable[..., None]:
-        """Wraps the engine's transition, to see the results of invocations that leave no record."""
+        """Wraps the engine's ``on_end`` transition to capture results that aren't retained."""
 
         def keep(end: Termination) -> None:
             partitions = self._node.node.partitions if self._node and not end.is_retained else ()

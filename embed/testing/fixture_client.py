@@ -1,4 +1,4 @@
-"""The client of the pytest fixtures. The test's engine runs whenever it makes a request."""
+"""The pytest fixtures' client, which drives the test's engine during each request."""
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from datetime import datetime
@@ -17,7 +17,7 @@ RunBlocking = Callable[[Callable[[], Any]], Awaitable[Any]]
 
 
 async def run_here(function: Callable[[], Any]) -> Any:
-    """The ``RunBlocking`` of synchronous tests."""
+    """Calls the function directly. Synchronous tests use this as their ``RunBlocking``."""
     return function()
 
 

@@ -20,13 +20,15 @@ class LimitOptions(TypedDict, total=False):
 
 
 def encode_rule(pattern: str, options: LimitOptions) -> bytes:
-    """Returns a rule for the admin API. It is checked here, because the engine may start later.
+    """Validates a rule and encodes it for the admin API.
+
+    Validating here reports errors immediately, even if the engine hasn't started yet.
 
     Raises:
-        TypeError: an option is unknown or has the wrong type.
-        ValueError: the pattern or a value is invalid.
+        TypeError: An option is unknown or has the wrong type.
+        ValueError: The pattern or a value is invalid.
     """
-    # Most tests never load the admin API.
+    # Imported lazily, because most tests never need the admin API.
     from perdure.admin.api.flow_control.limit_json import LimitRule, rule_from
     from perdure.node.ruleset.register import Ruleset
     from perdure.node.ruleset.rules import RuleChange, parse_pattern, put_rules

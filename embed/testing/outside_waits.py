@@ -12,7 +12,7 @@ from perdure.node.partition.gateway import LocalPartition
 from perdure.proto.frames import MessageType
 from perdure.sdk.protocol import wire
 
-_COMPLETION = 11  # a field of the command that asks for a promise
+_COMPLETION = 11  # the field number of the completion ID in a GetPromise command
 
 RunId = tuple[InvocationId, int]
 """An invocation, and the LSN at which one of its runs was accepted."""
@@ -42,7 +42,7 @@ def find_outside_waits(partitions: Iterable[LocalPartition]) -> Iterator[Wait]:
 def _find_awaited(
     partitions: Iterable[LocalPartition],
 ) -> Iterator[tuple[RunId, int, Future, set[int]]]:
-    """Yields each run that waits, with the length of its journal and its promises."""
+    """Yields each waiting run with its journal length, awaited future and promise IDs."""
     for local in partitions:
         store = local.processor.store
         for key, row in store.invocations.scan(b"", sys.maxsize):

@@ -1,4 +1,4 @@
-"""Temporary replacements of attributes, for tests that run without pytest."""
+"""Monkeypatching for tests that run without pytest."""
 
 from contextlib import ExitStack
 from typing import Any

@@ -43,7 +43,7 @@ class _Engine:
 
 
 class _RedirectedClient(FixtureClient):
-    """Also works in a step, while another thread is already running the engine."""
+    """A fixture client that also works in a step, while another thread is running the engine."""
 
     async def fetch(
         self, method: str, path: str, body: bytes, headers: Mapping[str, str], **options: Any
@@ -57,7 +57,11 @@ class _RedirectedClient(FixtureClient):
 
 
 async def _run_outside_view(function: Callable[[], Any]) -> Any:
-    """Hides an async view's state, or a step's ``sync_to_async`` would wait for its thread."""
+    """Calls a function without asgiref's context variables.
+
+    If a step inherited them from an async view, its ``sync_to_async`` calls would wait for the
+    view's thread and deadlock.
+    """
     context = Context()
     for variable, value in copy_context().items():
         if variable.name not in _ASGIREF_VARIABLES:

@@ -135,7 +135,7 @@ class Run(Generic[R]):
         self._check_thread("this reruns an invocation", "rerun(run)")
         return self._durable.rerun(self, from_step, interrupt)
 
-    restart = rerun  # its name before 0.7.0
+    restart = rerun  # the name used before 0.7.0
 
     def _check_thread(self, what: str, call: str) -> None:
         if asyncio._get_running_loop() not in (None, self._durable.loop):
@@ -162,7 +162,7 @@ def describe_entry(entry: dict[str, Any]) -> str:
 
 def _duration(seconds: float) -> str:
     whole = round(seconds)
-    # A timer is recorded a moment after the handler has set it.
+    # Allow some slack, because a timer is recorded slightly after the handler sets it.
     if whole < 1 or abs(seconds - whole) > min(0.1 * whole, 0.5):
         return f"{seconds:.1f}s"
     size, unit = next(each for each in _UNITS if whole % each[0] == 0)

@@ -47,7 +47,7 @@ class ServiceLink(InProcessServer):
     ) -> None:
         super().__init__(application, on_head)
         self._without_places = without_places
-        self._helpers = set[ClientSide]()  # calls of such handlers
+        self._helpers = set[ClientSide]()  # open calls to the fixture's own handlers
         self.interruption: Interruption | None = None
         self.is_held = False  # while True, messages from services are held back
         self.on_call: Callable[[str], None] = lambda _: None  # receives each called handler's name
@@ -116,6 +116,8 @@ class ServiceLink(InProcessServer):
         while at < len(data):
             kind, size = int.from_bytes(data[at : at + 2]), int.from_bytes(data[at + 4 : at + 8])
             is_entry = is_command(kind) or kind == MessageType.PROPOSE_RUN_COMPLETION
+            # Crash a step only at its result, once the side effect has happened. Cancel it at its
+            # command too, because a saga needs to know whether the step has started.
             is_place = is_entry and not (is_crash and kind == MessageType.RUN_COMMAND)
             if is_place and self.reach_place():
                 return at

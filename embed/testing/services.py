@@ -46,10 +46,10 @@ class ServicesInTest:
     """Selects the services for a test, and restarts them after a simulated crash."""
 
     def __init__(self, seed: int, module: str) -> None:
-        """``module`` is the test's module."""
         self.app = App(_helper)
         self.replay = "once"
         self._seed = seed
+        # The name of the test's module, whose services take precedence if names collide.
         self._module = module
         self._chosen: tuple[Any, ...] = ()
         self._added = dict[str, Any]()
@@ -110,10 +110,10 @@ class ServicesInTest:
         return ServiceLink(*self._start(clock), self._seed, f"{_helper.service_name}/")
 
     def check_served(self, handler: Any) -> None:
-        """Checks that the engine knows a handler that a test calls.
+        """Checks that the engine serves a handler that the test is calling.
 
         Raises:
-            RuntimeError: its service was declared too late, or isn't one of the chosen ones.
+            RuntimeError: The handler's service was declared too late, or not passed to ``serve``.
         """
         called = target_of(handler)[0]
         if self._asgi is None and self.app.find(called.service_name, called.name) is None:

@@ -1,4 +1,8 @@
-"""Stand-ins for steps, handlers and resources."""
+"""Stubs for steps, handlers and resources.
+
+A stub replaces the function of the declared step or handler. Bound methods and ``using`` variants
+follow that function, so it doesn't matter when they were created.
+"""
 
 import inspect
 from collections.abc import Callable, Iterable
@@ -27,7 +31,7 @@ Replaceable = (
     | Resource[Any]
     | SyncResource[Any]
 )
-"""What a test can replace."""
+"""The types that a test can stub."""
 
 
 class Stub:
@@ -130,7 +134,7 @@ class Stub:
         return result
 
     async def repeat(self, *args: Any, **kwargs: Any) -> Any:
-        """Returns the same result again when a handler is replayed."""
+        """Returns the stub's result without recording a call or failing, as a replay requires."""
         result = self._result(*args, **kwargs) if callable(self._result) else self._result
         return await result if inspect.isawaitable(result) else result
 
@@ -141,7 +145,7 @@ class Stub:
 
 
 def find_handlers(target: object) -> list[Handler[..., Any]]:
-    """Returns the handlers behind a stub's target. A method has one for each class that has it."""
+    """Returns the handlers behind a stub's target. An inherited method has one per subclass."""
     if isinstance(target, Handler | BoundHandler):
         return [target.target[0]]
     if not isinstance(target, Method):

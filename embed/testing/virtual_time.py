@@ -11,8 +11,8 @@ T = TypeVar("T")
 
 # Event loop timers that are due this soon are treated as part of work in progress.
 _SOON_S = 0.5
-# After this much time in such timers alone, something is polling, and would keep the loop busy
-# forever. Until it stops, only timers up to `_INSTANT_S` count as work.
+# If only short timers fire for this long, something is polling and the loop would never become
+# idle. Until the polling stops, only timers due within `_INSTANT_S` count as work.
 _POLLING_S = 60.0
 _INSTANT_S = 0.005
 # While callbacks are pending, the kernel is only polled once in this many loop iterations.
@@ -43,7 +43,7 @@ class VirtualClock:
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop whose time is that of a ``VirtualClock``.
+    """An event loop that takes its time from a ``VirtualClock``.
 
     ``is_working`` returns whether work that takes real time is in progress outside the loop. When
     the loop is idle, ``on_idle`` receives the number of seconds until the next timer. It returns
@@ -109,7 +109,7 @@ class InlineExecutor:
     ) -> None:
         try:
             result = job()
-        except Exception as failure:  # bulkhead: the submitter gets it
+        except Exception as failure:  # bulkhead: passed to the `failed` callback
             self._call_soon(failed, failure)
         else:
             self._call_soon(done, result)

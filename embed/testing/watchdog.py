@@ -1,4 +1,7 @@
-"""Reports what a test's handlers and steps are doing when they run for suspiciously long."""
+"""A watchdog that reports what a test's handlers and steps are doing when it seems to hang.
+
+It never interrupts the test: no time limit suits every step, and Python can't stop a thread.
+"""
 
 import asyncio
 import os
@@ -22,8 +25,9 @@ from perdure.sdk.source_location import (
 TICK_S = 1.0
 """How often the watchdog checks whether the engine is running."""
 
-_REPORT_TICKS = 15  # until the first report; the total then doubles for each further one
-_HANDLERS_MAX = 5  # in one report, which should fit on a screen
+# Ticks until the first report. Another report follows each time the running time doubles.
+_REPORT_TICKS = 15
+_HANDLERS_MAX = 5  # per report, so that it fits on a screen
 _DEBUGGERS = ("bdb", "pdb", "pydevd", "_pydevd_bundle")
 
 
@@ -41,7 +45,7 @@ class Watchdog:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Starts watching, unless it already has."""
+        """Starts the watchdog's thread, unless it is already running."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._watch, name="perdure-watch", daemon=True)
             self._thread.start()

@@ -1,7 +1,9 @@
-"""Tasks of Django on perdure: see docs/python/django.md.
+"""A backend for Django's Tasks framework. See docs/python/django.md.
 
-INSTALLED_APPS = [..., "perdure.django"]
-TASKS = {"default": {"BACKEND": "perdure.django.Backend"}}
+To enable it, add the following settings:
+
+    INSTALLED_APPS = [..., "perdure.django"]
+    TASKS = {"default": {"BACKEND": "perdure.django.Backend"}}
 """
 
 from importlib import import_module
@@ -32,7 +34,7 @@ _MODULES = {
 
 
 def __getattr__(name: str) -> Any:
-    """Imports a name when it is used: Django imports apps before it has all settings."""
+    """Imports public names lazily, because Django imports apps before it is fully configured."""
     if name not in _MODULES:
         raise AttributeError(f"module 'perdure.django' has no attribute {name!r}")
     return getattr(import_module(f"perdure.django.{_MODULES[name]}"), name)

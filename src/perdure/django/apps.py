@@ -1,4 +1,4 @@
-"""The app ``perdure.django`` as Django lists it."""
+"""The Django app configuration for ``perdure.django``."""
 
 import sys
 from importlib import import_module
@@ -9,13 +9,13 @@ from django.db.models.signals import post_migrate
 
 
 class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
-    """Gives the app a label that says whose tables and migrations these are."""
+    """Labels the app and its migrations ``perdure``, instead of the default ``django``."""
 
     name = "perdure.django"
     label = "perdure"
 
     def ready(self) -> None:
-        """Registers the checks of task backends, and prepares for tests if they follow."""
+        """Registers the system checks, and sets up test support under a test runner."""
         import_module("perdure.django.tasks_api")
         checks.register(_check_schedules)
         if "pytest_django" in sys.modules or sys.argv[1:2] == ["test"]:

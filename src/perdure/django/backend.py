@@ -1,4 +1,8 @@
-"""``Backend``: sends the tasks of a Django project to a server of perdure."""
+"""The task backend, which sends a Django project's tasks to a perdure server.
+
+A task's ID is derived from an idempotency key. ``enqueue`` can therefore return the ID before the
+transaction commits, and a retried request can't start the task twice.
+"""
 
 import re
 from collections import defaultdict
@@ -83,18 +87,18 @@ _OPTIONS: dict[str, tuple[type[Any], ...]] = {
     "send_in_tests": (bool,),
 }
 _TLS_OPTIONS = ("ca_file", "certificate_file", "key_file")
-_QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,36}")  # as the names in pools
+_QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,36}")  # queue names become part of pool names
 _PAUSES_S = (0, 0.05, 0.1, 0.2, 0.4)
-"""While a task is on its way between two partitions of the server, neither of them knows it."""
+"""Retry delays for ``get_result``, which can't find a task in transit between two partitions."""
 _TRANSIT_S = 2 * ROUTE_TIMEOUT_MS / 1000
-"""The longest that this takes, if a partition has to elect a new leader."""
+"""The maximum transit time between partitions, allowing for a leader election."""
 _held = defaultdict[str, list[Any]](list)
 """Tasks that tests have enqueued, by backend. Django creates a backend object for each thread."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PerdureTask(Task):  # type: ignore[misc]  # Django has no types
-    """A task with options of its own: ``@task(tries=1)``, from Django 6.1 on."""
+    """A task that accepts ``@task(tries=1)``, which requires Django 6.1 or later."""
 
     tries: int | None = None
 
@@ -144,11 +148,11 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
 
     @property
     def results(self) -> list[Any]:
-        """The results of the tasks that tests have enqueued, which were not sent."""
+        """The results of the tasks that tests have enqueued. These tasks aren't sent."""
         return _held[self.alias]
 
     def clear(self) -> None:
-        """Empties ``results``, and ``client.sent``."""
+        """Empties ``results`` and ``client.sent``."""
         self.results.clear()
         delivery.sent[self.alias].clear()
 
@@ -178,10 +182,10 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         return result
 
     def get_result(self, result_id: str) -> Any:
-        """Returns what the server knows of a task.
+        """Fetches a task's current ``TaskResult`` from the server or the outbox.
 
         Raises:
-            TaskResultDoesNotExist: there is no such task, or its result has expired.
+            TaskResultDoesNotExist: There is no such task, or its result has expired.
         """
         if self._holds_tasks():
             for held in self.results:
@@ -203,7 +207,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         return results.read_result(result_id, stored, self._connect(self._url), self.alias)
 
     def check(self, **_: Any) -> Iterable[Any]:
-        """Yields what can't work: ``manage.py check``."""
+        """Yields configuration errors and warnings for ``manage.py check``."""
         name = f"TASKS[{self.alias!r}]"
         if not apps.is_installed("perdure.django"):
             hint: str | None = 'Add "perdure.django" to INSTALLED_APPS, for `manage.py perdure`.'
@@ -231,9 +235,10 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 yield checks.Error(f"QUEUES: {queue!r} is invalid.", hint, name, "perdure.E003")
 
     def _make_key(self, service: str) -> str | None:
-        """Returns an idempotency key from the client, or None for a request that gets stored.
+        """Returns an idempotency key from the client, or None if the request will be stored.
 
-        The client's keys suit the server's current release, and a stored request may outlive that.
+        The format of the client's keys depends on the server's release. A stored request may be
+        delivered after the server has been rolled back, so it needs a random key instead.
         """
         if self.has_outbox or find_step_connection() is not None or self._holds_tasks():
             return None
@@ -293,15 +298,15 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         handler = service_of(entry.separate_queue)(entry.path).run
         options["headers"] |= entry.context
         using = partial(self._connect(self._url).using, **options)
-        # The variables may have changed between `enqueue` and the commit.
+        # Use the context variables captured at `enqueue`, not their values at the commit.
         return make_context({}).run(using) if propagated else using(), handler
 
     def _holds_tasks(self) -> bool:
-        """Returns whether tests are running that haven't asked for a server."""
+        """Returns whether tasks are collected for a test instead of being sent."""
         return holds_calls(self.options)
 
     def _find_entry(self, admin: SyncClient, result_id: str) -> outbox.Entry | None:
-        """Returns a task that is a row of the outbox, or was one before the server had it."""
+        """Returns a task that is still in the outbox table or in transit from it, or None."""
         entry = call_outside_loop(self.database, partial(outbox.find, self.database, result_id))
         if entry is not None:
             return entry
@@ -311,7 +316,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         sent_at = stored.details.get("completed_at")
         overdue_s = timezone.now().timestamp() - _TRANSIT_S
         if sent_at and datetime.fromisoformat(sent_at).timestamp() < overdue_s:
-            return None  # it has arrived, and was cancelled or purged since
+            return None  # the task arrived, and has since been cancelled or purged
         return results.decode(stored.input, outbox.Entry)
 
     def _connect(self, url: str) -> SyncClient:
@@ -367,12 +372,16 @@ def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
 
 
 def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> outbox.Entry:
-    """Returns a task's call as the worker will decode it. It shares nothing with the arguments."""
+    """Validates a task call and returns it as the worker will decode it.
+
+    The arguments are copied, so mutating them before the commit doesn't affect the task.
+    """
     path = task.module_path
     if path.startswith("__main__."):
         raise InvalidTask(
             f"Workers can't import {path}. Move it to a module of an app in INSTALLED_APPS."
         )
+    # Fail now if workers wouldn't be able to find the task.
     find_task(path)
     codec = codec_for(Enqueued)
     content = codec.encode(as_call(task, *args, **kwargs)[1])
@@ -398,7 +407,7 @@ def _client(
 
 
 def _find_problem(option: str, value: Any) -> tuple[str, str | None]:
-    """Returns what is wrong with an option, and what to do. Empty: nothing."""
+    """Validates an option and returns an error message and a hint. Both are empty if it's valid."""
     kinds = _OPTIONS.get(option)
     if kinds is None:
         return f"there is no option {option!r}", f"There are {', '.join(_OPTIONS)}."

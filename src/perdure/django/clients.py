@@ -1,6 +1,8 @@
-"""``client`` and ``aclient``: the SDK's clients, with Django's settings, transactions and tests.
+"""Subclasses of the SDK's clients that respect Django's settings, transactions and tests.
 
-They hold no connections or settings of their own, and look up their backend for each request.
+``client`` and ``aclient`` hold no connections or settings, and look up their backend for each
+request. They intercept the requests that the SDK builds, so new ``Client`` options work without
+changes here.
 """
 
 import asyncio
@@ -146,9 +148,10 @@ class DjangoClient(Client):
         return result
 
     async def _wait(self, backend: "Backend", request: round_trips.Request) -> Any:
-        """Makes a request that may take long, without occupying a thread.
+        """Makes a long-running request without occupying a thread.
 
-        It gets its own connection, because a pool can't outlive the request's event loop.
+        It opens its own connection, because under WSGI each request has a new event loop, which a
+        connection pool can't outlive.
         """
         await self._run(partial(round_trips.check_transaction, backend, request))
         transit = round_trips.Transit(backend, request)
@@ -214,7 +217,7 @@ class SyncDjangoClient(SyncClient):
 
 
 class _BlockingClient(DjangoClient):
-    """Its coroutines block instead of suspending, so they need no event loop."""
+    """A client whose coroutines block instead of suspending, so they need no event loop."""
 
     async def _run(self, function: Callable[[], T]) -> T:
         if redirection.engine is not None and asyncio._get_running_loop() is not None:
@@ -232,7 +235,7 @@ class _BlockingClient(DjangoClient):
 
 
 class _Accepted:
-    """The response to a request that is delivered later."""
+    """A placeholder response for a request that will be delivered later."""
 
     body = b""
     headers = ((APPLIED_HEADER, b""),)

@@ -64,7 +64,8 @@ def after_commit(transactions: Sequence[Any], callback: Callable[[], object]) ->
     if not transactions:
         callback()
     for connection in transactions:
-        # A `once` step looks for its own callbacks in Django's list.
+        # With a single transaction, register the callback unwrapped, because a `once` step looks
+        # for its own callbacks in Django's list.
         shared = partial(_count_commit, waiting, connection.alias, callback)
         _on_commit(connection, callback if len(transactions) == 1 else shared)
 
@@ -79,7 +80,10 @@ def find_callbacks(connection: Any) -> list[Callable[[], object]]:
 
 
 def raise_after_callbacks(transactions: Sequence[Any], error: Exception) -> None:
-    """Raises a callback's error after the commit's other callbacks, which Django would skip."""
+    """Defers a callback's error until the commit's other callbacks have run.
+
+    Django would skip them if the error were raised immediately.
+    """
     for connection in transactions:
         if (errors := getattr(connection, "perdure_errors", None)) is not None:
             errors.append(error)
@@ -93,7 +97,7 @@ def call_outside_loop(database: str, function: Callable[[], T]) -> T:
     If synchronous code has called the coroutine within a transaction, the function joins it.
     """
     if asyncio._get_running_loop() is None or connections[database].connection is not None:
-        return function()  # in a loop, only with DJANGO_ALLOW_ASYNC_UNSAFE
+        return function()  # inside an event loop, this requires DJANGO_ALLOW_ASYNC_UNSAFE
     work = partial(copy_context().run, function)
     if (caller := getattr(AsyncToSync.executors, "current", None)) is not None:
         transactions = None
@@ -110,7 +114,7 @@ def call_outside_loop(database: str, function: Callable[[], T]) -> T:
 
 
 class _EarlierSavepoints:
-    """The savepoints whose rollback discards a callback: all that were created before it."""
+    """The savepoints created before a callback. Rolling back to one discards the callback."""
 
     def __init__(self, connection: Any) -> None:
         self._last: int = connection.savepoint_state
@@ -149,7 +153,7 @@ def _run_hooks(connection: Any, run_hooks: Callable[[], None]) -> None:
 
 
 def _merge(entries: list[Any]) -> list[Any]:
-    """Merges the batched callbacks among the entries of Django's list."""
+    """Merges consecutive ``Batched`` callbacks in ``run_on_commit`` that share a function."""
     merged: list[Any] = []
     for function, run in groupby(
         entries, lambda entry: entry[1].function if isinstance(entry[1], Batched) else None
@@ -175,7 +179,7 @@ def _on_commit(connection: Any, callback: Callable[[], object]) -> None:
     savepoints = _EarlierSavepoints(connection)
     connection.run_on_commit.append((savepoints, callback, False))
     if savepoints.is_manual:
-        connection.run_commit_hooks_on_set_autocommit_on = True  # turning it on commits
+        connection.run_commit_hooks_on_set_autocommit_on = True  # enabling autocommit commits
 
 
 def _commit(connection: Any, commit: Callable[[], None]) -> None:
@@ -204,6 +208,7 @@ def _close(connection: Any, close: Callable[[], None]) -> None:
 
 
 def _take_callbacks(connection: Any, *, only_manual: bool = False) -> list[Any]:
+    """Removes perdure's entries from ``run_on_commit`` and returns them."""
     taken, kept = [], []
     for entry in connection.run_on_commit:
         savepoints = entry[0]

@@ -1,4 +1,7 @@
-"""``task_options``: the settings of a task that Django's ``@task`` has no arguments for."""
+"""The ``task_options`` decorator, for settings that Django's ``@task`` doesn't accept.
+
+The options are stored on the task's function, so they survive ``using`` and work with any backend.
+"""
 
 from collections.abc import Callable
 from typing import Any, Literal, TypeVar

@@ -29,7 +29,8 @@ from perdure.sdk.errors import TerminalError
 if TYPE_CHECKING:
     from perdure.django.backend import Backend
 
-_TRANSIENT_CODES = (401, 403, 429)  # until the token is corrected, or the queue has capacity
+# Retryable statuses, which persist only until the token is fixed or the queue has capacity.
+_TRANSIENT_CODES = (401, 403, 429)
 _log = logging.getLogger("perdure.django")
 
 
@@ -69,7 +70,7 @@ class Delivery:
     def __init__(
         self, backend: "Backend", message: Message, arguments: tuple[Any, Any] = ((), {})
     ) -> None:
-        """``arguments`` are the ``args`` and ``kwargs`` to list in ``client.sent``."""
+        """Prepares a delivery. In tests, ``client.sent`` lists ``arguments`` with the message."""
         self.message = msgspec.structs.replace(message, backend=backend.alias)
         self.id = message.id
         self.has_run = False
@@ -115,7 +116,11 @@ class Delivery:
             )
 
     def _after_step(self) -> None:
-        """Raises an error only if a retry can help, because the step is retried forever."""
+        """Delivers the message after a ``once`` step has committed.
+
+        Non-retryable errors are logged rather than raised, because the step would be retried
+        forever.
+        """
         self.has_run = True
         try:
             self._deliver()
@@ -160,7 +165,7 @@ def send_stored(stored: str) -> None:
 
 
 def is_in_transaction(backend: "Backend") -> bool:
-    """Returns whether a rollback is possible, other than the one that ends a ``TestCase``."""
+    """Returns whether a transaction is open, ignoring those that wrap a ``TestCase``."""
     if has_raw_transaction(backend.database) or find_step_connection() is not None:
         return True
     return any(

@@ -1,4 +1,8 @@
-"""The handler that runs Django's tasks. Each task is an object, so the web UI names it."""
+"""The handler that runs Django tasks.
+
+A single object type runs all tasks, keyed by the task's dotted path, so the web UI and permissions
+can tell tasks apart. A task runs as one step, because its code can have arbitrary side effects.
+"""
 
 import asyncio
 import inspect
@@ -49,18 +53,20 @@ from perdure.sdk.runtime.invocation import current_if_any
 from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_raising_line
 
-TRIES = 10  # which take five minutes
-# Longer than a worker waits by itself, so that the server records every failed attempt.
+TRIES = 10  # about five minutes, with backoff
+# A worker handles shorter retry delays locally. Exceeding that threshold makes the server record
+# every failed attempt.
 _FIRST_DELAY_S = STEP_WAIT_MS / 1000 + 0.1
 _POOLS = "@tasks/{input:/queue}"
-_USUAL_URGENCY = 3  # from 0, which comes first, to 7
+_USUAL_URGENCY = 3  # on a scale from 0 (highest priority) to 7
 
 
 class Enqueued(msgspec.Struct, frozen=True, kw_only=True):
-    """A call of a task. ``backend``: its name in the setting ``TASKS``."""
+    """The arguments and options with which a task was enqueued."""
 
     args: list[Any]
     kwargs: dict[str, Any]
+    # The backend's alias in the TASKS setting.
     backend: str
     queue: str
     priority: int
@@ -103,33 +109,33 @@ class TaskFailed(StepFailed, code=500):
 
 
 class DjangoTask(Object, elsewhere=True):
-    """Runs the task whose path is the key."""
+    """Runs Django tasks. The object's key is the task's dotted path."""
 
     @handler(shared=True, pools=_POOLS)
     async def run(self, call: Enqueued) -> Outcome:
-        """Runs the task as one step, with its tries."""
+        """Runs the task as a single step, retrying it if it fails."""
         return await _run_as_step(self.key, call)
 
 
 @cache
 def service_of(separate_queue: str | None) -> type[DjangoTask]:
-    """Returns the service that runs a separate queue, or with None, all the other queues."""
+    """Returns the service for a separate queue, or the shared service if the queue is None."""
     if separate_queue is None:
         return DjangoTask
 
     class QueueTask(DjangoTask, name=f"DjangoTask.{separate_queue}", elsewhere=True):
-        """Runs the task whose path is the key, for a queue that can have its own workers."""
+        """Runs the Django tasks of one separate queue, keyed by their dotted paths."""
 
         @handler(shared=True, pools=_POOLS)
         async def run(self, call: Enqueued) -> Outcome:
-            """Runs the task as one step, with its tries."""
+            """Runs the task as a single step, retrying it if it fails."""
             return await _run_as_step(self.key, call)
 
     return QueueTask
 
 
 def separate_queue_of(backend: str, queue: str) -> str | None:
-    """Returns the queue if the backend gives it a service of its own, and None otherwise."""
+    """Returns the queue if it is one of the backend's ``separate_queues``, and None otherwise."""
     return queue if queue in task_backends[backend].options.get("separate_queues", ()) else None
 
 
@@ -152,7 +158,7 @@ def _alias_of(call: Enqueued) -> str:
 
 
 def _settings_of(call: Enqueued) -> Any:
-    """Returns the backend's entry in ``TASKS``. Django would build a new backend for each task."""
+    """Returns the backend's entry in ``TASKS``, to avoid instantiating a backend for each task."""
     return task_backends.settings[_alias_of(call)]
 
 
@@ -172,19 +178,20 @@ async def _run_as_step(path: str, call: Enqueued) -> Outcome:
     except StepFailed as error:
         if isinstance(error, TaskFailed) or not error.caused_by(TimeoutError, ChildProcessError):
             raise
+        # The task was interrupted before it could send `task_finished`, so send it from a new step.
         report = step(_report_interruption, name="task_finished")
         outcome = await report(path, invocation().id, call, error._original, tries)
     return outcome
 
 
 def _import_before_fork() -> None:
-    """Called by the process from which tasks with ``process="fork"`` are forked."""
+    """Preloads the task modules in the parent process of ``process="fork"`` tasks."""
     autodiscover_modules("tasks")
 
 
 @cache
 def _step_of(name: str, is_async: bool, tries: int, options: TaskOptions) -> Callable[..., Any]:
-    """Declares a task's step only once, because that analyses the type of its result."""
+    """Returns a task's step. It is cached, because declaring a step analyses its return type."""
     work: Callable[..., Any] = _run_async if is_async else _run
     return step(
         work,
@@ -230,7 +237,7 @@ def read_clock() -> datetime:
 
 
 def call_options(number: str, call: Enqueued, now: datetime) -> dict[str, Any]:
-    """Returns the options for a call of a task. ``number``: the idempotency key."""
+    """Returns the ``using`` options for a task call, with ``number`` as its idempotency key."""
     delay_s = 0.0
     if call.run_after is not None:
         due, now = (
@@ -245,7 +252,7 @@ def call_options(number: str, call: Enqueued, now: datetime) -> dict[str, Any]:
 
 
 def urgency_of(priority: int) -> int:
-    """Returns the urgency of a call for a priority from -100 to 100, the higher the sooner."""
+    """Maps a Django priority (-100 to 100, highest first) to an urgency (0 to 7, lowest first)."""
     if priority > 0:
         return _USUAL_URGENCY - (priority * 3 + 99) // 100
     return _USUAL_URGENCY + (-priority * 4 + 99) // 100
@@ -277,7 +284,7 @@ def make_result(path: str, id: str, call: Enqueued) -> Any:
 
 
 def _run(path: str, id: str, call: Enqueued) -> Outcome:
-    """Makes one attempt of a task in a thread."""
+    """Runs one attempt of a synchronous task."""
     result, sender, has_returned = _begin(path, id, call), _sender_of(call), False
     try:
         task_started.send(sender, task_result=result)
@@ -295,7 +302,7 @@ def _run(path: str, id: str, call: Enqueued) -> Outcome:
 
 
 async def _run_async(path: str, id: str, call: Enqueued) -> Outcome:
-    """Makes one attempt of an async task."""
+    """Runs one attempt of an async task."""
     result, sender, has_returned = _begin(path, id, call), _sender_of(call), False
     try:
         await task_started.asend(sender, task_result=result)
@@ -313,8 +320,9 @@ async def _run_async(path: str, id: str, call: Enqueued) -> Outcome:
 
 
 def _begin(path: str, id: str, call: Enqueued) -> Any:
-    """Returns the result of a task that starts now. It lists this worker for every attempt."""
+    """Returns the ``TaskResult`` for an attempt that is starting."""
     result, now = make_result(path, id, call), timezone.now()
+    # Django counts attempts by worker ID. Earlier workers are unknown here, so repeat this one.
     workers = [f"{socket.gethostname()}:{getpid()}"] * current_step().attempt
     set_fields(result, status=TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
     set_fields(result, worker_ids=workers)
@@ -337,15 +345,15 @@ def _succeed(result: Any, value: Any) -> Outcome:
 
 
 def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalError:
-    """Marks a task as failed, and returns the error that ends its invocation.
+    """Marks a task as failed, and returns the terminal error for its invocation.
 
-    If the task isn't over, this raises the error that ends the attempt instead. A task that has
-    returned is never retried, because that would repeat work that succeeded.
+    If the task will be retried or is being cancelled, this raises the error that ends the attempt
+    instead. A task that has returned is never retried, because that would repeat work that
+    succeeded.
     """
     attempt = running_step.get()
-    if (
-        attempt is None or attempt.is_cancelled or _is_interrupted(error)
-    ):  # None: garbage collection
+    # There is no running step if the garbage collector is closing the coroutine.
+    if attempt is None or attempt.is_cancelled or _is_interrupted(error):
         raise error
     is_last = has_returned or attempt.is_last_attempt
     terminal = None if is_last else find_result(error, (), is_replayed=False)
@@ -370,7 +378,7 @@ def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalErro
 
 
 def _is_interrupted(error: BaseException) -> bool:
-    """Returns whether the event loop is ending a coroutine, as opposed to the task failing."""
+    """Returns whether the coroutine is being cancelled, as opposed to failing on its own."""
     if isinstance(error, asyncio.CancelledError) and asyncio._get_running_loop() is not None:
         task = asyncio.current_task()
         return task is None or task.cancelling() > 0

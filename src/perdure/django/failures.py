@@ -1,7 +1,7 @@
-"""Describes a task's errors so that the server can store them, and reads them back.
+"""Serialization of task errors.
 
-The server keeps the message and stack trace of each failed attempt as an event of the invocation.
-The message of ``AttemptFailed`` is therefore a stored format.
+The server stores the message and stack trace of each failed attempt as an event of the invocation,
+and ``get_result`` parses them. The message of ``AttemptFailed`` is therefore a stored format.
 """
 
 import re
@@ -14,7 +14,7 @@ from perdure.django.tasks_api import TaskError
 from perdure.sdk.errors import text_of
 from perdure.sdk.source_location import find_raising_line
 
-# The traceback of a failed task. Its middle is left out.
+# Longer tracebacks are truncated in the middle.
 DJANGO_TRACEBACK_CHARACTERS_MAX = 64 * KIB
 
 
@@ -24,7 +24,7 @@ _CAUSED = "\nThe above exception was the direct cause of the following exception
 
 
 class AttemptFailed(Exception):
-    """An attempt of a task has failed, and the task will be retried.
+    """Raised when a task's attempt has failed and will be retried.
 
     The message includes the attempt's number, because the server merges identical failures.
     """
@@ -42,7 +42,7 @@ class FailedAttempt(NamedTuple):
 
 
 def read_failed_attempt(failure: Mapping[str, Any]) -> FailedAttempt | None:
-    """Returns the task's error in an event, or None for other failures, such as a lost worker."""
+    """Parses a task's error from an event. Returns None for other failures, like a lost worker."""
     message = failure.get("message", "")
     if interruption := _INTERRUPTION.match(message):
         traceback = failure.get("stacktrace") or message
@@ -55,7 +55,7 @@ def read_failed_attempt(failure: Mapping[str, Any]) -> FailedAttempt | None:
     stack = failure.get("stacktrace", "")
     if f"{AttemptFailed.__module__}.AttemptFailed: " in stack:
         traceback = stack.rpartition(_CAUSED)[0]
-    else:  # the server has cut off its end
+    else:  # the server has truncated the stack trace
         traceback = f"{stack}\n...\n{summary}\n"
     return FailedAttempt(worker, TaskError(exception_class_path=path, traceback=traceback))
 
@@ -70,7 +70,7 @@ def class_path(error: BaseException) -> str:
 
 
 def storable(text: str) -> str:
-    """Escapes lone surrogates, and leaves out the middle of a very long text."""
+    """Escapes lone surrogates, and truncates very long text in the middle."""
     if len(text) > DJANGO_TRACEBACK_CHARACTERS_MAX:
         half = DJANGO_TRACEBACK_CHARACTERS_MAX // 2
         text = f"{text[:half]}\n...\n{text[-half:]}"

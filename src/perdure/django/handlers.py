@@ -1,4 +1,7 @@
-"""The program that ``manage.py perdure`` serves: tasks, and the handlers in modules ``tasks``."""
+"""The program that ``manage.py perdure`` serves.
+
+It consists of the task services and any handlers that the apps' ``tasks`` modules declare.
+"""
 
 import asyncio
 
@@ -12,7 +15,8 @@ from perdure.django.testing import check_worker
 django.setup()
 check_worker()
 autodiscover_modules("tasks")
-if asyncio._get_running_loop() is None:  # this thread will run the event loop, and never query
+# Close connections that were opened during import. This thread will only run the event loop.
+if asyncio._get_running_loop() is None:
     for _connection in connections.all(initialized_only=True):
         if not _connection.in_atomic_block:
             _connection.close()

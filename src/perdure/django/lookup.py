@@ -14,13 +14,13 @@ from perdure.django.tasks_api import Task, set_fields
 
 
 def find_task(path: str) -> Any:
-    """Returns the task with a path.
+    """Imports a task by its dotted path.
 
-    Callers choose the path, so a module is imported only if it belongs to an installed app, or if
-    its source declares this task.
+    The path comes from the caller and can't be trusted, so a module is imported only if it belongs
+    to an installed app, or if its source declares this task.
 
     Raises:
-        LookupError: there is no such task, or its module can't be imported.
+        LookupError: There is no such task, or its module can't be imported.
     """
     module, _, name = path.rpartition(".")
     if not (
@@ -52,7 +52,7 @@ def restore_task(path: str, **changes: Any) -> Any:
         values["func"] = _make_missing(path, str(error), error.__cause__)
     else:
         kind, values = type(found), {each.name: getattr(found, each.name) for each in fields(found)}
-    task = object.__new__(kind)  # the constructor would validate it against today's settings
+    task = object.__new__(kind)  # the constructor would validate against the current settings
     set_fields(task, **values | changes)
     return task
 

@@ -1,6 +1,7 @@
-"""Messages in the outbox: their rows, and the handler that delivers them.
+"""The transactional outbox for sends, signals and cancellations.
 
-They share the table with tasks, but have their own handler and therefore their own subscription.
+Messages share the table with tasks, but have their own handler and subscription, so that a 0.6.0
+worker never receives a row that it can't read.
 """
 
 import msgspec
@@ -23,16 +24,18 @@ _OVERDUE_MINUTES = 5  # the server reads the table every second
 
 
 class DjangoMessage(Object, elsewhere=True):
-    """Delivers the messages in the outbox. The key is their lane, so they stay in order."""
+    """Delivers messages from the outbox. It is keyed by lane, so each lane stays in order."""
 
     @handler
     async def deliver(self, message: Message) -> None:
         """Delivers one message, and fails if the server rejects it."""
-        # A subscription can't call a private handler, but clients mustn't use the backend's token.
+        # The handler must be public for a subscription to call it. Reject ingress calls, which
+        # would let any client act with the backend's token.
         if "x-restate-ingress-path" in invocation().headers:
             raise TerminalError("only the outbox may call this handler", code=403)
         await contact_server(message)
-        if message.kind != "send":  # the ingress couldn't deduplicate these after a crash
+        # Only sends have an idempotency key. The journal delivers other messages exactly once.
+        if message.kind != "send":
             current().journal.add(_to_command(message))
 
     @handler
@@ -56,10 +59,11 @@ def contact_server(message: Message) -> None:
             return
         status = run(client.request("GET", f"/restate/invocation/{message.id}/status", b"", {}))
     except TerminalError as error:
-        if isinstance(error, AccessRefused) and error.code == 401:  # retry until it is corrected
+        if isinstance(error, AccessRefused) and error.code == 401:  # retry until it is fixed
             raise PermissionError(f"the backend's 'token' option is invalid: {error}") from error
         raise TerminalError(f"the server rejected {message}: {error}", code=error.code) from error
-    is_awakeable = message.target != message.id  # only its first value counts, so none is too late
+    # An awakeable ignores all but its first value, so a late value isn't an error.
+    is_awakeable = message.target != message.id
     if msgspec.json.decode(status)["stage"] == "completed" and not is_awakeable:
         raise TerminalError(f"the server rejected {message}: it has completed", code=409)
 
@@ -86,7 +90,7 @@ def find_delay(database: str) -> tuple[str, str] | None:
     try:
         if not _exists(database, "created_at < now() - %s * interval '1 minute'", _OVERDUE_MINUTES):
             return None
-    except Error:  # as while an image is built
+    except Error:  # the database may be unavailable, for example during an image build
         return None
     return (
         f"sends or signals have been in the outbox for more than {_OVERDUE_MINUTES} minutes",

@@ -1,6 +1,7 @@
-"""Messages: the requests of a client that need no response, and can therefore wait for a commit.
+"""Client requests that need no response, and can therefore be deferred until a commit.
 
-A message is a serialized request to the ingress. Its body has already passed through the codec.
+These are called messages. Each is a serialized ingress request, whose body has already passed
+through the payload codec.
 """
 
 import re
@@ -37,27 +38,23 @@ _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A send, signal or cancellation, as the outbox and ``once`` steps store it.
-
-    Attributes:
-        kind: What the message does.
-        target: The handler of a send. Otherwise, the ID of the invocation or awakeable.
-        id: The ID of the invocation, or None if the server chooses it.
-        lane: The outbox delivers the messages of a lane in order.
-        name: The name of a signal.
-        due_at: When a delayed send starts.
-        backend: The alias of the backend that delivers the message.
-    """
+    """A send, signal or cancellation, as the outbox and ``once`` steps store it."""
 
     kind: Kind
+    # The handler, for a send. Otherwise, the ID of the invocation or awakeable.
     target: str
+    # The ID of the invocation, or None if the server chooses it.
     id: str | None
+    # The target's partition key. The outbox delivers messages with the same lane in order.
     lane: str
     path: str
     body: bytes
     headers: dict[str, str]
+    # The name of the signal, if this is one.
     name: str | None = None
+    # The start time of a delayed send.
     due_at: datetime | None = None
+    # The alias of the backend that delivers the message.
     backend: str = "default"
 
     def __str__(self) -> str:
@@ -89,6 +86,7 @@ def make_send(
     _check_request(name, key, headers, scope)
     check_size(body, f"the arguments of {name}")
     if handler.options.unique or handler.options.gather or UNIQUE_HEADER in headers:
+        # The call may join an existing invocation, so its ID can't be computed in advance.
         id, lane = None, _format_lane(key_partition_key(scope or key or service))
     else:
         id = format_invocation_id(
@@ -142,7 +140,7 @@ def parse_change(path: str, body: bytes, headers: Mapping[str, str]) -> Message 
 
 
 def find_due_time(delay: Duration | datetime, now: datetime) -> datetime | None:
-    """Returns when a send starts, so that waiting in the outbox doesn't extend its delay."""
+    """Converts a delay to an absolute time, so that waiting in the outbox doesn't extend it."""
     if not delay:
         return None
     due = check_delay(delay)
@@ -163,7 +161,7 @@ async def post(message: Message, client: Client) -> str | None:
     if message.due_at is not None:
         delay_s = max(0, (message.due_at - client._now()).total_seconds())
         path += f"?delay={round(delay_s * 1000)}ms"
-    may_repeat = not _CHANGE.fullmatch(path)  # each signal and cancellation counts
+    may_repeat = not _CHANGE.fullmatch(path)  # signals and cancellations aren't idempotent
     reply = await client.fetch("POST", path, message.body, message.headers, may_repeat=may_repeat)
     client._observe(message.target.partition("/")[0], message.headers.get("idempotency-key"), reply)
     options = [name for header, name in OPTION_HEADERS.items() if header in message.headers]

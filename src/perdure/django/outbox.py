@@ -1,7 +1,8 @@
-"""The outbox: tasks that a transaction stores in the database of the project.
+"""The transactional outbox for tasks.
 
-The server reads each row once it is committed, as docs/postgres.md describes, and ``DjangoOutbox``
-sends its task.
+A task is inserted into the project's database as part of the caller's transaction, so a crash after
+the commit can't lose it. The server reads each committed row (see docs/postgres.md) and invokes
+``DjangoOutbox``, which sends the task with its usual delay, priority, queue and ID.
 """
 
 from contextlib import closing
@@ -26,9 +27,9 @@ PROPERTIES = frozenset(
         *("sslmode", "sslrootcert", "sslcert", "sslkey"),
     }
 )
-"""How the server finds a database. It takes no others from Django."""
+"""The connection parameters that are passed from Django's settings to the server."""
 _FILES = ("service", "passfile")
-"""Settings of Django that name a file with the properties."""
+"""Database options that refer to a local file of connection parameters."""
 _FIND_SCHEMAS = """
     select nspname, pg_table_is_visible(pg_class.oid)
     from pg_catalog.pg_class join pg_catalog.pg_namespace on pg_namespace.oid = relnamespace
@@ -38,21 +39,23 @@ _schemas = dict[tuple[str, ...], str]()
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A task in a row. ``number``: the idempotency key from which the id of the task follows."""
+    """A task call, as it is stored in an outbox row."""
 
     path: str
+    # The idempotency key, from which the task's ID is derived.
     number: str
     call: Enqueued
-    separate_queue: str | None = None  # the id depends on it, so later settings must not change it
-    context: dict[str, str] = {}  # the headers for the context variables at `enqueue`
+    # Stored rather than looked up, because the task's ID depends on it and settings can change.
+    separate_queue: str | None = None
+    context: dict[str, str] = {}  # Headers that carry the context variables captured at `enqueue`.
 
 
 class DjangoOutbox(Workflow, elsewhere=True):
-    """Sends a task of the outbox. The key is the id of the task, so each is sent once."""
+    """Sends a task from the outbox. It is keyed by the task's ID, so each task is sent once."""
 
     @handler
     async def run(self, entry: Entry) -> None:
-        """Sends the task with its priority, when it is due."""
+        """Sends the task with its priority and remaining delay."""
         options = call_options(entry.number, entry.call, now())
         service_of(entry.separate_queue)(entry.path).run.using(**options).send(entry.call)
 
@@ -61,10 +64,10 @@ HANDLER = f"{DjangoOutbox.service_name}/run"
 
 
 def write(database: str, id: str, entry: Entry) -> None:
-    """Adds a task to the present transaction.
+    """Inserts a task into the outbox, as part of the current transaction.
 
     Raises:
-        ImproperlyConfigured: the database can't have an outbox.
+        ImproperlyConfigured: The database doesn't support an outbox, or the table is missing.
     """
     headers = msgspec.json.encode(entry.context).decode() if entry.context else None
     content = find_payloads().encode_json(msgspec.json.encode(entry), "task")
@@ -82,7 +85,7 @@ def insert(database: str, target: str, key: str, content: str, headers: str | No
 
 
 def find(database: str, id: str) -> Entry | None:
-    """Returns a task whose row the server hasn't read."""
+    """Returns a task that is still in the outbox table, or None."""
     statement = f"select input::text from {table_of(database)} where handler = %s and key = %s"
     with connections[database].cursor() as cursor:
         cursor.execute(statement, [HANDLER, id])
@@ -95,8 +98,8 @@ def find(database: str, id: str) -> Entry | None:
 def find_schema(database: str) -> str | None:
     """Returns the schema of the outbox table, or None if the table doesn't exist.
 
-    It is the table on the ``search_path`` of a new connection. Writers and the server both use its
-    qualified name, so it doesn't matter if a request or the server's role has another path.
+    The table is resolved with the ``search_path`` of a new connection. Writers and the server both
+    use its qualified name, so it doesn't matter if a request or the server's role has another path.
     """
     known = connections[database]
     key = (database, *(str(known.settings_dict[each]) for each in ("HOST", "PORT", "NAME")))
@@ -112,14 +115,14 @@ def find_schema(database: str) -> str | None:
 
 
 def _list_schemas(connection: Any) -> dict[str, bool]:
-    """Returns the schemas that have an outbox table, and whether each is the one on the path."""
+    """Maps each schema with an outbox table to whether ``search_path`` resolves to that table."""
     with connection.cursor() as cursor:
         cursor.execute(_FIND_SCHEMAS, [TABLE])
         return dict(cursor.fetchall())
 
 
 def table_of(database: str) -> str:
-    """Returns the qualified name of the table, for a statement with parameters."""
+    """Returns the table's qualified name, escaped for use in a parameterized statement."""
     schema = find_schema(database)
     if schema is None:
         raise ImproperlyConfigured(
@@ -135,7 +138,7 @@ def sender_id(id: str) -> str:
 
 
 def find_problem(database: str) -> tuple[str, str] | None:
-    """Returns why a database can't have an outbox, and what to do."""
+    """Returns an error message and a hint if a database doesn't support an outbox."""
     known, place = connections[database], place_of(database)
     if known.vendor != "postgresql":
         return (
@@ -152,7 +155,7 @@ def find_problem(database: str) -> tuple[str, str] | None:
 
 
 def find_lack(database: str) -> tuple[str, str] | None:
-    """Returns what an outbox still needs, and what to do."""
+    """Returns a warning and a hint if the server won't be able to read the outbox table."""
     if find_spec("psycopg") is None:
         return (
             "the server needs psycopg 3 to read the outbox",
@@ -160,7 +163,7 @@ def find_lack(database: str) -> tuple[str, str] | None:
         )
     try:
         schema = find_schema(database)
-    except Error:  # as while an image is built
+    except Error:  # the database may be unavailable, for example during an image build
         return None
     if schema is None:
         return f"{place_of(database)} has no table {TABLE}", "Run `manage.py migrate`."
@@ -173,11 +176,11 @@ def find_lack(database: str) -> tuple[str, str] | None:
 
 
 def place_of(database: str) -> str:
-    """Returns how messages name a database."""
+    """Formats a database alias for error messages."""
     return f"DATABASES[{database!r}]"
 
 
 def properties_of(database: str) -> dict[str, str]:
-    """Returns how the server connects to a database of the project."""
+    """Returns the parameters with which the server connects to one of the project's databases."""
     found: dict[str, Any] = connections[database].get_connection_params()
     return {name: str(text) for name, text in found.items() if name in PROPERTIES and text}

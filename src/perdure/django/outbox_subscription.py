@@ -1,7 +1,7 @@
-"""Makes the server that ``manage.py perdure`` starts read the outboxes of the project.
+"""Subscribes the server that ``manage.py perdure`` starts to the project's outboxes.
 
-The command becomes the server, so this runs as a separate process. It waits until the table exists
-and the server knows the handlers, subscribes, and exits.
+The server replaces the command's process, so this runs as a separate process. It waits until the
+table exists and the handlers are registered, creates the subscriptions, and exits.
 """
 
 import os
@@ -23,11 +23,13 @@ _JSON = {"content-type": "application/json"}
 
 
 class Outbox(msgspec.Struct, frozen=True, kw_only=True):
-    """A table, and how its server finds it. ``name``: of the database in the server."""
+    """The settings needed to subscribe a server to an outbox table."""
 
     admin_url: str
     token: str | None
+    # The database's alias in Django's settings.
     database: str
+    # The name under which the database is registered with the server.
     name: str
     properties: dict[str, str]
     table: str
@@ -35,21 +37,22 @@ class Outbox(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Wanted(msgspec.Struct, frozen=True):
+    # The server's process ID.
     server: int
     outboxes: list[Outbox]
 
 
 def subscribe_beside(outboxes: Sequence[Outbox]) -> None:
-    """Starts the process. This one becomes the server."""
+    """Starts the subscriber in the background. The caller must then exec the server."""
     wanted = msgspec.json.encode(_Wanted(os.getpid(), [*outboxes]))
     subprocess.run([sys.executable, "-m", __name__], input=wanted, check=True)
 
 
 def subscribe(outbox: Outbox, schema: str) -> bool:
-    """Makes a server read an outbox. Returns False if it isn't ready for that.
+    """Subscribes a server to an outbox. Returns False if the server isn't ready yet.
 
     Raises:
-        TerminalError: the server rejects the subscription.
+        TerminalError: The server rejected the subscription.
     """
     service, sink = outbox.handler.partition("/")[0], f"service://{outbox.handler}"
     wanted = {"source": f"postgres://{outbox.name}/{schema}.{outbox.table}", "sink": sink}
@@ -58,7 +61,8 @@ def subscribe(outbox: Outbox, schema: str) -> bool:
             admin.request("GET", f"/services/{service}", b"", {})
             database = msgspec.json.encode({"properties": outbox.properties})
             admin.request("PUT", f"/perdure/databases/{outbox.name}", database, _JSON)
-            if schema != "public":  # where the server takes both names for the same table
+            # In `public`, the server treats the qualified and unqualified names as the same table.
+            if schema != "public":
                 _unsubscribe(admin, f"postgres://{outbox.name}/{outbox.table}", sink)
             admin.request("POST", "/subscriptions", msgspec.json.encode(wanted), _JSON)
         except Unreachable:
@@ -71,7 +75,7 @@ def subscribe(outbox: Outbox, schema: str) -> bool:
 
 
 def _unsubscribe(admin: SyncClient, source: str, sink: str) -> None:
-    """Removes the subscription of release 0.5.0, which had no schema."""
+    """Removes any subscription that release 0.5.0 created with an unqualified table name."""
     query = urlencode({"source": source, "sink": sink})
     found = msgspec.json.decode(admin.request("GET", f"/subscriptions?{query}", b"", {}))
     for each in found["subscriptions"]:
@@ -79,7 +83,7 @@ def _unsubscribe(admin: SyncClient, source: str, sink: str) -> None:
 
 
 def _wait_for_schema(outbox: Outbox, server: int) -> str | None:
-    """Returns the table's schema once the database is up and migrated. None: the server is gone."""
+    """Waits for the outbox table and returns its schema, or None if the server exits first."""
     from django.db import Error, connections
 
     from perdure.django.outbox import find_schema
@@ -123,8 +127,9 @@ def _is_running(pid: int) -> bool:
 
 
 def main() -> None:
-    """Continues in the background, as a child of no process that would have to wait for it."""
+    """Reads the outboxes from stdin, and subscribes to them in the background."""
     wanted = msgspec.json.decode(sys.stdin.buffer.read(), type=_Wanted)
+    # The parent exits immediately, so that the server has no child process to reap.
     if os.fork() == 0:
         with suppress(KeyboardInterrupt):
             import django  # after the fork, so that the server doesn't wait for it

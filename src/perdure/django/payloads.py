@@ -1,4 +1,4 @@
-"""The project's payload codec, which the ``codec`` option of a backend names."""
+"""Loads the payload codec that is configured with a backend's ``codec`` option."""
 
 from functools import cache
 
@@ -10,10 +10,12 @@ from perdure.sdk.runtime.payloads import UNCHANGED, Payloads, payloads_for
 
 
 def find_payloads() -> Payloads:
-    """Returns the encoding for all tasks and handlers, because the same workers run them.
+    """Returns the project's payload encoding.
+
+    All tasks and handlers share one encoding, because the same workers run them.
 
     Raises:
-        ImproperlyConfigured: two backends have different codecs.
+        ImproperlyConfigured: Two backends have different codecs.
     """
     backends = getattr(settings, "TASKS", {}).values()
     paths = {each.get("OPTIONS", {}).get("codec") for each in backends} - {None}

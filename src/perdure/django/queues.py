@@ -8,7 +8,7 @@ from perdure.django.execution import find_separate_queues, service_of
 from perdure.django.tasks_api import task_backends
 
 SHARED_GROUP = "@shared"
-"""Stands for the shared services. Workers expand it, so that a reload picks up new services."""
+"""An alias for the shared services. Workers expand it, so that a reload picks up new services."""
 
 
 def find_shared_services(services: Iterable[str]) -> set[str]:
@@ -19,16 +19,16 @@ def find_shared_services(services: Iterable[str]) -> set[str]:
 def services_for(queues: Iterable[str]) -> list[str]:
     """Returns the values of ``--only`` that select these queues.
 
-    Queues that aren't separate share one service, so they must be named together or not at all.
-    They also bring the outbox and the project's handlers.
+    Queues that aren't separate share one service, so they must be selected together or not at all.
+    Selecting them also selects the outbox and the project's own handlers.
 
     Raises:
-        ValueError: a queue is unknown, or can't be served without others.
+        ValueError: A queue is unknown, or shares its service with one that wasn't selected.
     """
     wanted, separate = set(queues), find_separate_queues()
     declared = [set(task_backends[alias].queues) for alias in settings.TASKS]
     shared = set[str]().union(*declared) - separate
-    allows_any_name = not all(declared)  # an empty QUEUES
+    allows_any_name = not all(declared)  # in Django, an empty QUEUES allows any name
     if not allows_any_name and (unknown := wanted - separate - shared):
         raise ValueError(f"the setting TASKS has no queue {min(unknown)!r}")
     found = {service_of(queue).service_name for queue in wanted & separate}

@@ -1,4 +1,8 @@
-"""Reads a task's ``TaskResult`` from the server."""
+"""Reads a task's ``TaskResult`` from the server.
+
+This uses the admin API, because Django expects a result to include the task's arguments, which the
+ingress doesn't return. Errors from earlier attempts come from the invocation's events.
+"""
 
 from datetime import datetime
 from typing import Any, NamedTuple, TypeVar
@@ -23,7 +27,7 @@ _WAITING = ("scheduled", "pending", "ready", "backing-off")
 
 
 class Stored(NamedTuple):
-    """An invocation as the admin API describes it, and its input if the server still has that."""
+    """An invocation's details from the admin API, and its input if that is still retained."""
 
     details: dict[str, Any]
     input: bytes | None
@@ -39,7 +43,7 @@ def fetch(admin: SyncClient, id: str) -> Stored | None:
 
 
 def decode(content: bytes, kind: type[T]) -> T:
-    """Decodes a payload as a handler would. Unlike msgspec, that accepts NaN."""
+    """Decodes a payload with the SDK's codec, which accepts NaN, unlike plain msgspec."""
     payloads = find_payloads()
     found: T = codec_for(kind).decode(payloads.decode_json(content) or payloads.decode(content))
     return found
@@ -93,7 +97,7 @@ def _get(admin: SyncClient, path: str) -> bytes | None:
 
 
 def _guess_call(details: dict[str, Any], backend: str) -> Enqueued:
-    """Stands in for an input that the server has dropped, because the journal was purged."""
+    """Approximates a call whose input is no longer available because its journal was purged."""
     task = restore_task(details["key"])
     return Enqueued(
         args=[],
@@ -116,7 +120,7 @@ def _add_outcome(result: Any, details: dict[str, Any], ingress: SyncClient) -> N
         )
         set_fields(result, status=TaskResultStatus.FAILED)
     except TerminalError as error:
-        if error.code != details.get("result", {}).get("code"):  # it was the request that failed
+        if error.code != details.get("result", {}).get("code"):  # the request itself failed
             if error.code in _NOT_FOUND:
                 raise TaskResultDoesNotExist(result.id) from error
             raise
@@ -131,12 +135,12 @@ def _add_outcome(result: Any, details: dict[str, Any], ingress: SyncClient) -> N
     else:
         last = decode(output, Outcome)
         set_fields(result, status=TaskResultStatus.SUCCESSFUL, _return_value=last.value)
-    # The last worker knows the number of attempts, but not who made the earlier ones.
+    # The last worker knows the number of attempts, but not which workers ran the earlier ones.
     result.worker_ids.extend(last.workers[len(result.worker_ids) :] or last.workers[-1:])
     set_fields(result, last_attempted_at=last.started_at)
 
 
 def _as_moment(text: str) -> datetime:
-    """Converts a time of the server to Django's form, which may have no time zone."""
+    """Parses a server timestamp. The result is naive if ``USE_TZ`` is off."""
     moment = datetime.fromisoformat(text)
     return moment if settings.USE_TZ else timezone.make_naive(moment)

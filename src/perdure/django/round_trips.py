@@ -50,7 +50,7 @@ class Request(NamedTuple):
 
 
 def check_transaction(backend: "Backend", request: Request) -> None:
-    """Refuses a request that a rollback wouldn't undo, or that would wait for the commit.
+    """Rejects a request that a rollback couldn't undo, or that would block until the commit.
 
     Raises:
         TransactionManagementError: The request has to be made after the commit.
@@ -90,12 +90,11 @@ def fetch(backend: "Backend", request: Request) -> Any:
 
 
 async def send(client: Any, request: Request) -> Any:
-    """Passes a request to a client."""
     return await client.fetch(*request[:4], may_repeat=request.may_repeat, wait_s=request.wait_s)
 
 
 class Transit:
-    """Waits for an invocation that the server doesn't know because it is still in the outbox."""
+    """Retry state for a 404 response, which may mean that the invocation is still in the outbox."""
 
     def __init__(self, backend: "Backend", request: Request) -> None:
         self._backend = backend
@@ -104,7 +103,7 @@ class Transit:
         self._flushes_left = _FLUSHES
 
     def wait(self, error: TerminalError) -> bool:
-        """Waits briefly and returns True if the request that failed should be repeated.
+        """Returns whether to retry a failed request, after a short delay if so.
 
         Raises:
             Unreachable: The outbox wasn't delivered within the backend's timeout.
@@ -117,7 +116,7 @@ class Transit:
         except IdError:
             return False
         if any(message.lane == lane for message in find_unsent()):
-            return False  # the rows that this transaction has added won't disappear
+            return False  # the server can't consume this transaction's uncommitted rows
         if message_outbox.has_rows(backend.database, lane):
             self._polls_left -= 1
             if self._polls_left < 0:
@@ -131,6 +130,7 @@ class Transit:
             return False
         self._flushes_left -= 1
         sleep(_POLL_S)
+        # `flush` queues behind the lane's messages, so it returns once they have been delivered.
         path = f"/{message_outbox.DjangoMessage.service_name}/{lane}/flush"
         with suppress(TerminalError):  # the workers are older, or the token is restricted
             InlineRunner().run(connect(backend).request("POST", path, b"", {}))

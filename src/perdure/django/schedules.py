@@ -1,4 +1,8 @@
-"""Periodic tasks. Each schedule becomes a handler of ``DjangoTask`` that calls its task."""
+"""Periodic tasks.
+
+Each schedule becomes a handler of ``DjangoTask`` that calls its task and waits for it. The task is
+then an ordinary invocation with its queue and priority, and overlap policies see the whole run.
+"""
 
 import inspect
 import re
@@ -32,7 +36,8 @@ from perdure.sdk.api.handlers import Handler
 from perdure.sdk.api.schedules import DEFAULT_ZONE, Schedule, schedule_text
 from perdure.sdk.api.steps import step
 
-_SERVER_PARSER = "perdure.node.schedules.declared"  # in a higher layer, so imported only to check
+# Imported by name and only for system checks, because it belongs to a higher layer.
+_SERVER_PARSER = "perdure.node.schedules.declared"
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -64,7 +69,7 @@ def declare_schedules() -> None:
 
 
 def check_schedules() -> Iterator[Any]:
-    """Yields the mistakes in the project's schedules, for ``manage.py check``."""
+    """Yields errors and warnings about the project's schedules, for ``manage.py check``."""
     autodiscover_modules("tasks")
     entries, problems = _read_entries()
     for name, entry in entries.items():
@@ -85,7 +90,7 @@ def check_schedules() -> Iterator[Any]:
 
 
 def _read_entries() -> tuple[dict[str, Entry], list[str]]:
-    """Returns the valid schedules by the name of their handler, and what is wrong with the rest."""
+    """Returns the valid schedules by handler name, and an error message for each invalid one."""
     declarations = [
         (name, fields)
         for backend in getattr(settings, "TASKS", {}).values()
@@ -114,6 +119,7 @@ def _read_entries() -> tuple[dict[str, Entry], list[str]]:
 def _read_entry(fields: Any) -> Entry:
     entry = msgspec.convert(fields, Entry)
     task = find_task(entry.task)
+    # This raises if the arguments aren't JSON-serializable.
     to_json_value([entry.args, entry.kwargs])
     context = [None] if task.takes_context else []
     try:
@@ -134,7 +140,7 @@ def _read_entry(fields: Any) -> Entry:
 
 
 def _to_schedule(value: object) -> Schedule:
-    """Reads the same short forms as a handler's ``schedule`` option."""
+    """Parses a schedule, accepting the same shorthands as a handler's ``schedule`` option."""
     if isinstance(value, Schedule):
         return value
     if isinstance(value, timedelta | int | float) and not isinstance(value, bool):

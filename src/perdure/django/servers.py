@@ -14,12 +14,15 @@ if TYPE_CHECKING:
 
 
 def find_backend(alias: str | None, *, may_be_removed: bool = False) -> "Backend":
-    """Returns a perdure backend. Without an alias, it is ``default`` or the only one.
+    """Returns the perdure backend with an alias, by default ``default`` or the only one.
+
+    With ``may_be_removed``, an unknown alias falls back to the only perdure backend, because a
+    stored message can outlive the settings that it was written with.
 
     Raises:
         ImproperlyConfigured: There is no such backend.
     """
-    from perdure.django.backend import Backend  # which imports this module
+    from perdure.django.backend import Backend  # avoids a circular import
 
     backends = {name: task_backends[name] for name in getattr(settings, "TASKS", ())}
     own = {name: each for name, each in backends.items() if isinstance(each, Backend)}
@@ -41,7 +44,7 @@ def connect(backend: "Backend", *, is_admin: bool = False) -> Client:
     """Returns a client whose coroutines block, for the backend's server or the test's engine.
 
     Raises:
-        RuntimeError: A test is running that has no engine, and hasn't asked for a server.
+        RuntimeError: The current test has no engine, and hasn't opted in to a real server.
     """
     if redirection.engine is not None:
         return redirection.engine.connect(is_admin=is_admin)
@@ -60,6 +63,6 @@ def is_remote(backend: "Backend") -> bool:
 
 
 def connect_async(backend: "Backend", codec: Any) -> Client:
-    """Returns a new client of the ingress, which belongs to the running event loop."""
+    """Returns a new ingress client for use on the running event loop."""
     token, timeout = backend.options.get("token"), backend.options.get("timeout", TIMEOUT_S)
     return Client(backend._url, token=token, codec=codec, timeout=timeout, **backend._tls_files())

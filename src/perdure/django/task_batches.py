@@ -42,6 +42,6 @@ def send_tasks(
 
 
 def _options_of(entry: Entry) -> object:
-    """Returns everything that applies to a whole request."""
+    """Returns the options that tasks must have in common to share a bulk request."""
     call = entry.call
     return entry.path, entry.separate_queue, call.priority, call.run_after, entry.context

@@ -132,7 +132,7 @@ def _start(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> "asyncio
 
 
 async def _call_later(handler: Any, call: Enqueued, due: datetime) -> Any:
-    """Sleeps in the handler, because a delayed send wouldn't be cancelled along with it."""
+    """Sleeps until a task is due and then calls it. A delayed send would ignore cancellation."""
     if timezone.is_naive(due):
         due = due.replace(tzinfo=timezone.get_default_timezone())
     await sleep_until(due)

@@ -1,4 +1,4 @@
-"""The tasks of Django 6, or those of the package ``django-tasks`` for earlier versions."""
+"""Imports the Tasks API from Django 6, or from the ``django-tasks`` backport on older versions."""
 
 from typing import Any
 
@@ -37,6 +37,6 @@ __all__ = [
 
 
 def set_fields(result: Any, **values: Any) -> None:
-    """Changes a ``TaskResult``, as the backends of Django do: it is frozen for its users."""
+    """Sets fields of a frozen ``TaskResult`` or ``Task``, as Django's own backends do."""
     for name, value in values.items():
         object.__setattr__(result, name, value)

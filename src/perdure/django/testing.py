@@ -40,10 +40,11 @@ def real_processes() -> Iterator[None]:
 
 
 def holds_calls(options: Mapping[str, Any]) -> bool:
-    """Returns whether tests are running that haven't asked for a server in a backend's options.
+    """Returns whether a backend with these options should collect calls instead of sending them.
 
-    Django's test runner and pytest-django switch to test databases, which a server's workers
-    don't use. Plain pytest doesn't, so there an explicit ``url`` counts as asking.
+    This is the default during tests. Django's test runner and pytest-django switch to test
+    databases, which a server's workers don't use, so they require ``send_in_tests`` to opt out.
+    Plain pytest doesn't switch databases, so an explicit ``url`` is enough.
     """
     if options.get("send_in_tests"):
         return False
@@ -62,7 +63,7 @@ def note_real_databases() -> None:
 
 
 def check_command() -> None:
-    """Refuses ``manage.py perdure`` in a test's process, which the command would replace."""
+    """Raises an error if a test runs ``manage.py perdure``, which would replace its process."""
     if is_django_test():
         raise CommandError("A test can't run this command. Use `Durable` or `Embedded` instead.")
     check_worker()
@@ -88,6 +89,7 @@ def reset_step_table(sender: Any, using: str, **_: Any) -> None:
     first = next(config for config in apps.get_app_configs() if config.models_module)
     connection = connections[using]
     is_real = identify_database(connection.settings_dict) in find_real_databases()
+    # Django sends `post_migrate` once for each app with models, so act only on the first.
     if sender is first and is_django_test() and not is_real:
         if TABLE in connection.introspection.table_names():
             with connection.cursor() as cursor:

@@ -1,4 +1,4 @@
-"""Creates the table for steps that commit with rows of this database, exactly once."""
+"""Creates the table in which ``once`` steps record their results."""
 
 from functools import partial
 from typing import Any
@@ -18,7 +18,7 @@ def remove(_: Any, editor: Any) -> None:
 
 
 class Migration(migrations.Migration):  # type: ignore[misc]  # Django has no types
-    """Its table belongs to no model."""
+    """Creates the table directly, because it has no model."""
 
     # In MySQL, creating a table commits, which would break an enclosing `atomic` block.
     operations = (migrations.RunPython(create, remove, atomic=False),)

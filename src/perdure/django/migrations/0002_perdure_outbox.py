@@ -1,4 +1,4 @@
-"""Creates the table for tasks that a transaction stores. Only PostgreSQL has one."""
+"""Creates the transactional outbox table. Does nothing on databases other than PostgreSQL."""
 
 from typing import Any
 
@@ -29,7 +29,7 @@ def remove(_: Any, editor: Any) -> None:
 
 
 class Migration(migrations.Migration):  # type: ignore[misc]  # Django has no types
-    """The table of docs/postgres.md, which belongs to no model."""
+    """Creates the table with SQL, because it has no model. See docs/postgres.md for its columns."""
 
     dependencies = (("perdure", "0001_perdure_steps"),)
     operations = (migrations.RunPython(create, remove),)

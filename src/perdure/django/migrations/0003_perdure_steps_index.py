@@ -1,4 +1,4 @@
-"""Adds the index for pruning to a table ``perdure_steps`` that release 0.5.0 has created."""
+"""Adds the pruning index to ``perdure_steps`` tables that were created by release 0.5.0."""
 
 from functools import partial
 from typing import Any
@@ -11,14 +11,14 @@ from perdure.sdk.api.once.table import INDEX, create_step_table
 
 def create(_: Any, editor: Any) -> None:
     if editor.connection.vendor == "postgresql" and editor.connection.get_autocommit():
-        # Steps continue to commit while this runs.
+        # Build the index concurrently, so that running steps can still commit.
         editor.execute(f"create index concurrently if not exists {INDEX} on {TABLE} (created_at)")
     else:
         create_step_table(partial(transaction.atomic, editor.connection.alias))
 
 
 class Migration(migrations.Migration):  # type: ignore[misc]  # Django has no types
-    """Reversing it keeps the index, which the first migration also creates in a new table."""
+    """Adds the index. Reversing leaves it in place, because the first migration creates it too."""
 
     atomic = False
     dependencies = (("perdure", "0002_perdure_outbox"),)

@@ -1,4 +1,7 @@
-"""``manage.py perdure``: runs the server or any other command with the project's settings."""
+"""The ``manage.py perdure`` command, which runs ``perdure`` with the project's settings.
+
+It replaces its own process, so signals, options and reloading work as they do for ``perdure``.
+"""
 
 import argparse
 import os
@@ -24,13 +27,13 @@ from perdure.sdk.serving.program import PROGRAM_VARIABLE
 PROGRAM = "perdure.django.handlers"
 PASSWORD = "DJANGO_OUTBOX_PASSWORD_"
 _SERVING_COMMANDS = ("dev", "up", "server", "run")
-_REPLAYING_COMMANDS = ("check", "debug")  # whose last argument is the program
+_REPLAYING_COMMANDS = ("check", "debug")  # these take the program as their last argument
 _URL_VARIABLES = ("PERDURE_ADMIN_URL", "RESTATE_ADMIN_URL")
 _TOKEN_VARIABLES = ("PERDURE_AUTH_TOKEN", "RESTATE_AUTH_TOKEN", "PERDURE_AUTH_TOKEN_FILE")
 
 
 class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
-    """Becomes a ``perdure`` command, by default ``dev`` or ``up``, for this project."""
+    """Executes a ``perdure`` command for this project, by default ``dev`` or ``up``."""
 
     help = (
         "Runs the tasks of this project, with a server and its web UI. With DEBUG, this is "
@@ -42,7 +45,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
     )
 
     def run_from_argv(self, argv: list[str]) -> None:
-        """Passes on all options but those that each command of Django has."""
+        """Handles Django's standard options, and forwards the rest to the ``perdure`` command."""
         self._called_from_command_line = True  # so that errors print a message, not a traceback
         # With abbreviations, the server's --set would be taken for Django's --settings.
         parser = self.create_parser(argv[0], argv[1], add_help=False, allow_abbrev=False)
@@ -130,7 +133,7 @@ def _project_paths() -> list[str]:
 
 
 def _select_queues(queues: str, command: str) -> str:
-    """Returns the option ``--only`` that corresponds to a value of ``--queues``."""
+    """Translates a ``--queues`` value into the equivalent ``--only`` option."""
     if command == "dev":
         raise CommandError("--queues needs --connect, or DEBUG = False")
     try:
@@ -141,9 +144,10 @@ def _select_queues(queues: str, command: str) -> str:
 
 
 def _apply_concurrency(arguments: list[str]) -> list[str]:
-    """Sets the workers' limit, by default so that they share the database's connections.
+    """Sets the workers' concurrency limit through the environment.
 
-    Returns the arguments without ``--concurrency``, which ``perdure dev`` doesn't have.
+    By default, the budget of database connections is divided evenly between the processes. Returns
+    the arguments without ``--concurrency``, which ``perdure dev`` doesn't accept.
     """
     parser = argparse.ArgumentParser("manage.py perdure", add_help=False, allow_abbrev=False)
     parser.add_argument("--concurrency", type=int)
@@ -160,9 +164,10 @@ def _apply_concurrency(arguments: list[str]) -> list[str]:
 
 
 def _read_outboxes() -> Iterator[Outbox]:
-    """Yields the outboxes of the settings. The server finds passwords in its environment."""
+    """Yields the outboxes that the settings configure."""
     for number, backend in enumerate(find_outboxes()):
         properties = properties_of(backend.database)
+        # Pass the password through the environment, so that the server never stores it.
         if password := properties.get("password"):
             os.environ[f"{PASSWORD}{number}"] = password
             properties["password"] = f"env:{PASSWORD}{number}"
