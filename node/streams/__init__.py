@@ -1,1 +1,1 @@
-"""Streams: appends are gathered, readers follow them."""
+"""Durable streams: batched appends, live readers and subscriptions."""

@@ -1,7 +1,7 @@
-"""The built-in service ``perdure.Streams``: handlers of any SDK publish by an ordinary call.
+"""The built-in ``perdure.Streams`` service, which lets any SDK publish with an ordinary call.
 
-The call is in the journal of its caller. So its messages are there once and in order, and only a
-rerun that discards the call takes them back.
+Because the call is recorded in the caller's journal, its messages are appended exactly once and in
+order. They are retracted only if a rerun discards the call.
 """
 
 from collections.abc import Callable
@@ -19,26 +19,25 @@ from perdure.node.streams.stream_access import StreamAccess
 
 
 class AppendInput(msgspec.Struct, forbid_unknown_fields=True):
-    """``stream``: None for the main stream of the caller. A name without an invocation's id stands
-    for another stream of the caller, if it begins with a slash."""
+    """The input of ``perdure.Streams/append``."""
 
     messages: list[msgspec.Raw]
+    # None selects the caller's main stream, and ``/name`` selects another of the caller's streams.
     stream: str | None = None
 
 
 class AppendHandler:
-    """``find_caller`` returns the invocation that has made a call, or None.
-
-    ``access`` is set when the node serves streams. Calls that come before are tried again.
-    """
+    """Implements ``perdure.Streams/append``."""
 
     def __init__(self, services: BuiltinServices) -> None:
         services.add(STREAMS_SERVICE, {"append": BuiltinHandler(function=self.append)})
+        # Set once the node serves streams. Calls that arrive earlier fail and are retried.
         self.access: StreamAccess | None = None
+        # Returns the invocation that made the given call, if any.
         self.find_caller: Callable[[InvocationId], InvocationId | None] = lambda _: None
 
     async def append(self, call: Call) -> bytes:
-        """Appends messages, once for each call."""
+        """Appends messages, using the call's ID as the producer ID to deduplicate retries."""
         try:
             given = msgspec.json.decode(call.input, type=AppendInput)
         except msgspec.DecodeError as error:
@@ -58,7 +57,7 @@ class AppendHandler:
         return b"null"
 
     def _name(self, call: Call, stream: str | None) -> str:
-        """Returns the name of the stream that a call means."""
+        """Resolves the ``stream`` argument to a full stream name."""
         if stream is not None and not stream.startswith("/"):
             if split_stream_name(stream) is not None:
                 raise TerminalError(403, "an invocation writes only its own streams")

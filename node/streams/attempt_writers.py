@@ -1,7 +1,7 @@
-"""Writers that publish in the connection of their attempt: frames become additions to streams.
+"""Turns the stream frames that an attempt sends over its own connection into appends.
 
-The first one takes the way of a request, which finds or makes the stream and introduces the writer.
-Later ones name only the writer.
+A writer's first frame takes the same path as a write request, which finds or creates the stream and
+registers the writer. Later frames become compact extensions that refer to that writer.
 """
 
 from collections.abc import Callable
@@ -20,7 +20,7 @@ from perdure.node.streams.requests import StreamResponse, Write
 from perdure.proto.stream_frames import Publication, Writer
 
 OnStored = Callable[[bool], None]
-"""Called with False if the messages can't be stored."""
+"""A callback that receives whether the messages were stored."""
 
 _MESSAGES = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _STORED = (StreamResult.DONE, StreamResult.DUPLICATE)
@@ -36,11 +36,11 @@ class StreamAppends(Protocol):
         ...
 
     def append(self, addition: Addition, on_done: OnAppended) -> None:
-        """Appends soon, and then calls ``on_done``."""
+        """Queues an append, and calls ``on_done`` with its outcome."""
         ...
 
     def check_size(self, size: int, payload: bytes) -> None:
-        """Checks whether a stream of this size may grow."""
+        """Raises ``BodyTooLarge`` if ``payload`` would take a stream over its size limit."""
         ...
 
 
@@ -54,7 +54,7 @@ class AttemptWriters:
         self._writers: dict[int, _WriterState] = {}
 
     def publish(self, publication: Publication, on_stored: OnStored) -> None:
-        """Appends messages. Without any, it waits for those before."""
+        """Appends a publication's messages. An empty publication waits for the earlier ones."""
         writer = publication.writer
         if writer is not None:
             state = self._writers[publication.number] = _WriterState(self._invocation, writer)
@@ -76,12 +76,12 @@ class AttemptWriters:
             else:
                 self._extend(state, publication, count, on_stored)
         except (PerdureError, msgspec.DecodeError, UnicodeDecodeError):
-            state.end(on_stored, False)  # by HTTP, the writer learns the reason
+            state.end(on_stored, False)  # the writer resends over HTTP, which reports the reason
 
     def _introduce(
         self, state: "_WriterState", publication: Publication, count: int, on_stored: OnStored
     ) -> None:
-        """Appends the first messages of a writer in this attempt."""
+        """Appends a writer's first messages in this attempt."""
         writer = state.writer
 
         def on_response(response: StreamResponse | PerdureError) -> None:
@@ -111,16 +111,13 @@ class AttemptWriters:
 
 
 class _WriterState:
-    """A writer and its progress in this attempt.
-
-    ``stream_bytes``: the size of the stream after its last publication. ``waiting``: those that
-    are not stored yet.
-    """
+    """A writer and its progress in this attempt."""
 
     def __init__(self, invocation: str, writer: Writer) -> None:
         self.writer = writer
         self.name = f"{invocation}/{writer.stream}" if writer.stream else invocation
         self.key = stream_key(self.name)
+        # The stream's last known size, and the number of publications that aren't stored yet.
         self.stream_bytes = self.waiting = 0
         self._is_rejected = False
         self._on_stored: list[OnStored] = []
@@ -133,7 +130,7 @@ class _WriterState:
         self.end(on_stored, is_stored)
 
     def end(self, on_stored: OnStored, is_stored: bool) -> None:
-        """Counts a publication that has ended, and calls back."""
+        """Completes a publication, and notifies any waiters if it was the last one pending."""
         self.waiting -= 1
         if not is_stored:
             self._is_rejected = True
@@ -144,7 +141,7 @@ class _WriterState:
                 callback(not self._is_rejected)
 
     def when_stored(self, on_stored: OnStored) -> None:
-        """Calls back once all publications have ended."""
+        """Calls ``on_stored`` once all pending publications have completed."""
         if self.waiting:
             self._on_stored.append(on_stored)
         else:
@@ -152,11 +149,12 @@ class _WriterState:
 
 
 def count_messages(messages: bytes) -> int:
-    """Returns how many JSON texts there are, separated by commas.
+    """Validates and counts comma-separated JSON values.
 
     Raises:
-        msgspec.DecodeError, UnicodeDecodeError: they are malformed.
+        msgspec.DecodeError, UnicodeDecodeError: the values are malformed.
     """
+    # Decoding to ``Raw`` doesn't validate UTF-8, so check that separately.
     if not messages.isascii():
         messages.decode()
     return len(_MESSAGES(b"[%b]" % messages))

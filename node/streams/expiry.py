@@ -1,7 +1,7 @@
-"""Streams that end by themselves: after a time without use, or at a fixed time.
+"""Stream expiry, either after an idle period (TTL) or at a fixed time.
 
-Reads extend the lifetime of a stream. Their times are only in memory, and a new leader counts its
-first moment as a read. So a stream may live longer than it should, never shorter.
+Reads extend a stream's TTL, but read times are held only in memory. A new leader therefore treats
+its takeover as a read, so a stream may expire late but never early.
 """
 
 import asyncio
@@ -20,9 +20,9 @@ _RETRY_MS = 1000
 
 
 class StreamLifetimes:
-    """Deletes the streams of a partition whose time is over, while this node leads it.
+    """Deletes a partition's expired streams while this node is the leader.
 
-    ``delete`` proposes the command.
+    ``delete`` is called to propose each deletion.
     """
 
     def __init__(
@@ -33,6 +33,7 @@ class StreamLifetimes:
         self._delete = delete
         self._loop = asyncio.get_running_loop()
         self._read_at: dict[bytes, int] = {}
+        # A min-heap. Entries may be stale, so each deadline is recomputed when it comes due.
         self._deadlines: list[tuple[int, bytes]] = []
         self._known: set[bytes] = set()
         self._timer = Timer()
@@ -40,7 +41,7 @@ class StreamLifetimes:
         self._started_ms = 0
 
     def start(self) -> None:
-        """Begins a term: finds the streams that end by themselves."""
+        """Starts a leadership term by scanning for streams that can expire."""
         self._term += 1
         self._started_ms = self._clock.now_ms()
         self._find_all(b"", self._term)
@@ -53,7 +54,7 @@ class StreamLifetimes:
         self._read_at.clear()
 
     def find(self, key: bytes) -> Stream | None:
-        """Returns a stream, unless its time is over. Then it is deleted."""
+        """Looks up a stream. If it has expired, proposes its deletion and returns None."""
         stream = self._store.streams.get(key)
         if stream is None or stream.state == StreamState.DELETED:
             return stream
@@ -64,12 +65,12 @@ class StreamLifetimes:
         return stream
 
     def note_read(self, key: bytes, stream: Stream) -> None:
-        """Extends the lifetime of a stream that is read."""
+        """Records a read, which restarts the stream's TTL."""
         if stream.spec.lifetime_ms:
             self._read_at[key] = self._clock.now_ms()
 
     def deadline(self, key: bytes, stream: Stream) -> int:
-        """Returns when a stream ends by itself, or 0."""
+        """Returns the time at which a stream expires, or 0 if it never does."""
         spec = stream.spec
         if not spec.lifetime_ms:
             return spec.expires_at_ms
@@ -77,7 +78,7 @@ class StreamLifetimes:
         return used + spec.lifetime_ms
 
     def watch(self, key: bytes, stream: Stream) -> None:
-        """Ends a stream that was made or has changed, when its time is over."""
+        """Schedules the expiry of a new or changed stream, unless it is already scheduled."""
         if key in self._known:
             return
         deadline = self.deadline(key, stream)
@@ -118,12 +119,12 @@ class StreamLifetimes:
                 continue
             try:
                 self._end(stream)
-            except PerdureError:  # the log accepts nothing now
+            except PerdureError:  # the log is temporarily rejecting proposals
                 self._push(now + _RETRY_MS, key)
         self._schedule()
 
     def _find_all(self, lower: bytes, term: int) -> None:
-        """Finds all streams that end by themselves, some in each turn of the event loop."""
+        """Scans for expiring streams, yielding to the event loop after each batch."""
         if term != self._term:
             return
         rows = self._store.streams.scan(lower, _SCAN_COUNT)

@@ -1,6 +1,7 @@
-"""The built-in service ``perdure.StreamFollowers``: registers subscriptions with partitions.
+"""The built-in ``perdure.StreamFollowers`` service, which registers subscriptions with partitions.
 
-Each partition has an object of this service. Its state are those that follow streams there.
+Each partition has one object of this service, whose state lists the subscriptions that follow the
+partition's streams.
 """
 
 import asyncio
@@ -31,19 +32,19 @@ RETRY = RetryOptions(
     interval_ms_max=SUBSCRIPTION_RETRY_MS_MAX,
     attempts_max=1_000_000,
 )
-"""Handlers of subscriptions only fail while a partition can't be reached. So they don't give up."""
+"""Subscription handlers fail only while a partition is unreachable, so they keep retrying."""
 _OPTIONS = Options(journal_retention_ms=0, lazy_state=True, retry=RETRY)
 
 
 class _Entry(msgspec.Struct, omit_defaults=True):
-    """A follower. ``followed`` None: it follows nothing here any longer."""
+    """A request to register a follower, or to unregister it if ``followed`` is None."""
 
     follower: str
     followed: Followed | None = None
 
 
 class FollowerService:
-    """Registers followers at the partitions of their streams."""
+    """Registers followers with the partitions that own their streams."""
 
     def __init__(self, services: BuiltinServices) -> None:
         self._access: StreamAccess | None = None
@@ -57,11 +58,11 @@ class FollowerService:
         services.add(SERVICE, {"set": handler}, ServiceType.VIRTUAL_OBJECT)
 
     def open(self, access: StreamAccess, calls: NodeCalls) -> None:
-        """Begins to serve followers."""
+        """Supplies the dependencies that are available only once the node is running."""
         self._access, self._calls = access, calls
 
     def partitions(self, followed: Followed) -> list[int]:
-        """Returns the partitions that may have some of the streams."""
+        """Returns the partitions that may own a followed stream."""
         assert self._access is not None
         if followed.pattern:
             return list(range(self._access.partition_count))
@@ -70,10 +71,10 @@ class FollowerService:
     async def follow(
         self, follower: str, followed: Followed, former: Followed | None = None
     ) -> None:
-        """Notifies a follower of changes from now on. ``former``: what it has followed before.
+        """Registers a follower for change notifications, replacing its ``former`` registration.
 
-        The follower's own partition is always among those that notify it. So it looks after itself
-        when that has a new leader.
+        A follower is always registered with its home partition too, so that it is prompted to poll
+        whenever that partition gets a new leader.
 
         Raises:
             TerminalError: a partition has too many followers.
@@ -95,7 +96,7 @@ class FollowerService:
         await self._set_all(follower, entries)
 
     async def unfollow(self, follower: str, followed: Followed | None = None) -> None:
-        """Notifies a follower no longer. ``followed`` None: it may follow any streams.
+        """Unregisters a follower. If ``followed`` is None, every partition is contacted.
 
         Raises:
             PerdureError: a partition can't be reached now.

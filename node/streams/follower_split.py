@@ -1,7 +1,7 @@
-"""Registers stream followers with the new partitions when a partition is split. Pure.
+"""Redistributes stream followers when a partition is split.
 
-Each partition stores its followers in the state of one object. That object belongs to only one of
-the partition's children, so the others need objects of their own.
+Each partition stores its followers in the state of one object. Only one child partition would
+inherit that object, so the followers have to be copied to a separate object for each child.
 """
 
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ from perdure.node.streams.stream_patterns import Followed
 
 
 def divide_followers(split: Split, rows: Iterator[ChildRow]) -> Iterator[ChildRow]:
-    """Yields ``rows``, with each follower in exactly the children that have to notify it."""
+    """Yields ``rows``, assigning each follower to the child partitions that must notify it."""
     count = split.partition_count
     parent = _state_prefix(split.partition, count // split.factor)
     prefixes = {child: _state_prefix(child, count) for child in split.children}

@@ -1,7 +1,8 @@
-"""Handlers as the workers of subscriptions: each wake is one invocation, done when that ends.
+"""Runs handlers as stream consumers, with one invocation per wake.
 
-The node that has called a handler keeps its lease meanwhile. If the node stops, the lease ends, and
-another node delivers the same wake. It has the same idempotency key, so the invocation goes on.
+The node that calls the handler renews the lease until the invocation completes. If that node stops,
+the lease expires and another node redelivers the wake. The idempotency key is unchanged, so the
+second delivery attaches to the existing invocation.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ _REPORTS_PER_LEASE = 3
 
 
 class HandlerNotice(msgspec.Struct):
-    """The input of the handler: that of a webhook, without what confirms it."""
+    """A consumer handler's input: the webhook body without the callback URL and token."""
 
     subscription_id: str
     wake_id: str
@@ -34,7 +35,7 @@ class HandlerNotice(msgspec.Struct):
 
 
 def find_handler_problem(url: str, catalogue: Catalogue) -> str | None:
-    """Returns why ``service://Service/handler`` can't be a worker, or None."""
+    """Returns the reason why a ``service://`` URL is not a valid consumer, or None."""
     try:
         service, _, handler = parse_handler_path(url.removeprefix(HANDLER_PREFIX), catalogue)
     except (BadRequest, NotFound) as error:
@@ -50,7 +51,7 @@ def find_handler_problem(url: str, catalogue: Catalogue) -> str | None:
 async def run_worker(
     calls: NodeCalls, key: str, subscription: Subscription, delivery: Delivery
 ) -> None:
-    """Calls a handler, keeps its lease while it runs, and reports its end."""
+    """Calls a consumer handler, renews its lease while it runs, and reports the outcome."""
     work = asyncio.create_task(_call(calls, key, subscription, delivery))
     pause_s = subscription.spec.lease_ttl_ms / _REPORTS_PER_LEASE / 1000
     try:
@@ -64,7 +65,7 @@ async def run_worker(
 async def _call(
     calls: NodeCalls, key: str, subscription: Subscription, delivery: Delivery
 ) -> Report:
-    """Returns the outcome of the invocation."""
+    """Invokes the handler and returns its outcome, retrying transient errors."""
     url = subscription.spec.url
     notice = HandlerNotice(id_of(key), delivery.wake_id, delivery.generation, delivery.streams)
     wake = f"{key}@{subscription.created_at_ms}/{delivery.generation}"
@@ -76,7 +77,7 @@ async def _call(
             return Report(delivery.wake_id, f"{url} has failed: {error}")
         except (BadRequest, NotFound) as error:
             return Report(delivery.wake_id, f"{url}: {error.message}")
-        except PerdureError:  # a partition has no leader now
+        except PerdureError:  # a partition is temporarily without a leader
             await asyncio.sleep(SUBSCRIPTION_RETRY_MS / 1000)
         else:
             read = {link.path: link.tail_offset for link in delivery.streams}
@@ -84,5 +85,5 @@ async def _call(
 
 
 async def _report(calls: NodeCalls, key: str, report: Report) -> None:
-    with suppress(PerdureError):  # then the lease ends, and the next delivery finds the result
+    with suppress(PerdureError):  # the lease will expire, and the redelivery will find the result
         await calls.send(SERVICE, key, "report", msgspec.json.encode(report))

@@ -1,4 +1,8 @@
-"""Reads items of a stream from the tables, from a position on. Pure."""
+"""Reads a range of a stream's content from the partition's tables.
+
+Positions count messages in a JSON stream, and bytes in any other. Each item is keyed by its end
+position.
+"""
 
 import msgspec
 
@@ -13,15 +17,16 @@ _MESSAGES = msgspec.json.Decoder(list[msgspec.Raw]).decode
 def read_items(
     store: PartitionStore, stream: Stream, position: int, end: int, bytes_max: int
 ) -> tuple[bytes, int]:
-    """Returns the text from a position on, and the position after it.
+    """Returns content from the range ``[position, end)``, and the position to read next.
 
-    It has up to ``bytes_max`` bytes, but at least one message, and ends at ``end`` at the latest.
+    The content is limited to ``bytes_max`` bytes, except that it always includes at least one
+    message.
     """
     if position >= end:
         return b"", position
     last = store.stream_items.get(stream_group(stream.spec.number), position_suffix(end))
     if last is not None and last.count == end - position and len(last.payload) <= bytes_max:
-        return last.payload, end  # what a reader that follows the stream needs
+        return last.payload, end  # fast path for a reader that is caught up
     items = _near_end(store, stream, position) or _scan(store, stream, position, end, bytes_max)
     parts: list[bytes] = []
     size, separator = 0, b"," if stream.is_json else b""
@@ -49,9 +54,10 @@ def read_items(
 def _near_end(
     store: PartitionStore, stream: Stream, position: int
 ) -> list[tuple[int, StreamItem]] | None:
-    """Returns the items with their beginnings, if they are the last few.
+    """Returns the items from ``position`` on with their starts, or None if far from the tail.
 
-    Readers that follow a stream need only those, and each is found by the beginning of the next.
+    Live readers need only the last few items. These can be found without a scan, because each
+    item's start is the key of the previous item.
     """
     group, at = stream_group(stream.spec.number), stream.tail
     items: list[tuple[int, StreamItem]] = []
@@ -81,7 +87,9 @@ def _scan(
                 break
         if len(rows) < count:
             break
-        count *= 2  # each scan sorts all rows that are still in memory, as they are after a rerun
+        # Each scan sorts the unflushed rows, which are numerous after a rerun, so minimize the
+        # scans.
+        count *= 2
     return items
 
 
@@ -93,7 +101,7 @@ def _cut(payload: bytes, is_json: bool, skip: int, keep: int) -> bytes:
 
 
 def _whole_characters(payload: bytes, size: int) -> bytes:
-    """Returns the first ``size`` bytes, or up to 3 fewer, so that no character of UTF-8 is cut."""
+    """Truncates to at most ``size`` bytes without splitting a UTF-8 character."""
     for shorter in range(min(4, size)):
         if payload[size - shorter] & 0xC0 != 0x80:
             return payload[: size - shorter]

@@ -1,4 +1,4 @@
-"""Wakes the workers of subscriptions: by a webhook, or by a message in a stream."""
+"""Wakes stream consumers, either with a webhook or with a message in a wake stream."""
 
 from collections.abc import Callable
 from ipaddress import ip_address
@@ -23,16 +23,14 @@ from perdure.web.request_stream import StreamFailure
 
 
 class WebhookGuard(msgspec.Struct, frozen=True):
-    """The servers that subscriptions may call.
+    """The allowlist of servers that subscription webhooks may call."""
 
-    ``origins``: such as ``https://worker.example``. ``allows_loopback``: also all on this machine.
-    """
-
+    # Allowed origins, such as ``https://consumer.example``.
     origins: tuple[str, ...] = ()
     allows_loopback: bool = False
 
     def find_problem(self, url: str) -> str | None:
-        """Returns why a URL may not be called, or None."""
+        """Returns the reason why a URL is not allowed, or None if it is."""
         if url.startswith(HANDLER_PREFIX):
             return (
                 "only operators can subscribe handlers: use `perdure streams subscriptions create`"
@@ -54,7 +52,7 @@ class WebhookGuard(msgspec.Struct, frozen=True):
 
 
 class Delivery(msgspec.Struct):
-    """A wake on its way to a worker."""
+    """A wake that is to be delivered to a consumer."""
 
     wake_id: str
     generation: int
@@ -62,7 +60,7 @@ class Delivery(msgspec.Struct):
 
 
 class Notification(msgspec.Struct):
-    """The body of a webhook, as the protocol defines it."""
+    """A webhook's body, as defined by the Durable Streams protocol."""
 
     subscription_id: str
     wake_id: str
@@ -73,7 +71,7 @@ class Notification(msgspec.Struct):
 
 
 class WakeMessage(msgspec.Struct):
-    """The message in a wake stream, as the protocol defines it."""
+    """A message in a wake stream, as defined by the Durable Streams protocol."""
 
     subscription_id: str
     stream: str
@@ -83,9 +81,11 @@ class WakeMessage(msgspec.Struct):
 
 
 class ConsumerResponse(msgspec.Struct):
-    """The answer of a worker. ``problem``: empty if it was woken. ``done``: it has read all."""
+    """The result of delivering a wake."""
 
+    # True if the consumer has already processed everything in the wake.
     done: bool = False
+    # The reason why delivery failed, or an empty string.
     problem: str = ""
 
 
@@ -109,7 +109,7 @@ class WakeDelivery:
     async def deliver(
         self, name: str, subscription: Subscription, delivery: Delivery
     ) -> ConsumerResponse:
-        """Wakes a worker once.
+        """Makes one attempt to deliver a wake.
 
         Raises:
             PerdureError: the partition of the wake stream has no leader now.
@@ -154,7 +154,7 @@ class WakeDelivery:
     async def _append(
         self, name: str, subscription: Subscription, delivery: Delivery
     ) -> ConsumerResponse:
-        """Writes a message, once for each generation. The stream remembers only the last one."""
+        """Appends a wake message, using the generation as the producer epoch to deduplicate it."""
         spec = subscription.spec
         message = WakeMessage(
             subscription_id=id_of(name),
@@ -181,7 +181,7 @@ def _is_done(body: bytes) -> bool:
     try:
         return msgspec.json.decode(body, type=ConsumerResponse).done
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return False  # the worker answers later
+        return False  # the consumer will acknowledge through the callback URL
 
 
 def _is_loopback(host: str) -> bool:

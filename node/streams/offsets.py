@@ -1,6 +1,6 @@
-"""Offsets of streams, as clients of the Durable Streams protocol get them. Pure.
+"""The string form of stream offsets in the Durable Streams protocol.
 
-Their texts sort as the positions in one stream do.
+Both fields are zero-padded, so offsets within one stream sort lexicographically.
 """
 
 import re
@@ -17,10 +17,10 @@ def format_offset(at: StreamRewrite) -> str:
 
 
 def parse_offset(text: str) -> StreamRewrite | None:
-    """Returns an offset; None stands for the end of the stream.
+    """Parses an offset. Returns None for ``now``, which means the end of the stream.
 
     Raises:
-        BadRequest: the text is none.
+        BadRequest: the offset is malformed.
     """
     if text == "-1":
         return START

@@ -1,4 +1,7 @@
-"""Streams of one partition, at their leader: checks what writers want, and proposes it."""
+"""Handles stream requests on a partition's leader, validating writes before proposing them.
+
+Limits are enforced here rather than in ``apply``, because they may differ between nodes.
+"""
 
 from hmac import compare_digest
 
@@ -68,14 +71,15 @@ from perdure.node.streams.stream_readers import (
 
 
 class StreamLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """``bytes_max``: of one stream. ``drops_oldest``: instead of refusing what comes beyond it."""
+    """The size limit for each stream."""
 
     bytes_max: int
+    # Whether a full stream drops its oldest items instead of rejecting appends.
     drops_oldest: bool
 
 
 class PartitionStreams:
-    """Answers requests for streams while this node leads their partition."""
+    """Serves a partition's stream requests while this node is the leader."""
 
     def __init__(
         self,
@@ -109,12 +113,12 @@ class PartitionStreams:
     # --- Called by the leader -------------------------------------------------------------------
 
     def start(self) -> None:
-        """Ends streams by themselves from now on, while this node leads."""
+        """Starts expiring streams and notifying followers for a new leadership term."""
         self._lifetimes.start()
         self.followers.start()
 
     def stop(self, error: PerdureError) -> None:
-        """Ends a term. All that wait get the error, and may ask the next leader."""
+        """Ends the term, failing waiting requests so that they can retry on the next leader."""
         self._lifetimes.stop()
         self._readers.stop(error)
         forks, self._forks = self._forks, {}
@@ -123,7 +127,7 @@ class PartitionStreams:
                 respond(error)
 
     def act(self, action: StreamChanged | ForkDecided) -> None:
-        """Continues what waits for a change of a stream."""
+        """Wakes the requests and followers that are waiting for a stream change or a fork."""
         if isinstance(action, ForkDecided):
             key = action.stream
             is_made = action.result is StreamResult.DONE
@@ -144,21 +148,21 @@ class PartitionStreams:
                 self.followers.on_change(key, stream)
 
     def ended(self, invocation: InvocationId) -> None:
-        """Ends the readers of an invocation that has published nothing."""
+        """Releases the readers of an invocation that completed without publishing anything."""
         if self._readers.are_waiting:
             self._readers.proceed(invocation_streams(invocation))
 
-    # --- For attempts that publish in their own connection ---------------------------------------
+    # --- Publishing over an attempt's connection ------------------------------------------------
 
     def open_writers(self, invocation: InvocationId, attempt: int) -> AttemptWriters:
-        """Returns what publishes for an attempt."""
+        """Returns the object that handles an attempt's stream frames."""
         return AttemptWriters(self, invocation, attempt)
 
     def write_first(self, request: Write, attempt: int, respond: Respond) -> None:
-        """Appends for an attempt to a stream that may not exist yet.
+        """Appends on behalf of an attempt, creating the stream if necessary.
 
         Raises:
-            PerdureError: the stream takes nothing now.
+            PerdureError: the append exceeds a limit, or can't be accepted at the moment.
         """
         owner = split_stream_name(request.name)
         assert owner is not None
@@ -168,14 +172,15 @@ class PartitionStreams:
     # --- Requests -------------------------------------------------------------------------------
 
     def handle(self, request: Request, respond: Respond) -> Cancel:
-        """Answers a request at once or later. The result ends the wait of a read.
+        """Handles a request, and returns a function that cancels a waiting read.
 
-        What comes from the tables is passed on once this node is confirmed as the leader, because
-        another one may know more. That is each answer to a read, and each that comes at once. The
-        others come with a record.
+        ``respond`` may be called immediately or later. Responses to reads, and all immediate
+        responses, come from the local tables. They are held back until this node's leadership is
+        confirmed, because a newer leader could have more recent data. Other responses result from a
+        committed record, and need no confirmation.
 
         Raises:
-            PerdureError: the request can't be answered here, or not now.
+            PerdureError: the request is rejected, or this node can't serve it at the moment.
         """
         is_from_tables, is_cancelled = True, False
 
@@ -195,6 +200,7 @@ class PartitionStreams:
             end_wait()
 
         end_wait = self._handle(request, on_response)
+        # Any immediate response has been produced by now.
         is_from_tables = isinstance(request, Read)
         return cancel
 
@@ -290,7 +296,7 @@ class PartitionStreams:
         owner: InvocationId,
         respond: Respond,
     ) -> None:
-        """Appends for the attempt that has the token."""
+        """Appends to an invocation's stream on behalf of the attempt that holds the token."""
         number = stream.attempt if stream is not None else 0
         if not request.is_internal:
             attempt = self._attempt(request.name, request.token)
@@ -306,10 +312,10 @@ class PartitionStreams:
         number: int,
         respond: Respond,
     ) -> None:
-        """Appends for an attempt with a number; -1: it is over. Its first append makes the stream.
+        """Appends for attempt ``number`` (-1 if stale), creating the stream on first use.
 
-        A close is confirmed, and takes effect when the invocation ends: a later attempt may have to
-        write.
+        A close is acknowledged but deferred until the invocation completes, because a later attempt
+        may still need to write.
         """
         row = self._store.invocations.get(owner)
         if row is None or number < 0:
@@ -317,7 +323,7 @@ class PartitionStreams:
             respond(StreamResponse(StreamResult.STALE_ATTEMPT, outcome=outcome))
             return
         if stream is not None and stream.spec.accepted_lsn != row.spec.accepted_lsn:
-            stream = None  # of an earlier invocation with this id
+            stream = None  # it belongs to an earlier invocation with the same ID
         opens = None
         if stream is not None and request.is_create:
             respond(describe_outcome(StreamOutcome(StreamResult.EXISTS, stream)))
@@ -356,7 +362,7 @@ class PartitionStreams:
         self._publish(append, confirm if request.closes else respond)
 
     def _attempt(self, name: str, token: str) -> AttemptStream | None:
-        """Returns the running attempt of the invocation with a stream, if it has the token."""
+        """Returns the running attempt of the stream's owner, provided that the token matches."""
         owner = split_stream_name(name)
         session = self._leader.invoker.session_of(owner[0]) if owner is not None else None
         attempt = session.attempt if session is not None else None
@@ -369,7 +375,7 @@ class PartitionStreams:
         return attempt
 
     def _awaits_attempt(self, owner: InvocationId, row: Invocation | None) -> bool:
-        """Returns whether an invocation goes on with an attempt that hasn't begun."""
+        """Returns whether an invocation is waiting for its next attempt to start."""
         if row is None or isinstance(row, Completed):
             return False
         session = self._leader.invoker.session_of(owner)
@@ -385,7 +391,7 @@ class PartitionStreams:
         self.append(append, on_done)
 
     def _free_capacity(self, stream: Stream, payload: bytes) -> None:
-        """Checks the size of a stream, or drops its oldest items, an eighth at a time."""
+        """Enforces the size limit by rejecting the append or dropping the oldest eighth."""
         limit = self._limits.bytes_max
         if stream.size + len(payload) <= limit:
             return
@@ -398,11 +404,7 @@ class PartitionStreams:
         )
 
     def check_size(self, size: int, payload: bytes) -> None:
-        """Checks whether a stream of this size may grow.
-
-        Raises:
-            BodyTooLarge: it may not.
-        """
+        """Raises ``BodyTooLarge`` if ``payload`` would take a stream over its size limit."""
         limit = self._limits.bytes_max
         if size + len(payload) > limit:
             raise BodyTooLarge(
@@ -414,7 +416,8 @@ class PartitionStreams:
         def on_applied(outcome: Outcome) -> None:
             assert isinstance(outcome, StreamOutcome)
             if outcome.result is StreamResult.FORKING:
-                # A source in this partition answers within the record: ``act`` comes after this.
+                # Even if the source is in this partition and the same record decides the fork,
+                # ``act`` runs after this callback.
                 self._forks.setdefault(stream_key(command.name), []).append(respond)
             else:
                 respond(describe_outcome(outcome))

@@ -1,8 +1,8 @@
-"""Gathers appends, so that many of them share a record of the log and a sync.
+"""Group commit for stream appends, so that many appends share one log record and one sync.
 
-The first append goes at once. While more come, there is one record every few milliseconds. An
-append is answered when it is applied: so its reader can read it, and its writer keeps to the pace
-of the log.
+The first append after an idle period is proposed immediately. Under load, a record is proposed
+every few milliseconds. An append is acknowledged only once it is applied, which guarantees that
+readers can see it and applies backpressure to the writer.
 """
 
 from collections.abc import Callable
@@ -26,7 +26,7 @@ from perdure.node.partition.processor import OnApplied, OnLost
 
 # Maximum size of a record with batched appends.
 STREAM_RECORD_BYTES_MAX = 256 * KIB
-# Appends of a partition that wait for the log. Further ones are refused with 429.
+# The maximum size of a partition's pending appends. Further appends are rejected with status 429.
 STREAM_WAITING_BYTES_MAX = 8 * MIB
 
 
@@ -36,18 +36,15 @@ A = TypeVar("A", bound=Addition)
 Propose = Callable[[Publish, OnApplied, OnLost], None]
 OnAppended = Callable[[StreamOutcome | PerdureError], None]
 
-_APPEND_BYTES = 64  # besides the payload
+_APPEND_BYTES = 64  # estimated overhead per append
 
 
 _Waiting = tuple[A, OnAppended, float]
-"""An addition, its callback, and since when it waits."""
+"""An addition, its callback, and the time when it was submitted."""
 
 
 class Publisher:
-    """Appends to the streams of one partition.
-
-    ``durations`` gets the times that appends take. ``appended`` counts those with text.
-    """
+    """Batches the appends to one partition's streams, recording their latency in ``durations``."""
 
     def __init__(
         self, propose: Propose, clock: Clock, durations: Summary, batcher: Batcher
@@ -59,14 +56,15 @@ class Publisher:
         self._extensions: list[_Waiting[Extension]] = []
         self._size = 0
         self.waiting_bytes = 0
+        # These count only successful, non-empty appends.
         self.appended = self.appended_bytes = 0
         self._durations = durations
 
     def submit(self, addition: Addition, on_done: OnAppended) -> None:
-        """Appends soon, and then calls ``on_done``.
+        """Queues an append, and calls ``on_done`` with its outcome.
 
         Raises:
-            TooManyRequests: too much waits for the log.
+            TooManyRequests: too many bytes are already waiting for the log.
         """
         size = len(addition.payload) + _APPEND_BYTES
         if self.waiting_bytes + size > STREAM_WAITING_BYTES_MAX and self.waiting_bytes:
@@ -90,10 +88,10 @@ class Publisher:
     def _send(self) -> None:
         size, self._size = self._size, 0
         if not size:
-            return  # a full record went before
+            return  # the batch was sent early because it was full
         appends, self._appends = self._appends, []
         extensions, self._extensions = self._extensions, []
-        # In the order of their outcomes.
+        # This must match the order of ``Published.outcomes``.
         sent: list[_Waiting[StreamAppend] | _Waiting[Extension]] = [*appends, *extensions]
 
         def on_applied(outcome: Outcome) -> None:

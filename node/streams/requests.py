@@ -1,7 +1,7 @@
-"""Requests for the leader of a stream's partition, and its answer. Pure.
+"""Stream requests to a partition's leader, and its responses.
 
-They stay objects if the leader is on this node. Others get them encoded, so fields are only
-appended.
+They are passed as objects to a local leader, and encoded as arrays for a remote one. To stay
+compatible with other releases, add new fields only at the end.
 """
 
 import msgspec
@@ -14,7 +14,7 @@ START = StreamRewrite(0, 0)
 
 
 class Create(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """Makes a stream: see ``CreateStream``."""
+    """Creates a stream. See ``CreateStream`` for the fields."""
 
     name: str
     content_type: str
@@ -27,12 +27,7 @@ class Create(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class Write(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Appends to a stream, or closes it: see ``StreamAppend``.
-
-    ``token``: that of an attempt, for streams of its invocation. ``is_create``: the stream may have
-    any type, and isn't changed if it exists. ``is_internal``: a built-in service writes for the
-    invocation, and needs no token.
-    """
+    """Appends to a stream or closes it. See ``StreamAppend`` for the remaining fields."""
 
     name: str
     content_type: str
@@ -41,46 +36,46 @@ class Write(msgspec.Struct, frozen=True, array_like=True, tag=1):
     producer: Producer | None = None
     sequence: str = ""
     closes: bool = False
+    # The attempt's token, which authorizes writes to its invocation's streams.
     token: str = ""
     chunk: str = ""
     tries: int = 0
     edition: str = ""
+    # Creates the stream with the given content type, leaving an existing stream unchanged.
     is_create: bool = False
+    # True if a built-in service is writing on the invocation's behalf, which needs no token.
     is_internal: bool = False
 
 
 class Delete(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Deletes a stream, or keeps it for its forks only."""
+    """Deletes a stream. Its content is retained as long as forks depend on it."""
 
     name: str
 
 
 class Read(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Reads up to ``bytes_max`` bytes from an offset on.
-
-    ``at`` None: from the end. ``wait_ms``: how long to wait for text if there is none. ``rewinds``:
-    if text before the offset is another one now, the reader goes back, instead of a refusal.
-    """
+    """Reads up to ``bytes_max`` bytes, starting at an offset."""
 
     name: str
+    # None starts at the end of the stream.
     at: StreamRewrite | None
     bytes_max: int
+    # How long to wait if no content is available yet.
     wait_ms: int = 0
+    # If content before the offset has changed, rewind the reader instead of rejecting the read.
     rewinds: bool = False
 
 
 class Describe(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Asks for the properties of a stream. That doesn't count as a read.
-
-    ``token``: as in ``Write``, for an attempt that has no other right.
-    """
+    """Requests a stream's properties, without extending its TTL."""
 
     name: str
+    # An attempt's token, as in ``Write``, for a caller that has no other authorization.
     token: str = ""
 
 
 class ReadInherited(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Reads a part of a stream for its fork, even if the stream was deleted."""
+    """Reads a range of a stream on behalf of a fork, even if the stream has been deleted."""
 
     name: str
     position: int
@@ -89,9 +84,9 @@ class ReadInherited(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class List(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Asks a partition for its streams whose names begin with a prefix, after a certain name.
+    """Lists a page of a partition's streams whose names start with ``prefix``.
 
-    With the id of an invocation as prefix, it returns the streams of the invocation.
+    If the prefix is an invocation ID, this lists that invocation's streams.
     """
 
     prefix: str
@@ -100,14 +95,11 @@ class List(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class ReadGrowth(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Asks a partition which streams of a follower have changed since it asked last.
-
-    ``feed`` and ``number``: those of the last answer, or 0. ``after``: that of the last answer, if
-    it was a part of a list.
-    """
+    """Asks a partition which of a follower's streams have changed since the previous request."""
 
     partition: int
     follower: str
+    # The remaining fields echo the previous ``StreamChanges`` response, if there was one.
     feed: int = 0
     number: int = 0
     after: str = ""
@@ -117,10 +109,11 @@ Request = Create | Write | Delete | Read | Describe | ReadInherited | List | Rea
 
 
 class StreamSummary(msgspec.Struct, frozen=True, array_like=True):
-    """A stream in a list. ``length``: messages or bytes. Times are milliseconds, or 0."""
+    """An entry in a stream listing. Timestamps that don't apply are 0."""
 
     name: str
     content_type: str
+    # The number of messages in a JSON stream, or of bytes in any other.
     length: int
     size: int
     is_closed: bool
@@ -131,23 +124,22 @@ class StreamSummary(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GrownStream(msgspec.Struct, frozen=True, array_like=True):
-    """A stream that has changed, and its end. None: it was deleted."""
+    """A changed stream and its end offset, which is None if the stream was deleted."""
 
     name: str
     end: StreamRewrite | None
 
 
 class StreamChanges(msgspec.Struct, frozen=True, array_like=True):
-    """The streams of a follower that have changed.
+    """The response to ``ReadGrowth``."""
 
-    ``is_list``: these are all that there are, instead of the changes. The leader has only those of
-    its own term. ``after``: the list continues after this stream.
-    """
-
+    # Identifies the leader's in-memory change feed. ``number`` is the position within that feed.
     feed: int
     number: int
     streams: list[GrownStream]
+    # True for a full listing instead of a delta. A leader only knows its own term's changes.
     is_list: bool = False
+    # If not empty, the listing continues after this stream.
     after: str = ""
 
 
@@ -159,38 +151,37 @@ WAITING = "waiting"
 
 
 class StreamResponse(msgspec.Struct, frozen=True, array_like=True):
-    """The leader's answer to any request.
-
-    - ``at``: the offset after what was read or written.
-    - ``begin``: the position of ``payload``. ``is_end``: nothing follows it now.
-    - ``is_closed``: nothing will ever follow. ``outcome``: how the invocation ended; ``WAITING`` if
-      an attempt is over, and the next one hasn't begun.
-    - ``rewound``: the reader keeps only so many messages or bytes; -1: all that it has.
-    - ``part``: the text at this offset is inherited, and has to be read there.
-    - ``epoch``, ``sequence``: the last ones of the producer.
-    """
+    """The leader's response to any stream request."""
 
     result: int
     content_type: str = ""
+    # The offset just after the content that was read or written.
     at: StreamRewrite = START
+    # True if no more content will ever follow.
     is_closed: bool = False
+    # True if no more content is available at the moment.
     is_end: bool = False
+    # The position at which ``payload`` starts.
     begin: int = 0
     payload: bytes = b""
+    # The number of messages or bytes that the reader must truncate its copy to, or -1.
     rewound: int = -1
+    # Set if the content at this offset is inherited, and must be read from another stream.
     part: StreamPart | None = None
+    # The invocation's outcome, or ``WAITING`` between two attempts.
     outcome: str = ""
     lifetime_ms: int = 0
     expires_at_ms: int = 0
+    # The producer's most recent epoch and sequence number.
     epoch: int = 0
     sequence: int = 0
 
     def summaries(self) -> list[StreamSummary]:
-        """Returns the streams in an answer to ``List``."""
+        """Decodes the payload of a response to ``List``."""
         return _SUMMARIES(self.payload)
 
     def growth(self) -> StreamChanges:
-        """Returns the streams in an answer to ``ReadGrowth``."""
+        """Decodes the payload of a response to ``ReadGrowth``."""
         return _GROWTH(self.payload)
 
     @property
@@ -208,20 +199,20 @@ def encode(value: Request | StreamResponse | StreamChanges | list[StreamSummary]
 
 
 def decode_request(data: bytes) -> Request:
-    """Returns a request of another node.
+    """Decodes a request from another node.
 
     Raises:
-        msgspec.DecodeError: a later release sent it.
+        msgspec.DecodeError: the request uses a newer release's format.
     """
     request: Request = _DECODE_REQUEST(data)
     return request
 
 
 def decode_response(data: bytes) -> StreamResponse:
-    """Returns the answer of another node.
+    """Decodes a response from another node.
 
     Raises:
-        msgspec.DecodeError: a later release sent it.
+        msgspec.DecodeError: the response uses a newer release's format.
     """
     response: StreamResponse = _DECODE_RESPONSE(data)
     return response

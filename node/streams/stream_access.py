@@ -1,5 +1,8 @@
-"""Brings requests for streams to the leaders of their partitions, and puts the text of forks
-together."""
+"""Routes stream requests to partition leaders, and assembles the content of forks.
+
+A fork's inherited content stays in its source stream, which may belong to another partition.
+Reading a fork can therefore involve several leaders.
+"""
 
 import asyncio
 from collections import Counter
@@ -44,19 +47,19 @@ from perdure.node.streams.stream_followers import Notify, StreamFollowers, ignor
 from perdure.node.streams.stream_readers import Cancel, Respond, Take
 from perdure.node.streams.subscription_backlog import BacklogStatistics, SubscriptionBacklogs
 
-# A partition's appends are batched for this long. Readers notice no difference, and a record with
-# its sync costs as much as 50 appends.
+# The batching window for appends. The delay is imperceptible to readers, whereas writing and
+# syncing a record costs as much as 50 appends.
 STREAM_BATCH_MS = 10
 
 
 NamedRequest = Create | Write | Delete | Read | Describe | ReadInherited
-"""A request for a stream with a name."""
+"""A request that is addressed to a single stream."""
 
 T = TypeVar("T")
 
 
 class CallLeader(Protocol):
-    """Calls the leader of a partition, here or on another node: ``RoutedGateway.call_leader``."""
+    """Calls a partition's local or remote leader. See ``RoutedGateway.call_leader``."""
 
     async def __call__(
         self,
@@ -73,26 +76,24 @@ RequestFromNode = Callable[[NodeId, PartitionId, Request], Awaitable[StreamRespo
 
 
 class StreamStatistics(msgspec.Struct, frozen=True):
-    """Appends to streams that this node leads, since its start, and their bytes.
-
-    ``waiting_bytes`` are not in the log yet. ``durations``: from an append to its answer.
-    ``wakes``: calls of workers, by type of subscription and outcome. ``backlog``: what waits for
-    workers.
-    """
+    """Statistics since startup for the streams whose partitions this node leads."""
 
     appended: int
     appended_bytes: int
+    # The size of the appends that are still waiting for the log.
     waiting_bytes: int
+    # The time from submitting an append to acknowledging it.
     durations: SummaryStatistics
+    # Wake counts by subscription type and outcome.
     wakes: dict[tuple[str, str], int]
     backlog: BacklogStatistics
 
 
 class StreamAccess:
-    """The streams of all partitions, for the ports of a node.
+    """The entry point through which a node accesses the streams of any partition.
 
-    ``call_leader`` and ``query_node`` are None if this node leads all partitions. ``notify``:
-    notifies subscriptions.
+    ``call_leader`` and ``query_node`` are None if this node leads every partition. ``notify`` is
+    called with the key of a subscription whose streams have changed.
     """
 
     def __init__(
@@ -126,9 +127,9 @@ class StreamAccess:
                 streams.start()
 
     async def list(self, prefix: str, after: str, limit: int) -> list[StreamSummary]:
-        """Returns streams of all partitions whose names begin with a prefix, in order.
+        """Returns a sorted page of the streams whose names start with ``prefix``.
 
-        With the id of an invocation as prefix, it returns the streams of the invocation.
+        If the prefix is an invocation ID, this lists that invocation's streams.
 
         Raises:
             PerdureError: a partition has no leader now.
@@ -143,7 +144,7 @@ class StreamAccess:
         return sorted(summaries, key=lambda each: stream_key(each.name))[:limit]
 
     async def read_growth(self, request: ReadGrowth) -> StreamChanges:
-        """Returns what has changed among the streams of a follower.
+        """Returns the changes to a follower's streams in one partition.
 
         Raises:
             PerdureError: the partition has no leader now, or doesn't know the follower.
@@ -155,11 +156,11 @@ class StreamAccess:
         return self._local[partition][1].followers
 
     def partition(self, name: str) -> PartitionId:
-        """Returns the partition that has a stream."""
+        """Returns the partition that owns a stream."""
         return partition_of(stream_partition_key(name), self._count)
 
     def home(self, subscription: str) -> PartitionId:
-        """Returns the partition that has a subscription, by its key."""
+        """Returns the partition that owns the subscription with the given key."""
         return partition_of(key_partition_key(subscription), self._count)
 
     @property
@@ -167,11 +168,12 @@ class StreamAccess:
         return self._count
 
     def submit(self, request: NamedRequest, respond: Respond) -> Cancel:
-        """Has the leader answer a request. The result ends the wait of a read."""
+        """Sends a request to the leader, and returns a function that cancels a waiting read."""
         partition = partition_of(stream_partition_key(request.name), self._count)
         local, streams = self._local.get(partition, (None, None))
         if local is None or streams is None or not local.leader.is_leading:
             return self._start(self._request(partition, request), respond)
+        # Holds the cancel function, which is replaced if the request continues in a task.
         current: list[Cancel] = []
 
         def on_response(response: StreamResponse | PerdureError) -> None:
@@ -194,20 +196,21 @@ class StreamAccess:
         except PerdureError as error:
             self._loop.call_soon(on_response, error)
             return lambda: current[0]() if current else None
-        if current:  # answered already, by a task
+        if current:  # ``on_response`` ran synchronously and started a task
             return lambda: current[0]()
         current.append(cancel)
         return lambda: current[0]()
 
     @property
     def has_other_leaders(self) -> bool:
-        """True if another node may lead a partition next."""
+        """True if leadership can move to another node."""
         return self._call_leader is not None
 
     def follow(self, request: Read, take: Take) -> Cancel | None:
-        """Passes all text after an offset to a reader, which has what was there before.
+        """Pushes all content after an offset to ``take`` as it arrives.
 
-        Returns None if this node can't do that: the reader asks for each part of the text then.
+        Returns a cancel function, or None if this node can't push the content. In that case, the
+        reader must fall back to individual reads.
         """
         partition = partition_of(stream_partition_key(request.name), self._count)
         local, streams = self._local.get(partition, (None, None))
@@ -216,10 +219,10 @@ class StreamAccess:
         return streams.follow(request, take)
 
     def serve_node(self, partition: int, request: Request, respond: Respond) -> None:
-        """Answers a request of another node.
+        """Handles a request from another node.
 
         Raises:
-            PerdureError: this node doesn't lead the partition, or the request is refused.
+            PerdureError: this node doesn't lead the partition, or the request is rejected.
         """
         local, streams = self._local.get(partition, (None, None))
         if local is None or streams is None or not local.leader.is_leading:
@@ -229,10 +232,10 @@ class StreamAccess:
         streams.handle(request, respond)
 
     async def request(self, request: NamedRequest) -> StreamResponse:
-        """Returns the answer to a request.
+        """Sends a request to the leader and returns its response.
 
         Raises:
-            PerdureError: no leader could answer, or it refuses the request.
+            PerdureError: no leader is available, or the request is rejected.
         """
         done: asyncio.Future[StreamResponse] = self._loop.create_future()
         cancel = self.submit(request, lambda response: _settle(done, response))
@@ -258,18 +261,18 @@ class StreamAccess:
         return local is not None and local[0].leader.is_leading
 
     async def aclose(self) -> None:
-        """Ends all requests that wait for another node."""
+        """Cancels all requests that are running in background tasks."""
         await cancel_and_wait(*self._tasks)
 
     async def _request(self, partition: PartitionId, request: Request) -> StreamResponse:
-        """Asks the leader, and reads what a fork inherits."""
+        """Queries the leader, and fills in any content that a fork inherits."""
         response = await self._query_leader(partition, request)
         if response.part is not None and isinstance(request, Read):
             return await self._join(request, response)
         return response
 
     async def _query_leader(self, partition: PartitionId, request: Request) -> StreamResponse:
-        """Asks the leader, wherever it is, until there is one."""
+        """Sends a request to the local or remote leader, waiting for one if necessary."""
 
         async def call_local(local: LocalPartition) -> StreamResponse:
             done: asyncio.Future[StreamResponse] = self._loop.create_future()
@@ -293,7 +296,7 @@ class StreamAccess:
         )
 
     async def _join(self, request: Read, response: StreamResponse) -> StreamResponse:
-        """Reads what a fork inherits from the streams that have it, then its own text."""
+        """Reads a fork's inherited content from its source streams, and then its own content."""
         partition = partition_of(stream_partition_key(request.name), self._count)
         begin, rewound, capacity = response.begin, response.rewound, request.bytes_max
         texts: list[bytes] = []
@@ -303,7 +306,7 @@ class StreamAccess:
                 ReadInherited(part.stream, response.begin, part.end, capacity)
             )
             if not inherited.payload or (inherited.begin != response.begin and response.begin > 0):
-                return StreamResponse(StreamResult.BAD_OFFSET)  # its source has dropped this
+                return StreamResponse(StreamResult.BAD_OFFSET)  # the source has trimmed this range
             texts.append(inherited.payload)
             capacity -= len(inherited.payload)
             at = StreamRewrite(response.at.number, inherited.at.position)
@@ -333,7 +336,7 @@ class StreamAccess:
 
 
 def _may_repeat(request: Request) -> bool:
-    """Returns whether a request whose outcome is unknown may be sent again."""
+    """Returns whether a request is safe to retry when its outcome is unknown."""
     if isinstance(request, Write):
         return request.producer is not None or not request.count
     return not isinstance(request, Delete)

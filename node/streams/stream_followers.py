@@ -1,11 +1,11 @@
-"""Followers of one partition's streams, at its leader: subscriptions that need to know what grows.
+"""Change notifications for the subscriptions (*followers*) of one partition's streams.
 
-A follower is notified once. Then it asks what has changed since it asked last, and is notified of
-the next change. The numbers of changes are in memory only. So a new leader notifies all followers,
-and gives them a list of their streams.
+Notifications are one-shot: a follower isn't notified again until it has asked what changed. Change
+counters exist only in the leader's memory, so a new leader notifies every follower and responds
+with a full listing of its streams.
 
-Which followers there are is the state of an object of ``perdure.StreamFollowers``. Each partition
-has one, with a key that belongs there.
+The followers themselves are stored in a ``perdure.StreamFollowers`` object, whose key is chosen to
+hash to this partition.
 """
 
 from collections.abc import Callable
@@ -31,18 +31,18 @@ from perdure.engine.tables.streams import (
 from perdure.node.streams.requests import GrownStream, ReadGrowth, StreamChanges
 from perdure.node.streams.stream_patterns import Followed
 
-# Streams in one answer of a partition about what has grown.
+# The page size for listing a follower's streams.
 STREAM_GROWTH_COUNT_MAX = 1_000
 
 
 SERVICE = "perdure.StreamFollowers"
 
 Notify = Callable[[str], None]
-"""Notifies the follower with a name, at least once."""
+"""Notifies the named follower, with at-least-once delivery."""
 
 
 def ignore(name: str) -> None:
-    """Notifies nothing, where there are no subscriptions."""
+    """A no-op ``Notify`` for nodes that don't serve subscriptions."""
 
 
 _DECODE = msgspec.json.Decoder(Followed).decode
@@ -51,7 +51,7 @@ _FEEDS_PER_TERM = 1 << 16
 
 
 def followers_key(partition: int, partition_count: int) -> str:
-    """Returns the key of the object that has the followers of a partition."""
+    """Returns the key of the object that stores a partition's followers."""
     number = 0
     while partition_of(key_partition_key(str(number)), partition_count) != partition:
         number += 1
@@ -68,20 +68,21 @@ class _Follower:
 
 
 class StreamFollowers:
-    """The followers of a partition during one term of its leader."""
+    """Tracks stream changes for a partition's followers during one leadership term."""
 
     def __init__(self, store: PartitionStore, key: str, notify: Notify) -> None:
         self._store = store
         self._group = object_group(SERVICE, key)
         self._notify = notify
         self._followers: dict[str, _Follower] = {}
-        self._numbers: dict[bytes, int] = {}  # of the last change of each stream, in their order
+        self._numbers: dict[bytes, int] = {}  # each stream's latest change number, ascending
         self._number = 0
         self._feed = 0
+        # Caches the followers of each stream.
         self._known: dict[bytes, tuple[_Follower, ...]] = {}
 
     def start(self) -> None:
-        """Begins a term. Streams may have changed without notice, so all followers look."""
+        """Starts a term and notifies every follower, since changes may have been missed."""
         self._feed = self._store.applied_epoch * _FEEDS_PER_TERM
         self._numbers.clear()
         self._known.clear()
@@ -108,7 +109,7 @@ class StreamFollowers:
         self._known.clear()
 
     def on_change(self, key: bytes, stream: Stream | None) -> None:
-        """Notifies the followers of a stream. ``stream``: None if it was deleted."""
+        """Records a change and notifies followers. ``stream`` is None after a deletion."""
         followers = self._known.get(key)
         if followers is None:
             name = stream.spec.name if stream is not None else free_stream_name(key)
@@ -116,6 +117,7 @@ class StreamFollowers:
         if not followers:
             return
         self._number += 1
+        # Reinsert the key, because ``read`` relies on the dictionary's order.
         self._numbers.pop(key, None)
         self._numbers[key] = self._number
         for follower in followers:
@@ -123,7 +125,7 @@ class StreamFollowers:
                 self._tell(follower)
 
     def read(self, request: ReadGrowth) -> StreamChanges:
-        """Returns what has changed. The next change notifies the follower again.
+        """Returns the changes since the previous read, and re-arms the follower's notification.
 
         Raises:
             NotFound: there is no such follower.
@@ -150,9 +152,10 @@ class StreamFollowers:
     def _find_followers(self, key: bytes, name: str | None) -> tuple[_Follower, ...]:
         if name is None or split_stream_name(name) is not None:
             return ()
-        if max(len(self._known), len(self._numbers)) >= STREAMS_FREE_MAX:  # most were deleted
+        if max(len(self._known), len(self._numbers)) >= STREAMS_FREE_MAX:  # mostly deleted streams
             self._known.clear()
             self._numbers.clear()
+            # A new feed ID makes every follower start over with a full listing.
             self._feed += 1
         followers = [
             each for each in self._followers.values() if each.followed.path(name) is not None
@@ -161,7 +164,7 @@ class StreamFollowers:
         return self._known[key]
 
     def _list(self, followed: Followed, request: ReadGrowth) -> StreamChanges:
-        """Returns all streams that a follower has here, a part at a time."""
+        """Returns one page of a full listing of the followed streams in this partition."""
         is_first = request.feed != self._feed
         number = self._number if is_first else request.number
         grown: list[GrownStream] = []
@@ -184,7 +187,7 @@ class StreamFollowers:
         return StreamChanges(self._feed, number, grown, is_list=True, after=after)
 
     def _describe(self, key: bytes) -> GrownStream | None:
-        """Returns a stream as it is now, or None if not even its name is known."""
+        """Returns a stream's current end, or None if it is gone and its name is unknown."""
         stream = self._store.streams.get(key)
         if stream is not None and stream.state in _KNOWN_STATES:
             return GrownStream(stream.spec.name, _end(stream))

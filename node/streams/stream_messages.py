@@ -1,10 +1,10 @@
-"""Messages between nodes about streams."""
+"""The messages that carry stream requests and responses between nodes."""
 
 from perdure.cluster.protocol.message_codec import Message, Request
 
 
 class StreamAnswered(Message, frozen=True, tag=0x0430):
-    """Response to ``AskStream``: an encoded ``Answer``."""
+    """The response to ``AskStream``, containing an encoded ``StreamResponse``."""
 
     answer: bytes
 

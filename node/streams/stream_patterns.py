@@ -1,6 +1,6 @@
-"""Patterns for the names of streams, such as ``events/*``. Pure.
+"""Glob patterns for stream names, such as ``events/*``.
 
-``*`` stands for one segment, or a part of one, and ``**`` for any number of segments.
+``*`` matches any characters within a path segment, and ``**`` matches any number of segments.
 """
 
 from collections.abc import Sequence
@@ -11,37 +11,35 @@ _ANY = "**"
 
 
 class Followed(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The streams that a subscription follows, by their names below ``root``.
-
-    ``excluded``: the stream that the subscription writes itself.
-    """
+    """The streams that a subscription follows. All paths are relative to ``root``."""
 
     root: str = ""
     pattern: str = ""
     streams: tuple[str, ...] = ()
+    # The subscription's own wake stream, which never matches the pattern.
     excluded: str = ""
 
     def path(self, name: str) -> str | None:
-        """Returns the name of a stream below the root, or None if it isn't followed."""
+        """Returns a stream's path relative to the root, or None if it isn't followed."""
         if not name.startswith(self.root):
             return None
         path = name[len(self.root) :]
         return path if path in self.streams or self.has_match(path) else None
 
     def has_match(self, path: str) -> bool:
-        """Returns whether the pattern stands for a stream below the root."""
+        """Returns whether a relative path matches the pattern."""
         return bool(self.pattern) and path != self.excluded and matches(self.pattern, path)
 
     @property
     def prefix(self) -> str:
-        """The beginning of the names of all streams that the pattern stands for."""
+        """The literal prefix shared by all stream names that match the pattern."""
         return self.root + self.pattern.partition("*")[0]
 
 
 def matches(pattern: str, path: str) -> bool:
-    """Returns whether a pattern stands for a path. The time grows with the product of lengths."""
+    """Returns whether a path matches a pattern, in O(len(pattern) * len(path)) time."""
     segments = path.split("/")
-    reached = {0}  # numbers of segments that the pattern up to here can stand for
+    reached = {0}  # the numbers of segments that the pattern so far can consume
     for part in pattern.split("/"):
         if part == _ANY:
             reached = set(range(min(reached), len(segments) + 1))
@@ -63,7 +61,7 @@ def _fits(part: str, segment: str) -> bool:
 
 
 def _has_in_order(segment: str, texts: Sequence[str], begin: int, kept: int) -> bool:
-    """Returns whether a segment has texts one after the other, before its last characters."""
+    """Returns whether ``texts`` occur in order between ``begin`` and the last ``kept`` chars."""
     for text in texts:
         index = segment.find(text, begin, len(segment) - kept)
         if index < 0:

@@ -1,7 +1,8 @@
-"""Readers of the streams of one partition, at its leader.
+"""Serves stream reads, long polls and live readers on a partition's leader.
 
-A reader is a cursor: it asks for text after an offset, and is answered at once, or when the stream
-changes. So a slow reader costs nothing, and finds all it needs in the tables.
+A reader is a cursor rather than a queue: it requests the content after an offset, and gets a
+response either immediately or when the stream changes. Nothing is buffered for a slow reader,
+because it can catch up from the tables.
 """
 
 import asyncio
@@ -36,15 +37,15 @@ Cancel = Callable[[], None]
 MISSING = StreamResponse(StreamResult.MISSING)
 _PAUSE_SECONDS = STREAM_EVENT_PAUSE_MS / 1000
 _EARLY_SECONDS = _PAUSE_SECONDS / 4
-"""Text that comes so shortly before the end of the pause goes at once: writers pause, too."""
+"""Content that arrives this close to the end of a pause is sent early, since writers batch too."""
 
 
 def nothing() -> None:
-    """Cancels a request that has its answer."""
+    """The no-op cancel function for a request that isn't waiting."""
 
 
 class _Reader:
-    """A read that waits for the stream to change."""
+    """A long poll that is waiting for the stream to change."""
 
     __slots__ = ("request", "respond", "timer")
 
@@ -55,18 +56,15 @@ class _Reader:
 
 
 Take = Callable[[StreamResponse | PerdureError], bool]
-"""Takes the next text of a stream; returns whether the reader can take more now."""
+"""Receives a stream's next content, and returns whether the reader can accept more."""
 
 
 ResponseCache = dict[tuple[StreamRewrite | None, bool], StreamResponse]
-"""Answers by offset, and whether the reader rewinds. Equal requests share them."""
+"""Responses by offset and ``rewinds`` flag, shared between identical reads."""
 
 
 class _Follower:
-    """A reader that gets all further text, each time a moment after the last.
-
-    ``at``: up to where it has the text. ``rest``: the pause after the last text, if it lasts.
-    """
+    """A live reader that is pushed new content, with a short pause between deliveries."""
 
     __slots__ = ("_loop", "_readers", "_take", "at", "key", "request", "rest", "taken_at")
 
@@ -77,14 +75,16 @@ class _Follower:
         self._take = take
         self.key = key
         self.request = request
+        # The offset up to which content has been delivered.
         self.at = request.at
+        # The timer for a delivery that was deferred until the end of the pause.
         self.rest: asyncio.TimerHandle | None = None
         self.taken_at = 0.0
 
     def on_change(self, responses: "ResponseCache", stream: Stream | None = None) -> None:
-        """Passes new text on, now or after the pause.
+        """Delivers new content, either immediately or once the pause has elapsed.
 
-        ``responses``: those of other readers. ``stream``: as in ``StreamReaders.proceed``.
+        ``responses`` is shared with other readers. See ``StreamReaders.proceed`` for ``stream``.
         """
         now = self._loop.time()
         pause = self.taken_at + _PAUSE_SECONDS - now
@@ -107,6 +107,7 @@ class _Follower:
         if not self._take(response):
             self.leave()
         elif not response.is_end:
+            # The reader is still catching up, so skip the pause.
             self.taken_at = 0.0
             self.rest = self._loop.call_later(0, self._on_rested)
 
@@ -120,7 +121,7 @@ class _Follower:
         self._take(error)
 
     def leave(self) -> None:
-        """Ends the reader, so that it gets nothing more."""
+        """Stops deliveries and unregisters the reader."""
         if self.rest is not None:
             self.rest.cancel()
             self.rest = None
@@ -128,7 +129,7 @@ class _Follower:
 
 
 class StreamReaders:
-    """Answers reads, and keeps those that wait for more."""
+    """Serves reads, and tracks the readers that are waiting for new content."""
 
     def __init__(self, store: PartitionStore, lifetimes: StreamLifetimes) -> None:
         self._store = store
@@ -139,11 +140,11 @@ class StreamReaders:
 
     @property
     def are_waiting(self) -> bool:
-        """True if some reader waits for a change."""
+        """True if any reader is waiting for a change."""
         return bool(self._readers or self._followers)
 
     def stop(self, error: PerdureError) -> None:
-        """Gives an error to all readers that wait."""
+        """Fails all waiting readers with ``error``."""
         readers, self._readers = self._readers, {}
         for waiting in readers.values():
             for reader in waiting:
@@ -152,9 +153,9 @@ class StreamReaders:
             follower.fail(error)
 
     def follow(self, request: Read, take: Take) -> Cancel | None:
-        """Passes all text after an offset to a reader, which has what was there before.
+        """Pushes all content after an offset to ``take``, and returns a cancel function.
 
-        Returns None if a part of it is inherited, and has to be read elsewhere.
+        Returns None if the request has no offset, or if the offset lies in inherited content.
         """
         key = stream_key(request.name)
         stream = self._find(key)
@@ -172,13 +173,13 @@ class StreamReaders:
     def read_after(
         self, key: bytes, request: Read, at: StreamRewrite, stream: Stream | None
     ) -> StreamResponse:
-        """Returns the text after an offset for a reader that follows the stream."""
+        """Returns the content after an offset for a live reader."""
         if stream is None or stream.outcome or stream.state == StreamState.FORKING:
             return self._read_response(key, request, at)
         return self._stream_response(stream, request, at)
 
     def forget(self, follower: _Follower) -> None:
-        """Forgets a reader that has ended."""
+        """Unregisters a live reader."""
         group = self._followers.get(follower.key)
         if group is not None:
             group.pop(follower, None)
@@ -193,7 +194,7 @@ class StreamReaders:
         if request.wait_ms and stream is not None and _is_at_end(stream, request.at):
             return self._wait(key, request, respond)
         response = self._read_response(key, request, request.at)
-        if request.at is None and response.is_done:  # from now on
+        if request.at is None and response.is_done:  # pin "now" to the current end before waiting
             request = Read(
                 request.name, response.at, request.bytes_max, request.wait_ms, request.rewinds
             )
@@ -224,9 +225,10 @@ class StreamReaders:
         return forget
 
     def proceed(self, key: bytes, stream: Stream | None = None) -> None:
-        """Answers the readers of a stream that has changed. Equal requests share an answer.
+        """Wakes the readers of a stream that has changed.
 
-        ``stream``: its row, unless that may be of an earlier invocation, or its time is over.
+        Passing the stream's row saves a lookup. Omit it if the stream may have expired or may
+        belong to an earlier invocation.
         """
         responses: ResponseCache = {}
         if key in self._followers:
@@ -280,7 +282,8 @@ class StreamReaders:
                 if not request.rewinds:
                     return StreamResponse(StreamResult.BAD_OFFSET)
                 position = rewound = stands
-            if begin <= position < stream.first:  # dropped, which the beginning stands for
+            if begin <= position < stream.first:  # this range has been trimmed
+                # Position 0 means the oldest content that is still available.
                 if position > 0:
                     return StreamResponse(StreamResult.BAD_OFFSET)
                 position = stream.first
@@ -357,7 +360,7 @@ class StreamReaders:
         )
 
     def _unpublished(self, name: str) -> StreamResponse | None:
-        """Returns the answer for the main stream of an invocation that has published nothing."""
+        """Returns an empty main stream for an invocation that hasn't published anything."""
         owner = split_stream_name(name)
         row = self._store.invocations.get(owner[0]) if owner is not None else None
         if owner is None or owner[1] or row is None:
@@ -379,7 +382,7 @@ class StreamReaders:
 
 
 def _is_at_end(stream: Stream, at: StreamRewrite | None) -> bool:
-    """Returns whether a reader has all of an open stream."""
+    """Returns whether a reader has caught up with an open stream."""
     return (
         at is not None
         and stream.tail == at.position
@@ -389,13 +392,13 @@ def _is_at_end(stream: Stream, at: StreamRewrite | None) -> bool:
 
 
 def is_empty(response: StreamResponse) -> bool:
-    """Returns whether a reader has nothing from an answer, and can go on waiting."""
+    """Returns whether a response contains nothing new, so that the reader can keep waiting."""
     has_news = response.payload or response.part or response.is_closed or response.rewound >= 0
     return response.is_done and not has_news
 
 
 def describe_outcome(outcome: StreamOutcome) -> StreamResponse:
-    """Returns the answer to a request that changes a stream, or asks for its properties."""
+    """Builds the response to a request that modifies or describes a stream."""
     stream = outcome.stream
     if stream is None:
         return StreamResponse(outcome.result)

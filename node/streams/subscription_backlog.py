@@ -1,7 +1,7 @@
-"""Subscriptions whose workers have something to read, at the leaders of their partitions. Pure.
+"""Consumer lag metrics for the subscriptions whose partitions this node leads.
 
-Each change of a subscription updates its entry. It is in memory only: a new leader has all its
-subscriptions look after their streams (``stream_followers``), which makes the entries again.
+Every change to a subscription updates its entry. Entries are held only in memory: a new leader
+rebuilds them by prompting all of its subscriptions to poll (see ``stream_followers``).
 """
 
 from collections.abc import Callable
@@ -12,26 +12,23 @@ from perdure.core.ids import PartitionId
 
 
 class Backlog(msgspec.Struct, frozen=True):
-    """Streams of a subscription that have grown beyond their cursors.
+    """The unprocessed work of one subscription."""
 
-    ``since_ms``: since when there are such streams, and no cursor has moved. ``problem``: why the
-    worker can't be called, or "".
-    """
-
+    # The number of streams that have grown beyond their cursors.
     behind_count: int
+    # When the backlog appeared or a cursor last advanced, whichever is later.
     since_ms: int
+    # The reason why the consumer can't be reached, or an empty string.
     problem: str
 
 
 class BacklogStatistics(msgspec.Struct, frozen=True):
-    """The backlogs of all subscriptions that this node leads.
-
-    ``stalled_ms``: the longest time for which one has something to read, and no cursor has moved.
-    ``failing``: subscriptions whose worker can't be called, by key, and why.
-    """
+    """The combined backlog of all subscriptions that this node leads."""
 
     behind_count: int
+    # Delivery errors by subscription key.
     failing: dict[str, str]
+    # The longest time for which any subscription has had a backlog without making progress.
     stalled_ms: int
 
 
@@ -42,7 +39,7 @@ class SubscriptionBacklogs:
         self._found: dict[PartitionId, dict[str, Backlog]] = {}
 
     def put(self, partition: PartitionId, key: str, backlog: Backlog) -> None:
-        """Notes the backlog of a subscription, or that it has none."""
+        """Records a subscription's backlog, removing the entry if there is nothing to report."""
         if backlog.behind_count or backlog.problem:
             self._found.setdefault(partition, {})[key] = backlog
         else:
@@ -52,7 +49,7 @@ class SubscriptionBacklogs:
         self._found.get(partition, {}).pop(key, None)
 
     def statistics(self, leads: Callable[[PartitionId], bool], now_ms: int) -> BacklogStatistics:
-        """Returns the sums, and forgets partitions that this node doesn't lead any longer."""
+        """Returns the totals, after dropping partitions that this node no longer leads."""
         for partition in [each for each in self._found if not leads(each)]:
             del self._found[partition]
         backlogs = [each for rows in self._found.values() for each in rows.items()]

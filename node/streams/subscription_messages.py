@@ -1,6 +1,6 @@
-"""Inputs and results of the handlers of ``perdure.Subscriptions``. Pure.
+"""The inputs and results of the ``perdure.Subscriptions`` handlers.
 
-Clients get the results as HTTP responses. So they have the forms of the Durable Streams protocol.
+Results are sent to clients as HTTP responses, so they follow the Durable Streams protocol.
 """
 
 from collections.abc import Mapping
@@ -11,61 +11,63 @@ from perdure.node.streams.subscription_state import SubscriptionSpec
 
 
 class HttpResponse(msgspec.Struct):
-    """The response to a client, which the ingress only passes on. ``body``: JSON, null for none."""
+    """A response that the ingress forwards unchanged. A JSON null means that there is no body."""
 
     status: int
     body: msgspec.Raw = msgspec.Raw(b"null")
 
 
 class Creation(msgspec.Struct):
-    """``address``: the absolute URL of the subscription."""
+    """A request to create a subscription."""
 
     spec: SubscriptionSpec
+    # The subscription's absolute URL.
     address: str
 
 
 class Paths(msgspec.Struct):
-    """Names of streams below the root of a subscription."""
+    """Stream paths relative to a subscription's root."""
 
     streams: list[str]
 
 
 class Claim(msgspec.Struct):
-    """A worker that wants to read."""
+    """A consumer's request for the lease."""
 
     worker: str
 
 
 class Acknowledgement(msgspec.Struct):
-    """Offsets up to which a worker has read, by path. ``is_release``: it gives the lease back."""
+    """A consumer's report of its progress."""
 
     token: str
     wake_id: str
     generation: int
+    # The offset up to which each stream has been processed, by path.
     offsets: dict[str, str] = {}
     done: bool = False
+    # True if the consumer is releasing its lease.
     is_release: bool = False
 
 
 class Retry(msgspec.Struct):
-    """A request to call the worker now."""
+    """A request to wake the consumer immediately, skipping any backoff."""
 
 
 class Report(msgspec.Struct):
-    """The outcome of a delivery. ``offsets``: up to where the worker has read at once.
-
-    ``is_running``: the worker is a handler that has not ended yet.
-    """
+    """The outcome of a delivery."""
 
     wake_id: str
     problem: str = ""
+    # The offsets that the consumer processed during the delivery itself.
     offsets: dict[str, str] = {}
     done: bool = False
+    # True for a heartbeat, which renews the lease of a handler that is still running.
     is_running: bool = False
 
 
 class Problem(msgspec.Struct, omit_defaults=True):
-    """An error as the protocol shows it."""
+    """An error in the protocol's format."""
 
     code: str
     message: str
@@ -74,7 +76,7 @@ class Problem(msgspec.Struct, omit_defaults=True):
 
 
 def reject(status: int, code: str, message: str) -> HttpResponse:
-    """Returns a response with an error of the protocol."""
+    """Returns an error response in the protocol's format."""
     return json_response(status, {"error": Problem(code, message)})
 
 

@@ -1,8 +1,8 @@
-"""The built-in service ``perdure.Subscriptions``: durable cursors that wake workers.
+"""The built-in ``perdure.Subscriptions`` service: durable cursors that wake stream consumers.
 
-Each subscription of the Durable Streams protocol is an object. So its changes come one after the
-other, and survive crashes. Its key is the path of its URL below the streams. The partitions of its
-streams notify it of growth (``stream_followers``), and it then asks them what has grown.
+Each Durable Streams subscription is a virtual object, keyed by its URL path, so its updates are
+serialized and survive crashes. When its streams grow, their partitions notify it (see
+``stream_followers``), and it then polls them for the changes.
 """
 
 import asyncio
@@ -72,12 +72,13 @@ class SubscriptionPorts(msgspec.Struct, frozen=True):
 
 
 class SubscriptionService:
-    """The handlers of subscriptions. ``ports`` are set when the node serves streams."""
+    """Implements the subscription handlers. They fail and are retried until ``open`` is called."""
 
     def __init__(self, services: BuiltinServices) -> None:
         self.ports: SubscriptionPorts | None = None
         self._followers = FollowerService(services)
-        self._pending_polls: dict[str, bool] = {}  # being sent; whether another one has to follow
+        # The polls that are being sent. A value is True if another notification has arrived since.
+        self._pending_polls: dict[str, bool] = {}
         self._tasks = TaskSet()
         exclusive = {
             "put": self._put,
@@ -105,12 +106,12 @@ class SubscriptionService:
         services.add(SERVICE, handlers, ServiceType.VIRTUAL_OBJECT)
 
     def open(self, ports: SubscriptionPorts) -> None:
-        """Begins to serve subscriptions."""
+        """Starts serving subscriptions."""
         self.ports = ports
         self._followers.open(ports.access, ports.calls)
 
     async def call(self, key: str, handler: str, input: msgspec.Struct | None) -> HttpResponse:
-        """Returns the response to a client's request.
+        """Calls one of a subscription's handlers for a client, and returns the HTTP response.
 
         Raises:
             PerdureError: the subscription can't be reached now.
@@ -132,7 +133,7 @@ class SubscriptionService:
         return self._opened().guard
 
     def notify(self, key: str) -> None:
-        """Has a subscription look after its streams soon."""
+        """Schedules a poll of a subscription's streams, coalescing concurrent notifications."""
         if key in self._pending_polls:
             self._pending_polls[key] = True
             return
@@ -140,7 +141,7 @@ class SubscriptionService:
         self._tasks.start(self._send_poll(key))
 
     async def aclose(self) -> None:
-        """Notifies no subscription any longer. The next leaders do that."""
+        """Cancels background tasks. The next leaders will notify the subscriptions again."""
         await self._tasks.aclose()
 
     async def _send_poll(self, key: str) -> None:
@@ -160,7 +161,7 @@ class SubscriptionService:
         return self.ports
 
     def _changing(self, type: type[T], change: Change[T]) -> Callable[[Call], Awaitable[Reply]]:
-        """Returns a handler that changes a subscription, or answers that there is none."""
+        """Wraps ``change`` in a handler that loads and saves the state, or responds with 404."""
 
         async def run(call: Call) -> Reply:
             state = SubscriptionState.read(call.state)
@@ -173,7 +174,7 @@ class SubscriptionService:
         return run
 
     def _reply(self, key: str, state: SubscriptionState, result: object) -> Reply:
-        """Returns a result that stores the subscription, and notes its backlog for metrics."""
+        """Builds a reply that saves the subscription's state, and updates the backlog metrics."""
         ports = self._opened()
         state.count_streams(ports.clock.now_ms())
         subscription = state.subscription
@@ -188,7 +189,7 @@ class SubscriptionService:
     # --- Called by clients ------------------------------------------------------------------------
 
     async def _put(self, call: Call) -> Reply:
-        """Creates a subscription. What its streams have already wakes no worker."""
+        """Creates a subscription whose cursors start at the current end of each stream."""
         ports = self._opened()
         given = msgspec.json.decode(call.input, type=Creation)
         known = SubscriptionState.read(call.state)
@@ -250,7 +251,7 @@ class SubscriptionService:
         return HttpResponse(204)
 
     async def _claim(self, key: str, state: SubscriptionState, given: Claim) -> HttpResponse:
-        """Gives a worker the lease, unless another one has it."""
+        """Grants the lease to a consumer, unless it is already held."""
         ports = self._opened()
         if state.subscription.spec.type != PULL_WAKE:
             return reject(
@@ -286,7 +287,7 @@ class SubscriptionService:
     async def _acknowledge(
         self, key: str, state: SubscriptionState, given: Acknowledgement
     ) -> HttpResponse:
-        """Moves cursors for the worker that has the lease, and extends or ends it."""
+        """Advances the cursors for the lease holder, and renews or ends its lease."""
         ports = self._opened()
         wake = state.subscription.wake
         now_ms = ports.clock.now_ms()
@@ -296,6 +297,7 @@ class SubscriptionService:
         is_current = wake is not None and wake.id == given.wake_id and wake.ends_at_ms > now_ms
         if not is_current:
             return reject(409, "FENCED", "this lease has expired: stop, and wait for the next wake")
+        # The consumer may have read past the last end that the subscription knows about.
         if any(state.is_beyond(path, offset) for path, offset in given.offsets.items()):
             await self._query_changes(key, state)
         wrong = state.acknowledge(given.offsets)
@@ -313,7 +315,7 @@ class SubscriptionService:
         return json_response(200, {"ok": True, "next_wake": has_next})
 
     async def _retry(self, key: str, state: SubscriptionState, _: Retry) -> HttpResponse:
-        """Calls the worker now, instead of after the pause that follows a failure."""
+        """Wakes the consumer immediately, skipping the backoff after a failure."""
         wake = state.subscription.wake
         if wake is not None and wake.ends_at_ms > self._opened().clock.now_ms():
             until = format_time(wake.ends_at_ms)
@@ -327,7 +329,7 @@ class SubscriptionService:
     # --- Called by the node -----------------------------------------------------------------------
 
     async def _poll(self, call: Call) -> Reply:
-        """Wakes a worker if streams have grown, and no worker has the lease."""
+        """Handles lease expiry, and wakes a consumer if an idle subscription has new content."""
         state = SubscriptionState.read(call.state)
         if state is None:  # its creation has failed, or an operator has deleted its state
             await self._followers.unfollow(call.key)
@@ -336,6 +338,7 @@ class SubscriptionService:
         now_ms = self._opened().clock.now_ms()
         wake = state.subscription.wake
         if wake is not None and 0 < wake.ends_at_ms <= now_ms and state.calls_handler:
+            # Redeliver the same wake, because the handler's invocation may still be running.
             await self._send_wake(call.key, state, state.begin(wake.id, now_ms))
         elif wake is not None and 0 < wake.ends_at_ms <= now_ms:
             state.expire()
@@ -348,7 +351,7 @@ class SubscriptionService:
         return self._reply(call.key, state, None)
 
     async def _deliver(self, call: Call) -> bytes:
-        """Wakes a worker once. The subscription then decides how to go on."""
+        """Makes one delivery attempt. Any resulting state change is left to ``report``."""
         ports = self._opened()
         state = SubscriptionState.read(call.state)
         delivery = msgspec.json.decode(call.input, type=Delivery)
@@ -367,7 +370,7 @@ class SubscriptionService:
         return b"null"
 
     async def _report(self, key: str, state: SubscriptionState, given: Report) -> HttpResponse:
-        """Notes whether a worker was woken, and what it has read at once."""
+        """Records the outcome of a delivery, and any progress that the consumer made during it."""
         ports = self._opened()
         wake = state.subscription.wake
         if wake is None or wake.id != given.wake_id or wake.worker:
@@ -394,9 +397,9 @@ class SubscriptionService:
     async def _query_changes(
         self, key: str, state: SubscriptionState, *, is_new: bool = False
     ) -> None:
-        """Asks the partitions of the streams what has grown.
+        """Polls the partitions for changes to the followed streams.
 
-        ``is_new``: what there is already wakes no worker.
+        If ``is_new`` is set, existing content is skipped rather than treated as pending.
         """
         access = self._opened().access
         partitions = self._followers.partitions(state.followed)
@@ -416,7 +419,7 @@ class SubscriptionService:
     async def _query_partition(
         self, key: str, partition: int, state: SubscriptionState
     ) -> tuple[int, int, list[GrownStream], bool]:
-        """Returns feed, number and streams of a partition; and whether these are all."""
+        """Returns a partition's feed, change number and streams, and whether that is a listing."""
         access = self._opened().access
         after = ""
         feed, number = state.subscription.feeds.get(partition, (0, 0))
@@ -424,7 +427,7 @@ class SubscriptionService:
         while True:
             try:
                 growth = await access.read_growth(ReadGrowth(partition, key, feed, number, after))
-            except NotFound:  # it has lost its followers, together with other records
+            except NotFound:  # the partition lost the registration along with other recent records
                 await self._followers.follow(key, state.followed)
                 feed = 0
                 after = ""
@@ -439,7 +442,7 @@ class SubscriptionService:
                 return feed, number, streams, growth.is_list
 
     async def _wake(self, key: str, state: SubscriptionState) -> bool:
-        """Wakes a worker if an idle subscription has streams that have grown."""
+        """Starts a wake if any stream has pending content, and returns whether it did."""
         ports = self._opened()
         await self._query_changes(key, state)
         if not state.has_pending:
@@ -449,14 +452,14 @@ class SubscriptionService:
         return True
 
     async def _send_wake(self, key: str, state: SubscriptionState, links: list[StreamLink]) -> None:
-        """Has the present wake delivered. It may have been before."""
+        """Schedules the delivery, or redelivery, of the current wake."""
         subscription = state.subscription
         assert subscription.wake is not None
         delivery = Delivery(subscription.wake.id, subscription.generation, links)
         await self._opened().calls.send(SERVICE, key, "deliver", msgspec.json.encode(delivery))
 
     async def _plan(self, key: str, state: SubscriptionState) -> None:
-        """Plans the next look, at the end of a lease or after a failure."""
+        """Schedules a poll for when the lease expires or the backoff ends."""
         at_ms = state.next_poll()
         if at_ms:
             await self._opened().calls.send(SERVICE, key, "look", b"%d" % at_ms, at_ms)
@@ -501,7 +504,7 @@ def _check_size(state: SubscriptionState) -> None:
 
 
 def _is_over(subscription: Subscription, delivery: Delivery) -> bool:
-    """Returns whether a wake has ended. It may begin before the state shows it."""
+    """Returns whether a wake has ended. A delivery can arrive before its wake has been saved."""
     if subscription.generation != delivery.generation:
         return subscription.generation > delivery.generation
     return subscription.wake is None or subscription.wake.id != delivery.wake_id

@@ -1,8 +1,8 @@
-"""Subscriptions to streams: cursors, wakes and leases. Pure.
+"""The state machine of a stream subscription: cursors, wakes and leases.
 
-A subscription is *idle*, or it has a *wake*: a worker was called, and has until the end of its
-lease. When an idle subscription has streams that have grown beyond their cursors, the next wake
-begins. Each one has a greater generation, so a worker whose lease is over can't move a cursor.
+A subscription is either *idle* or in a *wake*, during which a consumer has been notified and may
+work until its lease expires. An idle subscription starts a wake when a stream grows beyond its
+cursor. Each wake increments the generation, which fences off consumers whose lease has expired.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -24,7 +24,7 @@ from perdure.node.streams.offsets import format_offset
 from perdure.node.streams.requests import START, GrownStream
 from perdure.node.streams.stream_patterns import Followed
 
-# Streams that a worker is woken for at once. The others come with the next wake.
+# The maximum number of streams in one wake. The rest are left for the next wake.
 SUBSCRIPTION_WAKE_STREAMS_MAX = 1_000
 
 
@@ -32,22 +32,21 @@ WEBHOOK, PULL_WAKE = "webhook", "pull-wake"
 BEGIN = format_offset(START)
 
 MAIN = "subscription"
-"""The value of the object's state that has everything but the cursors."""
+"""The state key under which everything except the cursors is stored."""
 _CURSORS = "cursors/"
-_GROUPS = 64  # a change writes only the cursors of one group
+_GROUPS = 64  # cursors are sharded, so that an update rewrites only the affected groups
 _CURSOR_BYTES = 64
 
 
 class SubscriptionSpec(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """A subscription as its creator describes it.
-
-    ``root``: what stands before the names of its streams. ``url``: that of the webhook.
-    """
+    """A subscription's configuration, as supplied by its creator."""
 
     type: Literal["webhook", "pull-wake"]
+    # The prefix to which all stream paths are relative.
     root: str = ""
     pattern: str = ""
     streams: tuple[str, ...] = ()
+    # The webhook's URL.
     url: str = ""
     wake_stream: str = ""
     lease_ttl_ms: int = SUBSCRIPTION_LEASE_MS
@@ -55,42 +54,40 @@ class SubscriptionSpec(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=
 
 
 class Wake(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A call of a worker. ``ends_at_ms``: when its lease ends, 0 if no worker has claimed it."""
+    """One notification of a consumer, and its lease."""
 
     id: str
+    # When the lease expires, or 0 if no consumer has claimed it yet.
     ends_at_ms: int = 0
     worker: str = ""
 
 
 class Subscription(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """A subscription without its cursors.
-
-    - ``address``: its absolute URL, at which workers reach it.
-    - ``failures``: wakes in a row that reached no worker. The next begins at ``retry_at_ms``.
-    - ``look_at_ms``: when the subscription looks after itself next, or 0.
-    - ``feeds``: feed and number of the last answer of each partition (``StreamChanges``).
-    - ``stream_count``, ``behind_count``: its streams, and those that have grown beyond their
-      cursors.
-    - ``behind_since_ms``: since when there are such streams, and no cursor has moved; or 0.
-    """
+    """A subscription's stored state, excluding its cursors."""
 
     spec: SubscriptionSpec
+    # The absolute URL at which consumers reach the subscription.
     address: str
     created_at_ms: int
     generation: int = 0
     wake: Wake | None = None
+    # The number of consecutive failed deliveries. The next wake starts at ``retry_at_ms``.
     failures: int = 0
     problem: str = ""
     retry_at_ms: int = 0
+    # The time of the next scheduled poll, or 0.
     look_at_ms: int = 0
+    # The feed and change number from each partition's last ``StreamChanges``.
     feeds: dict[int, tuple[int, int]] = {}
     stream_count: int = 0
+    # The number of streams that have grown beyond their cursors.
     behind_count: int = 0
+    # When the backlog appeared or a cursor last advanced, or 0 if there is no backlog.
     behind_since_ms: int = 0
 
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True):
-    """Offsets in a stream: up to where it was processed, and its end as far as it is known."""
+    """A stream's acknowledged offset and its last known end."""
 
     acked: str
     end: str
@@ -102,7 +99,7 @@ class Cursor(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StreamLink(msgspec.Struct):
-    """A stream of a subscription, as workers see it."""
+    """One of a subscription's streams, as presented to consumers."""
 
     path: str
     link_type: Literal["explicit", "glob"]
@@ -118,7 +115,7 @@ _DECODE_CURSORS = msgspec.json.Decoder(dict[str, Cursor]).decode
 
 
 class SubscriptionState:
-    """The state of a subscription while a call changes it. ``cursors`` are by path."""
+    """A mutable working copy of a subscription and its cursors, used during one call."""
 
     def __init__(self, subscription: Subscription, cursors: dict[str, Cursor]) -> None:
         self.subscription = subscription
@@ -128,7 +125,7 @@ class SubscriptionState:
 
     @staticmethod
     def read(state: Mapping[str, bytes]) -> "SubscriptionState | None":
-        """Returns the subscription in the state of an object, or None if there is none."""
+        """Loads a subscription from its object's state, or returns None if it doesn't exist."""
         if MAIN not in state:
             return None
         cursors: dict[str, Cursor] = {}
@@ -140,7 +137,7 @@ class SubscriptionState:
         return loaded
 
     def changes(self) -> dict[str, bytes | None]:
-        """Returns what has to be stored."""
+        """Returns the state entries to write. A value of None deletes the entry."""
         paths = self.cursors.keys() | self._stored.keys()
         changed = {_group(at) for at in paths if self.cursors.get(at) != self._stored.get(at)}
         groups: dict[str, dict[str, Cursor]] = {group: {} for group in changed}
@@ -154,23 +151,23 @@ class SubscriptionState:
 
     @property
     def followed(self) -> Followed:
-        """The streams that the subscription follows, by their names."""
+        """The pattern and the explicit paths that the subscription follows."""
         spec = self.subscription.spec
         explicit = tuple(sorted(path for path, each in self.cursors.items() if each.is_explicit))
         return Followed(spec.root, spec.pattern, explicit, spec.wake_stream)
 
     @property
     def capacity(self) -> int:
-        """The bytes that further cursors may take."""
+        """The number of bytes available for additional cursors."""
         return SUBSCRIPTION_BYTES_MAX - sum(map(_size, self.cursors))
 
     @property
     def is_full(self) -> bool:
-        """True if new streams may have to be left out."""
+        """True if there may not be enough space for another cursor."""
         return self.capacity < _CURSOR_BYTES + STREAM_NAME_BYTES_MAX
 
     def add(self, paths: Iterable[str]) -> list[str]:
-        """Follows streams by their names. Returns those that were not followed before."""
+        """Follows streams explicitly, and returns the paths that weren't followed before."""
         new: list[str] = []
         for path in paths:
             known = self.cursors.get(path)
@@ -180,7 +177,7 @@ class SubscriptionState:
         return new
 
     def drop(self, path: str) -> None:
-        """Follows a stream no longer by its name, but perhaps by the pattern."""
+        """Stops following a stream explicitly. Its cursor remains if the pattern matches it."""
         known = self.cursors.get(path)
         if known is None or not known.is_explicit:
             return
@@ -190,16 +187,16 @@ class SubscriptionState:
             del self.cursors[path]
 
     def skip(self, streams: Iterable[GrownStream]) -> None:
-        """Moves cursors to the ends of streams: what they have now wakes no worker."""
+        """Advances cursors to the ends of their streams, skipping the existing content."""
         self.grow(streams)
         for path in map(self._path, streams):
             if (known := self.cursors.get(path)) is not None:
                 self.cursors[path] = replace(known, acked=known.end)
 
     def grow(self, streams: Iterable[GrownStream]) -> None:
-        """Notes the ends of streams. New ones begin with a cursor at their beginning.
+        """Updates the known ends of streams. A new stream gets a cursor at its start.
 
-        If there is no room, new ones are left out until they grow again.
+        If the subscription is full, new streams are ignored until they grow again.
         """
         capacity = self.capacity
         for stream in streams:
@@ -220,7 +217,7 @@ class SubscriptionState:
     def keep_only(
         self, present: set[str], partition: int, partition_of: Callable[[str], int]
     ) -> None:
-        """Forgets the streams of a partition that are gone: all but ``present``."""
+        """Treats a partition's streams as deleted unless they are in ``present``."""
         root = self.subscription.spec.root
         names = (root + path for path in self.cursors)
         gone = [name for name in names if name not in present and partition_of(name) == partition]
@@ -230,7 +227,7 @@ class SubscriptionState:
         return stream.name[len(self.subscription.spec.root) :]
 
     def links(self, *, is_behind: bool = False) -> list[StreamLink]:
-        """Returns the streams, or only those that wait for a worker."""
+        """Returns all followed streams, or with ``is_behind``, only those with pending content."""
         return [
             StreamLink(
                 path,
@@ -245,7 +242,7 @@ class SubscriptionState:
 
     @property
     def calls_handler(self) -> bool:
-        """True if the worker is a handler, and not another server."""
+        """True if the consumer is a handler rather than an external server."""
         return self.subscription.spec.url.startswith(HANDLER_PREFIX)
 
     @property
@@ -260,7 +257,7 @@ class SubscriptionState:
         return path in self.cursors and offset > self.cursors[path].end
 
     def acknowledge(self, offsets: Mapping[str, str]) -> str | None:
-        """Moves cursors forward. Returns a path that has no such offset, and then moves none."""
+        """Advances the cursors. If an offset is invalid, changes nothing and returns its path."""
         for path, offset in offsets.items():
             if path not in self.cursors or offset > self.cursors[path].end:
                 return path
@@ -271,7 +268,7 @@ class SubscriptionState:
         return None
 
     def count_streams(self, now_ms: int) -> None:
-        """Notes how many streams wait for the worker, for lists and metrics."""
+        """Updates the stream counts that listings and metrics report."""
         known = self.subscription
         behind_count = sum(each.is_behind for each in self.cursors.values())
         since_ms = now_ms if self._has_moved else known.behind_since_ms or now_ms
@@ -283,9 +280,9 @@ class SubscriptionState:
         )
 
     def begin(self, id: str, now_ms: int, worker: str = "") -> list[StreamLink]:
-        """Begins a wake, or has a worker claim the present one. Returns the streams for it.
+        """Starts a wake or claims the current one, and returns its pending streams.
 
-        Without a worker, the lease of a webhook begins now, and that of others when one claims it.
+        A webhook's lease starts immediately. Any other lease starts when a consumer claims it.
         """
         known = self.subscription
         has_lease = bool(worker) or known.spec.type == WEBHOOK
@@ -299,18 +296,18 @@ class SubscriptionState:
         return self.links(is_behind=True)[:SUBSCRIPTION_WAKE_STREAMS_MAX]
 
     def extend(self, now_ms: int) -> None:
-        """Extends the lease of the worker."""
+        """Renews the consumer's lease."""
         known = self.subscription
         if known.wake is not None:
             ends_at_ms = now_ms + known.spec.lease_ttl_ms
             self.subscription = replace(known, wake=replace(known.wake, ends_at_ms=ends_at_ms))
 
     def end(self) -> None:
-        """Ends the wake, or the pause after a failure."""
+        """Ends the current wake or backoff."""
         self.subscription = replace(self.subscription, wake=None, retry_at_ms=0)
 
     def expire(self) -> None:
-        """Ends a wake whose lease is over. The worker may have crashed, or answered too late."""
+        """Ends a wake whose lease has expired because the consumer crashed or was too slow."""
         wake = self.subscription.wake
         assert wake is not None
         worker = wake.worker or "the worker"
@@ -319,13 +316,13 @@ class SubscriptionState:
         self.subscription = replace(self.subscription, problem=problem)
 
     def succeed(self) -> None:
-        """Notes that the worker could be called."""
+        """Clears the failure state after a successful delivery."""
         self.subscription = replace(self.subscription, failures=0, problem="", retry_at_ms=0)
 
     def fail(self, problem: str, now_ms: int, jitter: float) -> None:
-        """Ends a wake that reached no worker. The next one has to wait, each time longer.
+        """Ends a wake that couldn't be delivered, and backs off exponentially.
 
-        ``jitter``: a random factor for the pause, near 1.
+        ``jitter`` is a random factor close to 1 that scales the delay.
         """
         known = self.subscription
         pause_ms = min(SUBSCRIPTION_RETRY_MS << min(known.failures, 10), SUBSCRIPTION_RETRY_MS_MAX)
@@ -338,9 +335,9 @@ class SubscriptionState:
         )
 
     def next_poll(self) -> int:
-        """Returns when the subscription has to look after itself, if nothing is planned for then.
+        """Returns the time for which the caller must schedule a poll, and records it.
 
-        0: it needn't. The result counts as planned.
+        Returns 0 if no poll is needed, or if one is already scheduled by that time.
         """
         known = self.subscription
         due_ms = known.wake.ends_at_ms if known.wake is not None else known.retry_at_ms
@@ -350,7 +347,7 @@ class SubscriptionState:
         return due_ms
 
     def on_poll(self, planned_ms: int) -> None:
-        """Notes that a planned look has begun."""
+        """Clears the scheduled poll time if this is the poll that was scheduled."""
         if planned_ms == self.subscription.look_at_ms:
             self.subscription = replace(self.subscription, look_at_ms=0)
 
