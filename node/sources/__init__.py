@@ -1,1 +1,1 @@
-"""Subscriptions: records of other systems call handlers."""
+"""Event sources: subscriptions that turn Kafka records and outbox rows into invocations."""

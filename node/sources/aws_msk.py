@@ -1,4 +1,4 @@
-"""Signs in to Amazon MSK with the AWS credentials of the node."""
+"""IAM authentication for Amazon MSK, using the node's AWS credentials."""
 
 import os
 import re
@@ -7,13 +7,13 @@ from functools import partial
 from importlib.util import find_spec
 
 SignIn = Callable[[str], tuple[str, float]]
-"""What librdkafka calls for a token. Returns it, and when it expires, in seconds since 1970."""
+"""librdkafka's OAuth callback, which returns a token and its expiry time in Unix seconds."""
 
 _REGION = re.compile(r"\.kafka(?:-serverless)?\.([a-z0-9-]+)\.amazonaws\.com", re.ASCII)
 
 
 def make_sign_in(brokers: str) -> SignIn:
-    """Returns the function that makes tokens. The names of the brokers say in which region.
+    """Returns the OAuth callback, taking the region from the broker names or ``AWS_REGION``.
 
     Raises:
         ValueError: the region is unknown, or a library is missing.
@@ -37,7 +37,7 @@ def _make_token(region: str, _: str) -> tuple[str, float]:
 
     try:
         token, expires_at_ms = MSKAuthTokenProvider.generate_auth_token(region)
-    except AttributeError as error:  # the library doesn't expect that there are none
+    except AttributeError as error:  # the library doesn't handle missing credentials
         raise ValueError(
             "this node has no AWS credentials: give it a role, or set AWS_ACCESS_KEY_ID and "
             "AWS_SECRET_ACCESS_KEY"

@@ -1,4 +1,4 @@
-"""Makes calls of the records that were read from a source, or says why there can't be one."""
+"""Converts source records to ``Invoke`` commands, and parks those that can't be converted."""
 
 from functools import lru_cache
 
@@ -26,22 +26,18 @@ from perdure.node.registry.coalescing import CoalescedCall, CoalescingRule
 from perdure.node.registry.pool_members import HandlerPools
 from perdure.node.sources.interface import SourceRecord
 
-# A parked record that is larger is stored without its value, unless its source deletes it.
+# Larger records are parked without their value, provided that the source retains a copy.
 SOURCE_PARKED_BYTES_MAX = 1 * MIB
 
 
 SUBSCRIPTION_HEADER = "restate.subscription.id"
-"""Its name in compatible servers, on which handlers rely."""
+"""Restate's server uses this header name, and handlers rely on it."""
 _RESERVED = ("x-restate-", "x-perdure-", "restate.")
 """Handlers trust these headers, so only the server may set them."""
 
 
 class Callee(msgspec.Struct, frozen=True):
-    """The handler that a subscription calls, as it is registered now.
-
-    ``coalescing_rule``: set if records share an invocation. ``pools``: those that its calls
-    enter.
-    """
+    """A subscription's target handler, with its current route, batching rule and pools."""
 
     service: str
     handler: str
@@ -51,7 +47,7 @@ class Callee(msgspec.Struct, frozen=True):
 
 
 def find_callee(catalogue: Catalogue, service: str, handler: str) -> Callee | None:
-    """Returns the handler with these names, or None if it isn't registered."""
+    """Looks up a handler, returning None if it isn't registered."""
     route = catalogue.latest(service, handler)
     if route is None:
         return None
@@ -60,7 +56,7 @@ def find_callee(catalogue: Catalogue, service: str, handler: str) -> Callee | No
 
 
 class RecordCalls:
-    """Makes the calls of one part."""
+    """Builds the calls for the records of one source partition."""
 
     def __init__(
         self,
@@ -75,18 +71,18 @@ class RecordCalls:
         self._clock = clock
         self._entropy = entropy
         self._created = subscription.created
-        # A record that is read again because an operator wants it so is another call.
+        # The seek version is part of the ID, so that records replayed after a seek run again.
         self._series = f"{subscription.created}.{subscription.seek_version}"
         self._source = Source(SourceKind.SUBSCRIPTION, target=id)
         self._partition_key = partition_key_of_source(id, source_partition)
 
     def make(self, callee: Callee, record: SourceRecord, era: int | None) -> Invoke:
-        """Returns the call of a record. The same record has the same id.
+        """Returns the command for a record. The same record always gets the same invocation ID.
 
-        ``era``: set if the invocation is a sample.
+        Passing ``era`` makes the invocation a sample, which reports back when it completes.
 
         Raises:
-            ValueError: the record can't be a call. The message says why.
+            ValueError: the record can't be converted to a call.
         """
         if record.problem:
             raise ValueError(record.problem)
@@ -98,7 +94,7 @@ class RecordCalls:
         else:
             names = (self._id, self._series, self._source_partition, record.id)
             uuid = source_record_uuid(record.created_at_ms, *names)
-            # Calls without a key begin in the partition that reads them: there is no message.
+            # Keyless calls run in the partition that reads them, which saves a message.
             partition_key = self._partition_key if key is None else key_partition_key(key)
             if callee.coalescing_rule is not None:
                 partition_key, coalescing = _coalesce(callee, callee.coalescing_rule, record)
@@ -150,7 +146,7 @@ def _is_reserved(header: str) -> bool:
 def _coalesce(
     callee: Callee, rule: CoalescingRule, record: SourceRecord
 ) -> tuple[int, CoalescingOptions]:
-    """Returns the partition key of a record's group, and how its call joins the others.
+    """Returns the partition key of a record's group, and the options for joining the group.
 
     Raises:
         ValueError: the record can't be part of a batch.
@@ -170,10 +166,10 @@ def _coalesce(
 
 
 def read_key(key: bytes | None) -> str:
-    """Returns the key of a record for an object or workflow.
+    """Decodes a record's key for use as an object or workflow key.
 
     Raises:
-        ValueError: it has none, or one that can't be the key of an object.
+        ValueError: the key is missing, is not valid UTF-8, or is too long.
     """
     if not key:
         raise ValueError("it has no key, and the handler needs one")
@@ -189,10 +185,10 @@ def read_key(key: bytes | None) -> str:
 def park(
     record: SourceRecord, reason: str, now_ms: int, *, is_kept: bool = True
 ) -> ParkedRecord | None:
-    """Returns the row of a record that can't be a call.
+    """Returns the dead-letter row for a record that can't be converted to a call.
 
-    ``is_kept``: its source still has it, so the value of a large one is left out. Otherwise all of
-    it is stored, and None means that it is too large for that.
+    If the source retains the record (``is_kept``), a large record's value is omitted. Otherwise,
+    the record must be stored in full, and the result is None if it is too large.
     """
     size = len(record.key or b"") + len(record.value or b"")
     size += sum(len(name) + len(text) for name, text in record.headers)
@@ -205,5 +201,5 @@ def park(
 
 
 def unpark(row: ParkedRecord) -> SourceRecord:
-    """Returns a parked record as its source had it."""
+    """Converts a parked record back to a source record."""
     return SourceRecord(row.id, row.key, row.value, row.headers, row.parked_at_ms)

@@ -1,4 +1,4 @@
-"""The systems that subscriptions can read from, by the scheme of their URLs."""
+"""Selects a subscription's connector by the scheme of its source URL."""
 
 from perdure.core.errors import NotImplementedHere, SubscriptionInvalid
 from perdure.engine.tables.ruleset import Connection, Subscription
@@ -11,8 +11,8 @@ _SCHEMES = (KAFKA, POSTGRES)
 
 
 def open_source(id: str, subscription: Subscription, connection: Connection) -> SourceClient:
-    """Connects a subscription to its system: see ``OpenSource``."""
-    # Clients are loaded with the first subscription.
+    """Creates the client for a subscription. See ``OpenSource``."""
+    # Connectors are imported lazily, so that nodes without subscriptions don't load them.
     if split_source(subscription.source)[0] == POSTGRES:
         from perdure.node.sources.postgres import PostgresClient
 
@@ -26,8 +26,8 @@ def check_scheme(source: str) -> None:
     """Checks that this node can read from a source.
 
     Raises:
-        SubscriptionInvalid: this release can't.
-        NotImplementedHere: a library is missing.
+        SubscriptionInvalid: the URL scheme is not supported.
+        NotImplementedHere: the connector's library is not installed.
     """
     from perdure.node.sources import kafka, postgres
 

@@ -1,4 +1,8 @@
-"""Edits of connections and subscriptions: functions from rules to rules. Pure."""
+"""Edits to the connections and subscriptions in the cluster rules.
+
+Each edit returns a new ruleset. Pausing, resuming or seeking gives a subscription a new version,
+which its readers notice, so a request never has to locate them.
+"""
 
 from collections.abc import Mapping
 
@@ -15,11 +19,11 @@ _COMMANDS = {"cluster": "perdure kafka-clusters create", "database": "perdure da
 
 
 def add_connection(ruleset: Ruleset, address: str, connection: Connection) -> Ruleset:
-    """Returns the rules with a new connection. ``address``: scheme and name, as ``kafka/main``.
+    """Adds a connection under an address of the form ``scheme/name``, such as ``kafka/main``.
 
     Raises:
-        Conflict: there is one of this name.
-        Unprocessable: there are too many.
+        Conflict: the connection already exists.
+        Unprocessable: there are too many connections.
     """
     if address in ruleset.connections:
         raise Conflict(f"{name_of(address)!r} already exists: update it instead")
@@ -29,22 +33,22 @@ def add_connection(ruleset: Ruleset, address: str, connection: Connection) -> Ru
 
 
 def change_connection(ruleset: Ruleset, address: str, properties: Mapping[str, str]) -> Ruleset:
-    """Returns the rules with other properties of a connection. Its subscriptions connect again.
+    """Replaces a connection's properties, which makes its subscriptions reconnect.
 
     Raises:
-        NotFound: there is none of this name.
-        Conflict: one of them would read the same rows as another subscription.
+        NotFound: there is no such connection.
+        Conflict: two subscriptions would read the same outbox rows.
     """
     changed = replace(find_connection(ruleset, address), properties=dict(properties))
     return _with_connection(ruleset, address, changed)
 
 
 def remove_connection(ruleset: Ruleset, address: str, is_forced: bool) -> Ruleset:
-    """Returns the rules without a connection. Subscriptions to it wait for a new one of its name.
+    """Removes a connection. Any remaining subscriptions wait until it is recreated.
 
     Raises:
-        NotFound: there is none of this name.
-        Conflict: it has subscriptions, and the caller doesn't force it.
+        NotFound: there is no such connection.
+        Conflict: the connection has subscriptions, and ``is_forced`` is not set.
     """
     find_connection(ruleset, address)
     users = subscriptions_to(ruleset, address)
@@ -58,11 +62,7 @@ def remove_connection(ruleset: Ruleset, address: str, is_forced: bool) -> Rulese
 
 
 def find_connection(ruleset: Ruleset, address: str) -> Connection:
-    """Returns the connection with this address.
-
-    Raises:
-        NotFound: there is none of this name.
-    """
+    """Returns the connection with the given address, or raises ``NotFound``."""
     connection = ruleset.connections.get(address)
     if connection is None:
         raise NotFound(f"there is no {kind_of(address)} {name_of(address)!r}")
@@ -77,12 +77,12 @@ def subscriptions_to(ruleset: Ruleset, address: str) -> dict[str, Subscription]:
 
 
 def add_subscription(ruleset: Ruleset, id: str, subscription: Subscription) -> Ruleset:
-    """Returns the rules with a new subscription. The version of the rules is set here.
+    """Adds a subscription, stamping it with the ruleset's next version.
 
     Raises:
-        BadRequest: it has no connection.
-        Conflict: its id is taken, or another one reads the same rows of an outbox.
-        Unprocessable: there are too many.
+        BadRequest: the subscription's connection doesn't exist.
+        Conflict: the ID is taken, or another subscription reads the same outbox rows.
+        Unprocessable: there are too many subscriptions.
     """
     address = address_of(subscription.source)
     if address not in ruleset.connections:
@@ -102,10 +102,10 @@ def add_subscription(ruleset: Ruleset, id: str, subscription: Subscription) -> R
 
 
 def remove_subscription(ruleset: Ruleset, id: str) -> Ruleset:
-    """Returns the rules without a subscription. Its progress is deleted.
+    """Removes a subscription, which also discards its progress.
 
     Raises:
-        NotFound: there is none with this id.
+        NotFound: there is no such subscription.
     """
     find_subscription(ruleset, id)
     kept = {each: row for each, row in ruleset.subscriptions.items() if each != id}
@@ -113,40 +113,36 @@ def remove_subscription(ruleset: Ruleset, id: str) -> Ruleset:
 
 
 def pause_subscription(ruleset: Ruleset, id: str) -> Ruleset:
-    """Returns the rules with a subscription that isn't read.
+    """Pauses a subscription. This has no effect if it is already paused.
 
     Raises:
-        NotFound: there is none with this id.
+        NotFound: there is no such subscription.
     """
     known = find_subscription(ruleset, id)
     return ruleset if known.is_paused else _changed(ruleset, id, replace(known, is_paused=True))
 
 
 def resume_subscription(ruleset: Ruleset, id: str) -> Ruleset:
-    """Returns the rules with a subscription that is read, also where reading has stopped by itself.
+    """Resumes a subscription, including any source partitions that an error has stopped.
 
     Raises:
-        NotFound: there is none with this id.
+        NotFound: there is no such subscription.
     """
     return _changed(ruleset, id, replace(find_subscription(ruleset, id), is_paused=False))
 
 
 def seek(ruleset: Ruleset, id: str, to: str) -> Ruleset:
-    """Returns the rules with a subscription that continues elsewhere: see ``find_position``.
+    """Moves a subscription to a new position. See ``SourceClient.find_position`` for ``to``.
 
     Raises:
-        NotFound: there is none with this id.
+        NotFound: there is no such subscription.
     """
     known = find_subscription(ruleset, id)
     return _changed(ruleset, id, replace(known, seek=to, seek_version=ruleset.version + 1))
 
 
 def find_subscription(ruleset: Ruleset, id: str) -> Subscription:
-    """Returns the subscription with this id.
-
-    Raises:
-        NotFound: there is none with this id.
-    """
+    """Returns the subscription with the given ID, or raises ``NotFound``."""
     subscription = ruleset.subscriptions.get(id)
     if subscription is None:
         raise NotFound(f"there is no subscription {id}: see `perdure subscriptions list`")
@@ -160,29 +156,25 @@ def address_of(source: str) -> str:
 
 
 def kind_of(address: str) -> str:
-    """Returns what people call the system of a connection."""
+    """Returns the user-facing noun for a connection: "database" or "cluster"."""
     return "database" if address.startswith("postgres/") else "cluster"
 
 
 def name_of(address: str) -> str:
-    """Returns the name in the address of a connection."""
+    """Returns a connection's name, without the scheme."""
     return address.partition("/")[2]
 
 
 def _with_connection(ruleset: Ruleset, address: str, connection: Connection) -> Ruleset:
     changed = replace(ruleset, connections={**ruleset.connections, address: connection})
     for id, subscription in subscriptions_to(changed, address).items():
-        if find_other_reader(ruleset, id, subscription) is None:  # else nothing gets worse
+        if find_other_reader(ruleset, id, subscription) is None:  # tolerate existing overlaps
             _check_rows(changed, id, subscription)
     return changed
 
 
 def _check_rows(ruleset: Ruleset, id: str, subscription: Subscription) -> None:
-    """Checks that no other subscription reads the same rows: both would call the handler.
-
-    Raises:
-        Conflict: another one does.
-    """
+    """Rejects overlapping outbox subscriptions, which would call the handler twice per row."""
     other = find_other_reader(ruleset, id, subscription)
     if other is not None:
         source = ruleset.subscriptions[other].source

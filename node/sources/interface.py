@@ -1,8 +1,9 @@
-"""The interface of a source: a system whose records call handlers.
+"""The connector interface for external systems whose records trigger handlers.
 
-A source has parts, such as the partitions of a Kafka topic. Each part is read by one leader, in
-order. A position says what to read next. The engine stores it together with the invocations of what
-lies before it, so a source needs no memory of its own.
+A source is divided into *source partitions* (or *parts*), such as the partitions of a Kafka topic.
+Each is read in order by a single leader. An opaque *position* identifies what to read next. The
+engine stores the position atomically with the invocations for the preceding records, which gives
+exactly-once delivery without any durable state in the connector.
 """
 
 from collections.abc import Callable
@@ -14,98 +15,96 @@ from perdure.engine.tables.ruleset import Connection, Subscription
 
 
 class SourceRecord(msgspec.Struct, frozen=True):
-    """A record, as its source has it.
+    """A record read from a source."""
 
-    - ``id``: unique within its part, whatever happens to the source. The id of the invocation
-      follows from it.
-    - ``value``: None if the record deletes its key.
-    - ``headers``: for the handler.
-    - ``problem``: why the source can't read the record. It is parked then.
-    """
-
+    # The invocation ID is derived from this, so it must never repeat within a source partition,
+    # even if the source is recreated.
     id: str
     key: bytes | None
+    # None for a tombstone.
     value: bytes | None
+    # Passed on to the handler.
     headers: tuple[tuple[str, str], ...]
     created_at_ms: int
+    # If not empty, the record couldn't be decoded, and is parked with this reason.
     problem: str = ""
 
 
 class SourceBatch(msgspec.Struct, frozen=True):
-    """Records in order, and the position after them. It may have moved without any records."""
+    """Consecutive records and the position after them, which can advance without any records."""
 
     records: tuple[SourceRecord, ...]
     position: bytes
 
 
 class SourceUnavailable(Exception):
-    """Reading failed for a reason that may pass. It is tried again."""
+    """Reading failed with a transient error, and will be retried."""
 
 
 class PositionLost(Exception):
-    """Reading can't continue where it was. An operator has to say where to continue."""
+    """The stored position is no longer valid, so an operator has to seek to a new one."""
 
 
 class PartitionReader(Protocol):
-    """Reads a part from a position on."""
+    """Reads one source partition sequentially."""
 
     async def read(self, count_max: int) -> SourceBatch:
-        """Waits for the next records, and returns them.
+        """Waits for the next batch of up to ``count_max`` records.
 
         Raises:
-            SourceUnavailable: open the part again.
+            SourceUnavailable: reading failed, and the source partition must be reopened.
         """
         ...
 
     def on_applied(self, position: bytes) -> None:
-        """Notes that everything before a position is stored. Sources may acknowledge it now."""
+        """Signals that all records before ``position`` are durable and can be acknowledged."""
         ...
 
     def lag(self) -> int | None:
-        """Returns how many records were not read yet, or None if the source doesn't say."""
+        """Returns the number of unread records, or None if it is unknown."""
         ...
 
     def close(self) -> None:
-        """Ends reading, and frees what the source holds for it."""
+        """Stops reading and releases the reader's resources."""
         ...
 
 
 class SourceClient(Protocol):
-    """The connection of one subscription on one node.
+    """One node's connection to a subscription's source.
 
-    ``keeps_records``: the source still has a record that was read. All methods may raise
-    ``SourceUnavailable``.
+    Any method may raise ``SourceUnavailable``.
     """
 
+    # True if the source retains records after they have been read.
     keeps_records: bool
 
     async def parts(self) -> tuple[str, ...]:
-        """Returns the names of all parts."""
+        """Returns the names of all source partitions."""
         ...
 
     async def first_position(self, source_partition: str) -> bytes:
-        """Returns where a new subscription begins."""
+        """Returns the starting position for a new subscription."""
         ...
 
     async def find_position(self, source_partition: str, to: str) -> bytes:
-        """Returns the position that an operator asks for.
+        """Resolves a seek target to a position.
 
-        ``to``: ``beginning``, ``end``, or a time in milliseconds since 1970.
+        ``to`` is ``beginning``, ``end``, or a Unix timestamp in milliseconds.
         """
         ...
 
     async def open(self, source_partition: str, position: bytes) -> PartitionReader:
-        """Starts to read a part from a position on.
+        """Starts reading a source partition at ``position``.
 
         Raises:
-            PositionLost: the part doesn't have this position any longer.
+            PositionLost: the position no longer exists.
         """
         ...
 
     async def close(self) -> None:
-        """Ends the connection, and waits until its threads have ended."""
+        """Closes the connection and waits for its threads to exit."""
         ...
 
 
 OpenSource = Callable[[str, Subscription, Connection], SourceClient]
-"""Connects a subscription, by id, to its system. It may raise ``SourceUnavailable``."""
+"""Creates the client for the subscription with the given ID. May raise ``SourceUnavailable``."""

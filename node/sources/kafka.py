@@ -1,7 +1,8 @@
-"""Reads topics of Apache Kafka.
+"""The Apache Kafka connector.
 
-Partitions are assigned by hand, so there are no rebalances. A topic that was deleted and made again
-has a new id, and is read from its beginning.
+Partitions are assigned manually instead of through a consumer group, so there are no rebalances.
+Positions include the topic ID, so a topic that has been deleted and recreated is recognized and
+read from the beginning.
 """
 
 import asyncio
@@ -27,17 +28,17 @@ from perdure.node.sources.interface import (
 from perdure.node.sources.kafka_properties import OF_READERS, make_config
 from perdure.node.sources.settings import BEGINNING, END, split_source
 
-if TYPE_CHECKING:  # an extra, which is loaded with the first subscription
+if TYPE_CHECKING:  # an optional dependency, imported lazily
     from confluent_kafka import KafkaError, Message, TopicPartition
 
 log = logger("sources")
 
-# Messages of a Kafka partition that wait in memory. With more, its broker isn't asked for others.
+# Limits on the messages buffered per Kafka partition. Fetching pauses when either is reached.
 KAFKA_BUFFERED_MAX = 2_048
 KAFKA_BUFFERED_BYTES_MAX = 8 * MIB
-# A thread waits for messages so long before it looks whether it is still needed.
+# The poll timeout, which also bounds how long queued jobs and shutdown wait for the thread.
 KAFKA_POLL_MS = 500
-# How often a topic is looked up, because it may have been made again, and offsets are committed.
+# How often to check whether the topic was recreated, and to commit offsets.
 KAFKA_CHECK_MS = 5_000
 KAFKA_REQUEST_MS = 5_000
 
@@ -49,7 +50,8 @@ _EARLIEST = ("earliest", "smallest", "beginning")
 
 _SERIALS = count(1)
 
-# librdkafka repeats the same line many times a second. Its errors are the status of a part.
+# Discard librdkafka's log, which repeats the same line many times a second. Its errors are reported
+# in the source partition's status instead.
 _QUIET = logging.Logger("librdkafka")
 _QUIET.addHandler(logging.NullHandler())
 
@@ -58,10 +60,10 @@ UNKNOWN_TOPIC_ID = "AAAAAAAAAAAAAAAAAAAAAA"
 
 
 class KafkaClient:
-    """The client of one subscription: a consumer, and one that asks for the topic's id.
+    """One subscription's Kafka consumer, plus an admin client for looking up the topic.
 
-    All calls of the consumer run on one thread, between two polls. From another thread, a call
-    would wait until no poll runs.
+    All consumer calls are queued as jobs, and run on a single thread between polls. A call from
+    another thread would block for as long as a poll is in progress.
     """
 
     keeps_records = True
@@ -77,36 +79,37 @@ class KafkaClient:
         self._reset = self._config.pop("auto.offset.reset", "latest")
         self._loop = asyncio.get_running_loop()
         self._thread = PoolExecutor("kafka", 1)
-        self._jobs: deque[Callable[[], None]] = deque()  # for the thread
-        self._serials: dict[int, int] = {}  # by partition, only used by the thread
+        self._jobs: deque[Callable[[], None]] = deque()  # run by the thread between polls
+        # The serial number of each assigned partition's reader. Only the thread accesses this.
+        self._serials: dict[int, int] = {}
         self._source_partitions: dict[int, KafkaPartition] = {}
-        self.topic_id = ""  # unknown before the first question
+        self.topic_id = ""  # unknown until the first lookup
         self._problem = ""
-        self._tasks: list[asyncio.Task[None]] = []  # none before it has connected
+        self._tasks: list[asyncio.Task[None]] = []  # empty until connected
         self._is_closed = False
 
     async def _connect(self) -> None:
         try:
             await run_in_executor(self._thread, self._make_clients)
-        except Exception as error:  # bulkhead: the libraries name no common class
+        except Exception as error:  # bulkhead: the libraries have no common exception class
             raise SourceUnavailable(f"{_WRONG}: {_text(error)}") from error
         self._tasks = [asyncio.create_task(self._pump()), asyncio.create_task(self._check_often())]
 
     def _make_clients(self) -> None:
-        """Makes both clients. Runs on the thread, because the library first waits for a token."""
+        """Creates both clients. Runs on the thread, since this may block on an OAuth token."""
         from confluent_kafka import Consumer
         from confluent_kafka.admin import AdminClient
 
         if callable(sign_in := self._config.get("oauth_cb")):
-            sign_in("")  # its error says more than that of the library
+            sign_in("")  # fails with a clearer error than the library would
         changes = {**OF_READERS, "error_cb": self._on_error}
         self._consumer = Consumer({**self._config, **changes}, logger=_QUIET)
         self._admin = AdminClient(self._config, logger=_QUIET)
 
-    # --- Questions --------------------------------------------------------------------------------
+    # --- Metadata and offsets ---------------------------------------------------------------------
 
     async def parts(self) -> tuple[str, ...]:
-        """Returns the numbers of all partitions, and notices if the topic is another one."""
+        """Returns the partition numbers, and fails open readers if the topic was recreated."""
         from confluent_kafka import TopicCollection
 
         if not self._tasks:
@@ -116,7 +119,7 @@ class KafkaClient:
         )
         try:
             description = await wait_for_answer(futures[self._topic])
-        except Exception as error:  # bulkhead: the library names no common class
+        except Exception as error:  # bulkhead: the library has no common exception class
             raise SourceUnavailable(self._problem or _text(error)) from error
         self._problem = ""
         topic_id = str(description.topic_id)
@@ -127,9 +130,10 @@ class KafkaClient:
         return tuple(str(each.id) for each in description.partitions)
 
     async def first_position(self, source_partition: str) -> bytes:
-        """Returns the group's offset if it has one, or what ``auto.offset.reset`` says.
+        """Returns the group's committed offset, falling back to ``auto.offset.reset``.
 
-        ``latest`` means records since the subscription exists, so none is left out while it starts.
+        ``latest`` refers to when the subscription was created, so that records produced while the
+        reader starts aren't skipped.
         """
         await self._find_topic()
         partition = self._partition(source_partition)
@@ -143,7 +147,7 @@ class KafkaClient:
         return self.position(await self._offset_at(source_partition, self._created_at_ms))
 
     async def find_position(self, source_partition: str, to: str) -> bytes:
-        """Returns the beginning, the end, or the first record of a time or later."""
+        """Resolves ``beginning``, ``end`` or a timestamp to a position."""
         await self._find_topic()
         if to in (BEGINNING, END):
             first, end = await self._ends(source_partition)
@@ -151,10 +155,8 @@ class KafkaClient:
         return self.position(await self._offset_at(source_partition, int(to)))
 
     async def _offset_at(self, source_partition: str, time_ms: int) -> int:
-        """Returns the offset of the first record of a time or later, or the end.
-
-        The end is that of before, so no record is left out that comes between both questions.
-        """
+        """Returns the offset of the first record at or after ``time_ms``, or the end offset."""
+        # Query the end first, so that a record arriving between the two queries isn't skipped.
         _, end = await self._ends(source_partition)
         query = self._partition(source_partition, time_ms)
         (located,) = await self._run_job(
@@ -163,7 +165,7 @@ class KafkaClient:
         return int(located.offset) if located.offset >= 0 else end
 
     async def _ends(self, source_partition: str) -> tuple[int, int]:
-        """Returns the first offset that the broker has, and the next one that it will give."""
+        """Returns the partition's low and high watermarks."""
         partition = self._partition(source_partition)
         first, end = await self._run_job(
             lambda: self._consumer.get_watermark_offsets(partition, timeout=KAFKA_REQUEST_MS / 1000)
@@ -171,13 +173,13 @@ class KafkaClient:
         return int(first), int(end)
 
     async def _run_job(self, job: Callable[[], T]) -> T:
-        """Returns the result of a job that uses the consumer."""
+        """Runs a job on the consumer's thread and returns its result."""
         future: asyncio.Future[T] = self._loop.create_future()
 
         def run() -> None:
             try:
                 result = job()
-            except Exception as error:  # bulkhead: the library names no common class
+            except Exception as error:  # bulkhead: the library has no common exception class
                 self._post(partial(_fail_future, future, SourceUnavailable(_text(error))))
             else:
                 self._post(partial(_end_future, future, result))
@@ -204,8 +206,8 @@ class KafkaClient:
     # --- Reading ----------------------------------------------------------------------------------
 
     async def open(self, source_partition: str, position: bytes) -> "KafkaPartition":
-        """Starts to read a partition. Records that the broker has deleted meanwhile are skipped."""
-        await self.parts()  # the topic may have been made again
+        """Starts reading a partition, skipping any records that have expired on the broker."""
+        await self.parts()  # the topic may have been recreated
         topic_id, offset = decode_position(position)
         first, last = await self._ends(source_partition)
         if not is_same_topic(topic_id, self.topic_id):
@@ -233,11 +235,11 @@ class KafkaClient:
         return reader
 
     def _assign(self, number: int, serial: int, offset: int) -> None:
-        """Starts to fetch a partition. Runs on the thread."""
+        """Starts fetching a partition. Runs on the thread."""
         self._unassign(number)
         partition = self._partition(str(number), offset)
         self._consumer.incremental_assign([partition])
-        self._consumer.resume([partition])  # a pause would outlast the assignment
+        self._consumer.resume([partition])  # an earlier pause would survive the reassignment
         self._serials[number] = serial
 
     def _unassign(self, number: int) -> None:
@@ -246,13 +248,13 @@ class KafkaClient:
             self._consumer.incremental_unassign([self._partition(str(number))])
 
     def forget(self, reader: "KafkaPartition") -> None:
-        """Ends reading a partition."""
+        """Unregisters a reader and stops fetching its partition."""
         if self._source_partitions.get(reader.number) is reader:
             del self._source_partitions[reader.number]
             self._jobs.append(partial(self._end, reader.number, reader.serial))
 
     def _end(self, number: int, serial: int) -> None:
-        if self._serials.get(number) == serial:  # else it is read by another reader already
+        if self._serials.get(number) == serial:  # a newer reader may have taken over
             self._unassign(number)
 
     def pause(self, number: int) -> None:
@@ -263,16 +265,17 @@ class KafkaClient:
         self._jobs.append(lambda: self._consumer.resume([self._partition(str(number))]))
 
     async def _pump(self) -> None:
-        """Passes messages on to their partitions."""
+        """Polls for messages and dispatches them to their partitions' readers."""
         while not self._is_closed:
             try:
                 messages, ends = await run_in_executor(self._thread, self._poll)
-            except Exception as error:  # bulkhead: the library names no common class
+            except Exception as error:  # bulkhead: the library has no common exception class
                 self._fail(self._source_partitions, _text(error))
                 await asyncio.sleep(KAFKA_POLL_MS / 1000)
                 continue
             for serial, message in messages:
                 reader = self._source_partitions.get(cast(int, message.partition()))
+                # Drop messages that were fetched for an earlier reader of this partition.
                 if reader is not None and reader.serial == serial:
                     reader.add(message)
             for number, end in ends.items():
@@ -280,9 +283,9 @@ class KafkaClient:
                     reader.end = end
 
     def _poll(self) -> "tuple[list[tuple[int, Message]], dict[int, int]]":
-        """Does the jobs, and waits for messages. Runs on the thread.
+        """Runs the queued jobs, and then polls for messages. Runs on the thread.
 
-        Returns messages with the serial number of their reader, and ends of partitions.
+        Returns each message with its reader's serial number, and the partitions' high watermarks.
         """
         while self._jobs:
             self._jobs.popleft()()
@@ -302,11 +305,11 @@ class KafkaClient:
     # --- Watching ---------------------------------------------------------------------------------
 
     def _on_error(self, error: "KafkaError") -> None:
-        """Notes a problem with brokers. Runs on a thread."""
+        """Records a broker error. This is called outside the event loop's thread."""
         self._problem = error.str()
 
     async def _check_often(self) -> None:
-        """Notices a topic that was made again, and commits offsets for tools that show lag."""
+        """Periodically checks for a recreated topic, and commits offsets for lag monitors."""
         while True:
             await asyncio.sleep(KAFKA_CHECK_MS / 1000)
             if not self._source_partitions:
@@ -322,7 +325,7 @@ class KafkaClient:
             self._source_partitions[number].fail(reason)
 
     def _commit(self) -> None:
-        """Stores offsets in the group. Our own are in the tables, so a failure changes nothing."""
+        """Commits offsets to the group, best effort. The tables hold the authoritative ones."""
         offsets = [
             self._partition(str(number), offset)
             for number, reader in self._source_partitions.items()
@@ -336,7 +339,7 @@ class KafkaClient:
             self._consumer.commit(offsets=offsets, asynchronous=True)
 
     async def close(self) -> None:
-        """Ends the connection, after the last offsets were committed."""
+        """Commits the final offsets and closes the connection."""
         if self._is_closed:
             return
         self._commit()
@@ -356,12 +359,12 @@ class KafkaClient:
 
 
 class KafkaPartition:
-    """Reads one partition. ``offset``: of the next record."""
+    """A buffered reader for one Kafka partition, starting at ``offset``."""
 
     def __init__(self, client: KafkaClient, number: int, offset: int) -> None:
         self.number = number
         self.serial = next(_SERIALS)
-        self.end = -1  # of the partition, as of the last fetch; -1 if unknown
+        self.end = -1  # the high watermark at the last fetch, or -1 if unknown
         self._client = client
         self._offset = offset
         self._applied: int | None = None
@@ -372,8 +375,7 @@ class KafkaPartition:
         self._arrived = asyncio.Event()
 
     async def read(self, count_max: int) -> SourceBatch:
-        """Waits for the next records. Control records have offsets, too, so the position can move
-        alone."""
+        """Waits for the next batch, which is empty if only control records were passed."""
         while True:
             if self._failure:
                 raise SourceUnavailable(self._failure)
@@ -424,7 +426,7 @@ class KafkaPartition:
         return SourceRecord(id, message.key(), value, tuple(headers), max(time_ms, 0))
 
     def add(self, message: "Message") -> None:
-        """Takes a message that has arrived."""
+        """Buffers a fetched message, and pauses fetching if the buffer is full."""
         error = message.error()
         if error is not None and error.name() != "_PARTITION_EOF":
             self.fail(error.str())
@@ -437,19 +439,19 @@ class KafkaPartition:
         self._arrived.set()
 
     def _is_full(self, source_partition: int) -> bool:
-        """Returns whether the buffer is full, or has a part of that: 4 for a quarter."""
+        """Returns whether the buffer is at least 1/n full, where n is the argument."""
         return (
             source_partition * len(self._messages) >= KAFKA_BUFFERED_MAX
             or source_partition * self._bytes >= KAFKA_BUFFERED_BYTES_MAX
         )
 
     def fail(self, reason: str) -> None:
-        """Ends reading: the part has to be opened again."""
+        """Makes further reads fail, so that the partition has to be reopened."""
         self._failure = reason
         self._arrived.set()
 
     def on_applied(self, position: bytes) -> None:
-        """Notes which offset can be committed."""
+        """Records the offset that can be committed."""
         self._applied = decode_position(position)[1]
 
     def take_applied(self) -> int | None:
@@ -478,7 +480,7 @@ def check_installed() -> None:
 
 
 def _text(error: Exception) -> str:
-    """Returns the message of an error. Those of the library have it in an object."""
+    """Returns an exception's message, unwrapping a ``KafkaError`` if there is one."""
     cause = error.args[0] if error.args else error
     text = getattr(cause, "str", None)
     return str(text()) if callable(text) else str(cause)
@@ -505,7 +507,7 @@ def _fail_future(future: "asyncio.Future[T]", failure: Exception) -> None:
 
 
 def encode_position(topic_id: str, offset: int) -> bytes:
-    """Returns the stored position of the next record: the topic's id and an offset."""
+    """Encodes a topic ID and the next record's offset as a position."""
     return f"{topic_id}/{offset}".encode()
 
 
@@ -516,8 +518,8 @@ def decode_position(position: bytes) -> tuple[str, int]:
 
 
 def is_same_topic(one: str, other: str) -> bool:
-    """Returns whether two ids can belong to the same topic.
+    """Returns whether two topic IDs may refer to the same topic.
 
-    A recreated topic gets a new id. A topic that first gets an id in a broker upgrade is the same.
+    An unknown ID matches any other, because existing topics gain an ID when brokers are upgraded.
     """
     return one == other or UNKNOWN_TOPIC_ID in (one, other)

@@ -1,4 +1,4 @@
-"""Properties of librdkafka: which ones users may set, and the configuration of a client."""
+"""Validates user-supplied librdkafka properties, and builds client configurations."""
 
 from collections.abc import Mapping
 from difflib import get_close_matches
@@ -16,10 +16,10 @@ OF_READERS = {
     "enable.partition.eof": "true",
     "auto.offset.reset": "error",
 }
-"""What reading relies on: positions are ours, and the end of a partition shows where it is."""
+"""Mandatory consumer settings: perdure manages offsets itself, and relies on EOF events."""
 _SIGNED = {"security.protocol": "SASL_SSL", "sasl.mechanisms": "OAUTHBEARER"}
 _REJECTED = ("plugin.library.paths", "sasl.kerberos.kinit.cmd", "ssl.engine.location")
-"""They would run programs, or load code into the node."""
+"""Forbidden properties, which would let users run programs or load code on the node."""
 _UNKNOWN = ("No such configuration property", "not supported")
 _OF_JAVA = {
     "sasl.jaas.config": "sasl.username and sasl.password",
@@ -27,7 +27,7 @@ _OF_JAVA = {
     "ssl.truststore.location": "ssl.ca.location",
     "ssl.truststore.password": "ssl.ca.location",
 }
-"""Properties that only clients in Java have, and what librdkafka has instead."""
+"""Maps properties of the Java client to their librdkafka equivalents."""
 _NAMES = """
 acks allow.auto.create.topics api.version.fallback.ms api.version.request
 api.version.request.timeout.ms auto.commit.enable auto.commit.interval.ms auto.offset.reset
@@ -79,10 +79,10 @@ KNOWN = frozenset(_NAMES.split())
 
 
 def check_properties(properties: Mapping[str, str]) -> None:
-    """Checks the names of properties that users have set. Our own begin with ``perdure.``.
+    """Validates user-supplied property names, other than those starting with ``perdure.``.
 
     Raises:
-        BadRequest: librdkafka doesn't have one, or it isn't allowed here.
+        BadRequest: a property is unknown or forbidden, or ``group.id`` is empty.
     """
     for name in properties:
         if name in _REJECTED:
@@ -98,16 +98,16 @@ def check_properties(properties: Mapping[str, str]) -> None:
 
 
 def is_in_library(name: str) -> bool:
-    """Returns whether the installed librdkafka knows a property. It may be later than our list."""
-    if "_" in name or find_spec("confluent_kafka") is None:  # "_": functions, for programs
+    """Asks the installed librdkafka, which may be newer than our list, about a property."""
+    if "_" in name or find_spec("confluent_kafka") is None:  # names with "_" are callbacks
         return False
     from confluent_kafka import KafkaException, Producer
 
     try:
         Producer({name: "", "log_level": 0})
-    except KafkaException as error:  # another reason is that the value is wrong
+    except KafkaException as error:  # a known property may also reject the empty value
         return not any(reason in str(error) for reason in _UNKNOWN)
-    except (TypeError, ValueError):  # the value isn't text
+    except (TypeError, ValueError):  # the property doesn't accept a string
         return False
     return True
 
@@ -115,15 +115,15 @@ def is_in_library(name: str) -> bool:
 def make_config(
     id: str, properties: Mapping[str, str], options: Mapping[str, str]
 ) -> dict[str, str | SignIn]:
-    """Returns the configuration of a subscription's client. Its ``options`` count first.
+    """Builds a client configuration. ``options`` override the connection's ``properties``.
 
     Raises:
-        ValueError: a secret isn't where its property says, or a property can't be used.
+        ValueError: a secret can't be read, or a property is invalid.
     """
     config = _DEFAULTS | {_GROUP: id} | revealed(properties) | revealed(options)
     if (rejected := next((name for name in _REJECTED if name in config), None)) is not None:
         raise ValueError(f"{rejected} isn't allowed here")
-    if not config[_GROUP]:  # the library would end the process
+    if not config[_GROUP]:  # librdkafka would abort the process
         raise ValueError(f"{_GROUP} is empty")
     if properties.get(AUTH) != AWS_MSK:
         return {**config}

@@ -1,4 +1,4 @@
-"""Finds subscriptions that read the same rows of an outbox. Pure."""
+"""Detects subscriptions that would consume the same rows of a PostgreSQL outbox."""
 
 from collections.abc import Mapping
 
@@ -9,13 +9,14 @@ from perdure.node.sources.settings import split_source
 _POSTGRES = "postgres"
 _LOCAL = ("", "localhost", "127.0.0.1", "::1")
 _Rows = tuple[frozenset[tuple[str, str]], tuple[str, ...]]
-"""Addresses of a server, any of which is enough, and what has to be equal as well."""
+"""A server's alternative addresses, and the database, schema and table on that server."""
 
 
 def find_other_reader(ruleset: Ruleset, id: str, subscription: Subscription) -> str | None:
-    """Returns another subscription that reads the same rows, whatever names its address uses.
+    """Returns the ID of another subscription that reads the same rows, if there is one.
 
-    Names of one server that only the network knows to be the same are not recognized.
+    Connections are compared by their properties rather than their names. Host names aren't
+    resolved, so DNS aliases for the same server go undetected.
     """
     own_rows = _rows_of(ruleset, subscription)
     if own_rows is None:
@@ -44,7 +45,7 @@ def _rows_of(ruleset: Ruleset, subscription: Subscription) -> _Rows | None:
 
 
 def _addresses(properties: Mapping[str, str]) -> frozenset[tuple[str, str]]:
-    """Returns hosts with their ports. libpq takes several, and one port for all or one for each."""
+    """Expands libpq's host list to (host, port) pairs. A single port applies to every host."""
     ports = properties.get("port", "").split(",")
     addresses: set[tuple[str, str]] = set()
     for name in ("host", "hostaddr") if properties.get("hostaddr") else ("host",):

@@ -1,7 +1,8 @@
-"""Reads one part of a source during a term of its leader, and proposes what it finds.
+"""Consumes one source partition during a leadership term, proposing its records as calls.
 
-The next batch is read while the last one is on its way. If a proposal wasn't applied, because the
-part has moved meanwhile, reading begins again from the tables.
+Reading is pipelined: the next batch is fetched while the previous one is being committed. Each
+proposal is conditional on the stored position. If that no longer matches, the proposal has no
+effect, and the consumer starts over from the position in the tables.
 """
 
 import asyncio
@@ -42,18 +43,19 @@ from perdure.node.sources.statistics import SourceCounters, SourcePartitionStati
 
 log = logger("sources")
 
-# Log records of a part that are not applied yet. The second one is prepared meanwhile.
+# The pipeline depth: one batch can be prepared while another is being committed.
 SOURCE_BATCHES_IN_FLIGHT_MAX = 2
-# Maximum number of a source partition's unfinished invocations that report their completion.
+# Pending invocations are counted by sampling. At the limit, about this many are samples, which
+# report their completion.
 SOURCE_SAMPLES = 200
 
 
 Propose = Callable[[Ingest, Callable[[Outcome], None], Callable[[PerdureError], None]], None]
-"""Appends a command; exactly one callback is called. May raise PerdureError."""
+"""Proposes a command, and later calls exactly one callback. May raise ``PerdureError``."""
 
 
 class ReadingPorts(msgspec.Struct, frozen=True):
-    """Parts of a node, and of the leader of a partition, that reading needs."""
+    """The dependencies that a consumer needs from its node and its partition's leader."""
 
     store: PartitionStore
     propose: Propose
@@ -64,11 +66,11 @@ class ReadingPorts(msgspec.Struct, frozen=True):
 
 
 class _Moved(Exception):
-    """The part isn't where this reader believed it to be: begin again."""
+    """Signals that the consumer must start over from the position stored in the tables."""
 
 
 class PartitionConsumer:
-    """One part of a subscription, as this version of it wants to be read."""
+    """Consumes one source partition for one version of a subscription."""
 
     def __init__(
         self,
@@ -92,14 +94,14 @@ class PartitionConsumer:
         self._capacity_freed = asyncio.Event()
         self._waits_for = "it has just begun"
         self._is_failing = False
-        # As of the last proposal: where the part will be, and what will have been read.
+        # The position and record count that will be stored once all proposals are applied.
         self._position = b""
         self._record_count = 0
         self._samples_in_flight = 0
         self._count_max = SOURCE_RECORDS_PER_BATCH_MAX
 
     async def run(self) -> None:
-        """Reads until cancelled, or until an operator has to decide something."""
+        """Consumes records until cancelled, or until an error requires an operator."""
         backoff = Backoff(SOURCE_RETRY_MS_INITIAL, SOURCE_RETRY_MS_MAX)
         while True:
             begun_at = self._ports.clock.monotonic()
@@ -115,7 +117,7 @@ class PartitionConsumer:
             except PositionLost as error:
                 await self._stop(str(error))
                 return
-            except Exception as error:  # bulkhead: other parts and subscriptions go on
+            except Exception as error:  # bulkhead: other consumers keep running
                 self._fail(f"there is a bug: {error!r}")
                 log.error(
                     "source.failed", cause=error, subscription=self._id, part=self._source_partition
@@ -127,7 +129,7 @@ class PartitionConsumer:
             await asyncio.sleep(backoff.next_delay_ms() / 1000)
 
     def notify_capacity(self) -> None:
-        """Looks again whether more may be read, because invocations have ended."""
+        """Wakes the consumer to recheck its capacity and its handler."""
         self._capacity_freed.set()
 
     def statistics(self) -> SourcePartitionStatistics:
@@ -145,9 +147,9 @@ class PartitionConsumer:
     # --- One pass ---------------------------------------------------------------------------------
 
     async def _read(self) -> None:
-        """Reads from where the tables say. Returns if reading has been stopped."""
+        """Reads from the stored position. Returns only if the consumer should stop."""
         if self._ports.store.ruleset.subscriptions.get(self._id) != self._subscription:
-            return  # another version is about to be read
+            return  # a consumer for the new version will take over
         row = self._row()
         if is_stopped(row, self._subscription):
             self._fail(row.stop_reason)
@@ -165,7 +167,7 @@ class PartitionConsumer:
             await self._take(batch, callee)
 
     async def _begin(self, row: SourcePartition) -> bytes:
-        """Stores where a new subscription begins, or where an operator wants it to continue."""
+        """Resolves and stores the position for a new subscription or a seek."""
         subscription = self._subscription
         if subscription.seek_version:
             position = await self._client.find_position(self._source_partition, subscription.seek)
@@ -186,9 +188,9 @@ class PartitionConsumer:
         return position
 
     async def _wait_for_capacity(self) -> tuple[Callee, int]:
-        """Waits until the handler exists and few enough invocations are open.
+        """Waits until the handler is registered and pending invocations are below the limit.
 
-        Returns the handler, and how many records may be read.
+        Returns the handler and the number of records that may be read.
         """
         while len(self._in_flight) >= SOURCE_BATCHES_IN_FLIGHT_MAX:
             await self._settle_first()
@@ -248,7 +250,7 @@ class PartitionConsumer:
         return ""
 
     async def _stop_at(self, index: int, record: SourceRecord, reason: str) -> None:
-        """Stops before a record that can't be a call. Those before it are read once more."""
+        """Stops at a poison record, first rereading any records before it as a shorter batch."""
         if index:
             self._count_max = index
         else:
@@ -256,7 +258,7 @@ class PartitionConsumer:
         raise _Moved
 
     async def _stop(self, reason: str) -> None:
-        """Stores that reading stops, for an operator."""
+        """Durably marks the source partition as stopped until an operator intervenes."""
         await self._settle()
         position = self._row().position
         version = self._subscription.version
@@ -274,7 +276,7 @@ class PartitionConsumer:
     # --- Proposals --------------------------------------------------------------------------------
 
     def _propose(self, command: Ingest, created_at_ms: int = 0) -> None:
-        """Appends a command. The result is in ``_in_flight``."""
+        """Proposes a command, and adds a future for its outcome to ``_in_flight``."""
         applied: asyncio.Future[Outcome | PerdureError] = asyncio.get_running_loop().create_future()
         sample_count = sum(call.sink is not None for call in command.calls)
 
@@ -311,10 +313,10 @@ class PartitionConsumer:
             raise _Moved
 
     async def _settle(self) -> None:
-        """Waits for all proposals, whatever becomes of them, and closes the part."""
+        """Waits for all proposals to succeed or fail, and closes the reader."""
         try:
             if self._in_flight:
-                await asyncio.wait(self._in_flight)  # the tables say what was applied
+                await asyncio.wait(self._in_flight)  # the tables will show what was applied
         finally:
             self._in_flight.clear()
             reader, self._reader = self._reader, None

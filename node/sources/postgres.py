@@ -1,11 +1,12 @@
-"""Reads an outbox: a table of PostgreSQL whose rows call handlers.
+"""The PostgreSQL connector, which implements the transactional outbox pattern.
 
-A service writes its own rows and those of the outbox in one transaction. A row is deleted once its
-invocation is stored. The position has the rows that were handed over and may still be there. So a
-new reader deletes them first, and none is handed over twice. Only this module knows psycopg.
+An application inserts outbox rows in the same transaction as its own changes. A row is deleted once
+its invocation is durable. The position lists the rows that have been delivered but may not have
+been deleted yet. A new reader deletes these first, so no row is delivered twice.
 
-Times are exchanged as numbers, because each database has its own form of dates. Nothing depends on
-a session: a pool may give each statement another one.
+Timestamps are transferred as integers, because date formats depend on the database's settings.
+Queries don't rely on session state, because a connection pooler may run each one in a different
+session. This is the only module that uses psycopg.
 """
 
 import asyncio
@@ -22,13 +23,13 @@ from perdure.engine.tables.ruleset import Connection, Subscription
 from perdure.node.sources.interface import SourceBatch, SourceRecord, SourceUnavailable
 from perdure.node.sources.settings import revealed, split_sink, split_source
 
-if TYPE_CHECKING:  # an extra, which is loaded with the first subscription
+if TYPE_CHECKING:  # an optional dependency, imported lazily
     from psycopg import AsyncConnection, Error
 
-# An outbox is read this often if its database notifies of no new rows.
+# The polling interval in the absence of notifications.
 POSTGRES_POLL_MS = 1_000
 POSTGRES_REQUEST_MS = 10_000
-# Rows that are left are counted this often, up to a number.
+# How often the backlog is counted, and the number of rows at which counting stops.
 POSTGRES_COUNT_MS = 5_000
 POSTGRES_COUNTED_MAX = 100_000
 
@@ -39,9 +40,9 @@ PROPERTIES = frozenset(
         *("sslmode", "sslrootcert", "sslcert", "sslkey", "application_name"),
     }
 )
-"""Properties of libpq that a connection may have. Others could load code into the node."""
+"""The allowed libpq parameters. Others could be used to load code into the node."""
 CHANNEL = "perdure_outbox"
-"""Databases notify this channel of new rows."""
+"""The LISTEN/NOTIFY channel that announces new rows."""
 SOURCE_PARTITION = "0"
 _NOTHING = b"-"
 _YEAR_10000_S = 253_402_300_800
@@ -50,55 +51,52 @@ _TIME = (
     f"and extract(epoch from created_at) < {_YEAR_10000_S} "
     "then (extract(epoch from created_at) * 1000000)::bigint else 0 end"
 )
-"""Microseconds since 1970, or 0 for a time that isn't between 1970 and 9999."""
+"""SQL for ``created_at`` in Unix microseconds, or 0 if it is outside the years 1970 to 9999."""
 
 
 class RowId(NamedTuple):
-    """A row. If the table is made again, ids repeat, and the time distinguishes the rows."""
+    """A row's identity. It includes the time, because IDs repeat if the table is recreated."""
 
     id: int
     created_us: int
 
 
 class Row(NamedTuple):
-    """A row as the database returns it. ``problem``: why its texts can't be read."""
+    """An outbox row as returned by the database."""
 
     id: int
     created_us: int
     key: str | bytes | None
     input: str | bytes | None
     headers: str | bytes | None
+    # If not empty, the reason why the row's text columns couldn't be decoded.
     problem: str = ""
 
 
 class _Unreadable(SourceUnavailable):
-    """The database can't send a value of a row."""
+    """The database can't convert one of a row's values for the client."""
 
 
 def check_installed() -> None:
-    """Checks that psycopg is there.
-
-    Raises:
-        SourceUnavailable: it isn't.
-    """
+    """Raises ``SourceUnavailable`` if psycopg is not installed."""
     if find_spec("psycopg") is None:
         raise SourceUnavailable("psycopg is missing on this node: pip install 'perdure[postgres]'")
 
 
 def encode_position(rows: Iterable[RowId]) -> bytes:
-    """Returns the position that has these rows."""
+    """Encodes the delivered rows that may still exist as a position."""
     return b",".join(b"%d@%d" % row for row in rows) or _NOTHING
 
 
 def decode_position(position: bytes) -> list[RowId]:
-    """Returns the rows that a position has."""
+    """Returns the rows listed in a position."""
     if position == _NOTHING:
         return []
     return [RowId(*map(int, row.split(b"@"))) for row in position.split(b",")]
 
 
 class PostgresClient:
-    """The client of one subscription. It reads the rows for the subscription's handler."""
+    """One subscription's client, which reads the outbox rows addressed to its handler."""
 
     keeps_records = False
 
@@ -120,11 +118,11 @@ class PostgresClient:
         return _NOTHING
 
     async def find_position(self, source_partition: str, to: str) -> bytes:
-        """Returns the only position: an outbox has just the rows that are left."""
+        """Returns the empty position. An outbox has no history to seek in."""
         return _NOTHING
 
     async def open(self, source_partition: str, position: bytes) -> "Outbox":
-        """Connects, and deletes the rows that were handed over before."""
+        """Connects, and deletes the rows that have already been delivered."""
         outbox = Outbox(self._table, self._handler, decode_position(position), self._closing)
         is_open = False
         try:
@@ -141,9 +139,11 @@ class PostgresClient:
 
 
 class Outbox:
-    """Rows for one handler. ``handed_over``: rows that are invocations already.
+    """Reads the outbox rows for one handler.
 
-    ``closing`` gets a task that closes the connections.
+    Args:
+        handed_over: The rows whose invocations are already durable.
+        closing: Owns the background task that ``close`` starts.
     """
 
     def __init__(
@@ -155,7 +155,7 @@ class Outbox:
     ) -> None:
         from psycopg import sql
 
-        # A name is part of statements with placeholders, where "%" has to be doubled.
+        # These statements use placeholders, so any "%" in the table name must be escaped.
         name = sql.Identifier(*(each.replace("%", "%%") for each in table))
         self._choose = sql.SQL(
             "select id, coalesce(octet_length(input::text), 0) + coalesce(octet_length("
@@ -180,7 +180,9 @@ class Outbox:
         ).format(name)
         self._closing = closing
         self._handler = handler
+        # Rows that have been read but not yet deleted.
         self._handed_over = dict.fromkeys(handed_over)
+        # The subset whose invocations are durable, so that the rows can be deleted.
         self._stored = list(handed_over)
         self._connections: list[AsyncConnection[Any]] = []
         self._listening: asyncio.Task[None] | None = None
@@ -189,10 +191,10 @@ class Outbox:
         self._counted_at = 0.0
 
     async def connect(self, properties: dict[str, str]) -> None:
-        """Connects twice: to read, and to wait for news.
+        """Opens two connections: one for queries and one for notifications.
 
         Raises:
-            SourceUnavailable: the database refuses that.
+            SourceUnavailable: the database is unreachable or rejects the connection.
         """
         from psycopg import AsyncConnection, Error
 
@@ -213,7 +215,7 @@ class Outbox:
         await self._delete_stored()
 
     async def read(self, count_max: int) -> SourceBatch:
-        """Waits for rows, and returns them in the order of their ids. Deletes others meanwhile."""
+        """Waits for new rows and returns them in ID order, deleting delivered rows as it goes."""
         while True:
             self._news.clear()
             await self._delete_stored()
@@ -226,23 +228,23 @@ class Outbox:
                 raise SourceUnavailable("the connection to the database was lost")
 
     def on_applied(self, position: bytes) -> None:
-        """Notes that the rows in a position are invocations. They are deleted soon."""
+        """Marks the rows in ``position`` for deletion, now that their invocations are durable."""
         self._stored = decode_position(position)
         self._news.set()
 
     def lag(self) -> int | None:
-        """Returns how many rows are left, up to a limit."""
+        """Returns the most recent count of remaining rows, capped at ``POSTGRES_COUNTED_MAX``."""
         return self._lag
 
     def close(self) -> None:
-        """Begins to delete rows that are stored, and to close both connections.
+        """Deletes delivered rows and closes both connections, in the background.
 
-        If the database doesn't answer, the next reader deletes them.
+        If the database is unreachable, the next reader deletes the rows instead.
         """
         self._closing.start(self._disconnect())
 
     async def _disconnect(self) -> None:
-        if self._listening is not None:  # it has to let the event loop forget the socket first
+        if self._listening is not None:  # it must unregister its socket before that is closed
             self._listening.cancel()
             await asyncio.wait((self._listening,))
         if self._connections:
@@ -267,7 +269,7 @@ class Outbox:
         return [read_row(row) for row in rows]
 
     async def _read_rows(self, ids: list[int]) -> list[Row]:
-        """Returns rows. One that the database can't send hinders no others."""
+        """Fetches rows, falling back to one at a time so that a bad row can't block the rest."""
         try:
             return [Row(*columns) for columns in await self._query(self._read, (ids,))]
         except _Unreadable as error:
@@ -280,7 +282,7 @@ class Outbox:
             ]
 
     async def _delete_stored(self) -> None:
-        """Deletes rows whose invocations are stored, and forgets them."""
+        """Deletes the rows whose invocations are durable, and drops them from the position."""
         stored, self._stored = [row for row in self._stored if row in self._handed_over], []
         if stored:
             times = [row.created_us for row in stored]
@@ -312,7 +314,7 @@ class Outbox:
             raise SourceUnavailable("the database doesn't answer") from error
 
     async def _listen(self) -> None:
-        """Wakes the reader when there are new rows. Ends if the connection is lost."""
+        """Wakes the reader on each notification, until the connection is lost."""
         from psycopg import Error
 
         with suppress(Error):
@@ -322,7 +324,7 @@ class Outbox:
 
 
 def read_row(row: Row) -> SourceRecord:
-    """Returns the record of a row, even if there is something in it that can't be read."""
+    """Converts a row to a record, setting ``problem`` instead of raising if it is invalid."""
     headers, problem = tuple[tuple[str, str], ...](), row.problem
     if not row.created_us:
         problem = "its created_at isn't between 1970 and 9999"
@@ -342,7 +344,7 @@ def read_row(row: Row) -> SourceRecord:
 
 
 def _headers(text: str | bytes | None) -> tuple[tuple[str, str], ...]:
-    """Returns the headers of a row: the texts in its JSON object."""
+    """Parses the JSON ``headers`` column, ignoring values that aren't strings."""
     decoded = msgspec.json.decode(text) if text else None
     if not isinstance(decoded, dict):
         return ()

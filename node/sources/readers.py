@@ -1,7 +1,7 @@
-"""Reads the subscriptions of the cluster, as far as this node leads their parts.
+"""Starts and stops source consumers to match the cluster rules and this node's leadership.
 
-Each subscription has one client on a node, whichever partitions need it. A subscription or a
-connection that has changed gets a new one.
+A node has one client per subscription, shared by all the partitions that it leads. The client is
+replaced whenever the subscription or its connection changes.
 """
 
 import asyncio
@@ -44,21 +44,21 @@ from perdure.node.sources.statistics import (
 
 log = logger("sources")
 
-# Parts of a source are looked up this often, for new ones.
+# How often to check for new source partitions.
 SOURCE_PARTITIONS_REFRESH_MS = 30_000
-# A node that reads no part of a subscription looks for new ones this often, and else disconnects.
+# A node that has nothing to read for a subscription disconnects, and checks again this often.
 SOURCE_IDLE_MS = 300_000
 
 
 class SubscriptionTarget(msgspec.Struct, frozen=True):
-    """A subscription that is to be read, and what it reads from."""
+    """An active subscription and its connection."""
 
     subscription: Subscription
     connection: Connection
 
 
 class SourceReaders:
-    """All that this node reads. ``open_source`` connects a subscription."""
+    """Supervises all subscription readers on this node."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class SourceReaders:
         self._update_timer = Timer()
 
     def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
-        """Returns the work for the next term of a leader."""
+        """Returns the ``LeaderTask`` for a partition's next leadership term."""
         ports = ReadingPorts(
             store,
             partial(_propose, leader),
@@ -91,30 +91,30 @@ class SourceReaders:
         return SourceLeaderTask(self, ports)
 
     def begin(self, partition: int, term: "SourceLeaderTask") -> None:
-        """Reads the parts of a partition from now on."""
+        """Starts reading the source partitions that are assigned to ``partition``."""
         self._terms[partition] = term
         self.update_soon()
 
     def end(self, partition: int) -> None:
-        """Stops reading the parts of a partition."""
+        """Stops reading the source partitions that are assigned to ``partition``."""
         if self._terms.pop(partition, None) is not None:
             for reader in self._readers.values():
                 reader.end(partition)
             self.update_soon()
 
     def update_soon(self) -> None:
-        """Looks which subscriptions there are, once in this turn of the event loop."""
+        """Schedules a reconciliation of readers with subscriptions, unless one is pending."""
         if not self._update_timer.is_pending:
             self._update_timer.start_soon(self._update_now)
 
     def notify_capacity(self, key: bytes) -> None:
-        """Lets a part be read on, because invocations have ended."""
+        """Wakes a source partition's consumer after some of its invocations have completed."""
         subscription, source_partition = split_source_partition_key(key)
         if (reader := self._readers.get(subscription)) is not None:
             reader.notify_capacity(source_partition)
 
     def on_catalogue_change(self) -> None:
-        """Lets all parts look for their handlers again."""
+        """Wakes all consumers, in case the handler they are waiting for is now registered."""
         for reader in self._readers.values():
             reader.notify_capacity(None)
 
@@ -143,7 +143,7 @@ class SourceReaders:
             reader.assign(self._terms)
 
     def _find_wanted(self) -> dict[str, SubscriptionTarget]:
-        """Returns what is to be read, as the partition with the latest rules knows it."""
+        """Returns the active subscriptions from the newest ruleset of any partition led here."""
         rules_of_partitions = [term.ports.store.ruleset for term in self._terms.values()]
         if not rules_of_partitions:
             return {}
@@ -158,7 +158,7 @@ class SourceReaders:
 
 
 class SourceLeaderTask:
-    """The part of a leader: a ``LeaderTask``."""
+    """The ``LeaderTask`` that forwards one partition's events to ``SourceReaders``."""
 
     def __init__(self, readers: SourceReaders, ports: ReadingPorts) -> None:
         self.ports = ports
@@ -172,7 +172,7 @@ class SourceLeaderTask:
         self._readers.end(self._partition)
 
     def act(self, action: Action) -> None:
-        """Reads on when invocations have ended, or as changed subscriptions say."""
+        """Reacts to completed invocations and changed subscriptions."""
         if isinstance(action, SourcePartitionChanged):
             self._readers.notify_capacity(action.key)
         elif isinstance(action, SubscriptionsChanged):
@@ -180,7 +180,7 @@ class SourceLeaderTask:
 
 
 class SubscriptionReader:
-    """The client of one subscription, and the parts that it reads for this node."""
+    """Owns one subscription's client and its consumers on this node."""
 
     def __init__(self, readers: SourceReaders, id: str, spec: SubscriptionTarget) -> None:
         self.wanted = spec
@@ -197,11 +197,11 @@ class SubscriptionReader:
         self._task = asyncio.create_task(self._run(), name=f"source.{id}")
 
     def stop(self) -> None:
-        """Ends all reading, and then the connection."""
+        """Cancels all consumers and then closes the client, in the background."""
         self._task.cancel()
 
     def assign(self, terms: "dict[int, SourceLeaderTask]") -> None:
-        """Reads the parts whose partitions this node leads."""
+        """Starts any missing consumers for the partitions that this node leads."""
         self._terms = terms
         led = self._find_led()
         if led:
@@ -213,6 +213,7 @@ class SubscriptionReader:
             term = terms[home]
             if source_partition in self._running:
                 continue
+            # This partition's copy of the rules may lag behind, and would ignore the batches.
             if term.ports.store.ruleset.subscriptions.get(self._id) == self.wanted.subscription:
                 reading = PartitionConsumer(
                     self._id, self.wanted.subscription, source_partition, client, term.ports
@@ -231,7 +232,7 @@ class SubscriptionReader:
                 del self._running[source_partition]
 
     def notify_capacity(self, source_partition: str | None) -> None:
-        """Lets a part look again whether more may be read. None: all of them."""
+        """Wakes one source partition's consumer, or all consumers if given None."""
         for name, (_, reading, _) in self._running.items():
             if source_partition in (None, name):
                 reading.notify_capacity()
@@ -247,7 +248,7 @@ class SubscriptionReader:
         return [reading.statistics() for _, reading, _ in self._running.values()]
 
     async def _run(self) -> None:
-        """Connects, and looks for new parts, until cancelled."""
+        """Connects and watches for new source partitions, until cancelled."""
         backoff = Backoff(SOURCE_RETRY_MS_INITIAL, SOURCE_RETRY_MS_MAX)
         try:
             while True:
@@ -262,7 +263,7 @@ class SubscriptionReader:
                     if self._problem != str(error):
                         self._problem = str(error)
                         log.warning("source.unavailable", subscription=self._id, reason=error)
-                except Exception as error:  # bulkhead: other subscriptions go on
+                except Exception as error:  # bulkhead: other subscriptions keep running
                     self._problem = f"there is a bug: {error!r}"
                     log.error("source.failed", cause=error, subscription=self._id, part="all")
                 else:
@@ -280,7 +281,7 @@ class SubscriptionReader:
                 await self._client.close()
 
     def _find_led(self) -> list[tuple[str, int]]:
-        """Returns the known parts that this node has to read, and their partitions."""
+        """Returns the (source partition, partition) pairs that this node is responsible for."""
         count = self._readers.partition_count
         homes = {
             source_partition: partition_of(
@@ -295,7 +296,7 @@ class SubscriptionReader:
         ]
 
     async def _rest(self) -> None:
-        """Disconnects until there is something to read, or it is time to look for new parts."""
+        """Disconnects until this node is assigned work or the idle interval has elapsed."""
         client, self._client = self._client, None
         assert client is not None
         await asyncio.gather(*self._stopping_tasks, return_exceptions=True)

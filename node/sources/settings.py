@@ -1,4 +1,4 @@
-"""Makes connections and subscriptions from the settings of users. Pure."""
+"""Parses, validates and redacts the settings of connections and subscriptions."""
 
 import re
 from collections.abc import Mapping
@@ -11,7 +11,7 @@ from perdure.node.registry.catalogue import Catalogue
 from perdure.node.webhooks.secrets import check_reference, read_secret
 
 REDACTED = "***"
-"""Shown instead of a secret. Clients of the reference server know exactly this text."""
+"""The placeholder for a secret. Restate's clients expect exactly this string."""
 BEGINNING = "beginning"
 END = "end"
 OWN_PREFIX = "perdure."
@@ -30,36 +30,34 @@ _READING = (
     *(OWN_PREFIX, "auto.offset.", "client.id", "fetch.", "group.id", "isolation.level"),
     *("max.partition.", "max.poll.", "message.max.", "queued."),
 )
-"""How options begin that say how a subscription is read, and not from where."""
+"""Prefixes of the options that affect how records are read, but not where they come from."""
 
 
 class OwnOptions(msgspec.Struct, frozen=True):
-    """Options of a subscription for perdure itself.
-
-    ``parks``: a record that can't be a call is parked, else reading stops at it.
-    """
+    """The ``perdure.*`` options of a subscription."""
 
     pending_max: int
+    # True to park a poison record and continue, or False to stop at it.
     parks: bool
 
     @staticmethod
     def read(options: Mapping[str, str]) -> "OwnOptions":
-        """Reads options that were checked."""
+        """Parses options that ``check_options`` has already validated."""
         pending_max = int(options.get(PENDING_MAX, SOURCE_PENDING_MAX))
         return OwnOptions(pending_max, options.get(ON_POISON, "park") == "park")
 
 
 def clean_url(url: str) -> str:
-    """Returns a source or sink without spaces around it, and with its scheme in lower case."""
+    """Strips whitespace from a source or sink URL, and lowercases its scheme."""
     scheme, separator, rest = url.strip().partition("://")
     return f"{scheme.lower()}{separator}{rest}" if separator else scheme
 
 
 def split_source(source: str) -> tuple[str, str, str]:
-    """Returns scheme, connection and path of a source, such as ``kafka://main/orders``.
+    """Splits a URL such as ``kafka://main/orders`` into its scheme, connection and path.
 
     Raises:
-        SubscriptionInvalid: it has another form.
+        SubscriptionInvalid: the URL is malformed.
     """
     match = _SOURCE.fullmatch(source)
     if match is None:
@@ -71,10 +69,10 @@ def split_source(source: str) -> tuple[str, str, str]:
 
 
 def split_sink(sink: str) -> tuple[str, str]:
-    """Returns service and handler of a sink, such as ``service://Orders/placed``.
+    """Splits a URL such as ``service://Orders/placed`` into its service and handler.
 
     Raises:
-        SubscriptionInvalid: it has another form.
+        SubscriptionInvalid: the URL is malformed.
     """
     service, slash, handler = sink.removeprefix(_SINK).partition("/")
     if not (sink.startswith(_SINK) and service and slash and handler) or "/" in handler:
@@ -83,10 +81,10 @@ def split_sink(sink: str) -> tuple[str, str]:
 
 
 def check_sink(sink: str, catalogue: Catalogue) -> None:
-    """Checks that records can call a handler.
+    """Checks that a subscription is allowed to call a handler.
 
     Raises:
-        SubscriptionInvalid: it isn't registered, or only other handlers may call it.
+        SubscriptionInvalid: the handler is unregistered, built in or private.
     """
     service, handler = split_sink(sink)
     route = catalogue.latest(service, handler)
@@ -99,10 +97,10 @@ def check_sink(sink: str, catalogue: Catalogue) -> None:
 
 
 def check_options(options: Mapping[str, str]) -> None:
-    """Checks the options of a subscription, or the properties of a connection.
+    """Validates a subscription's options or a connection's properties.
 
     Raises:
-        BadRequest: there are too many, or one of our own is wrong.
+        BadRequest: there are too many options, or one of them is invalid.
     """
     if len(options) > SOURCE_OPTIONS_MAX:
         raise BadRequest(f"there are {len(options)} options, but the limit is {SOURCE_OPTIONS_MAX}")
@@ -139,26 +137,28 @@ def _check_own(name: str, value: str) -> None:
 
 
 def is_secret(name: str) -> bool:
-    """Returns whether a property has a secret, by its name."""
+    """Returns whether a property's name indicates that its value is secret."""
     lower = name.lower()
     return any(each in lower for each in _SECRETS)
 
 
 def redirects(options: Mapping[str, str]) -> bool:
-    """Returns whether options of a subscription change the connection itself."""
+    """Returns whether a subscription's options override any connection settings."""
     return not all(name.startswith(_READING) for name in options)
 
 
 def redacted(options: Mapping[str, str]) -> dict[str, str]:
-    """Returns options as people may see them."""
+    """Returns the options with secrets masked, for display."""
     return {name: REDACTED if is_secret(name) else value for name, value in options.items()}
 
 
 def revealed(options: Mapping[str, str]) -> dict[str, str]:
-    """Returns options for a client, without our own, and with the secrets of this node.
+    """Returns the options for a client library, with secret references resolved on this node.
+
+    The ``perdure.*`` options are omitted.
 
     Raises:
-        ValueError: a secret isn't where its option says.
+        ValueError: a referenced secret can't be read.
     """
     settings: dict[str, str] = {}
     for name, value in options.items():

@@ -1,4 +1,4 @@
-"""Counts what a node reads from sources, and shows where each part is."""
+"""Metrics and status for the sources that a node reads."""
 
 import msgspec
 
@@ -6,33 +6,29 @@ from perdure.core.summary import NO_DURATIONS, Summary, SummaryStatistics
 
 
 class SourcePartitionStatistics(msgspec.Struct, frozen=True):
-    """A part that this node reads.
-
-    - ``waits_for``: why it isn't read now, or "". ``is_failing``: not only for a moment, or because
-      earlier invocations have not ended.
-    - ``lag``: records that were not read yet, None if unknown.
-    - ``source``: what the subscription reads, as ``kafka://main/orders``.
-    - ``parked_count``: records that can't be invocations, and wait for an operator.
-    """
+    """The status of a source partition that this node reads."""
 
     subscription: str
     part: str
+    # The reason why reading is blocked, or an empty string.
     waits_for: str
+    # The number of unread records, or None if unknown.
     lag: int | None
+    # The source URL, such as ``kafka://main/orders``.
     source: str
+    # True if reading is blocked by an error, rather than by startup or backpressure.
     is_failing: bool = False
+    # The number of parked records that are waiting for an operator.
     parked_count: int = 0
 
 
 class SourceStatistics(msgspec.Struct, frozen=True):
-    """Parts that this node reads, and counters by subscription since its start.
-
-    ``delays``: from the time of a record until its invocation was stored.
-    """
+    """The source partitions that this node reads, and per-subscription counts since startup."""
 
     parts: tuple[SourcePartitionStatistics, ...]
     records: dict[str, int]
     parked: dict[str, int]
+    # The time from a record's timestamp until its invocation was stored.
     delays: SummaryStatistics
 
 
@@ -40,7 +36,7 @@ NO_SOURCES = SourceStatistics((), {}, {}, NO_DURATIONS)
 
 
 class SourceCounters:
-    """Counters of a node since its start."""
+    """A node's cumulative record counts by subscription."""
 
     def __init__(self) -> None:
         self.records: dict[str, int] = {}
