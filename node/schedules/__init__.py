@@ -1,1 +1,1 @@
-"""Schedules: calls that are made at planned times."""
+"""Cron and interval schedules, which call handlers at planned times."""

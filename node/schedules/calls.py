@@ -1,4 +1,7 @@
-"""Creates the calls that a schedule makes, from its definition and the registered handlers."""
+"""Builds the call for each run of a schedule.
+
+Calls are resolved on the leader rather than in ``apply``, because the registry isn't in the log.
+"""
 
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -20,11 +23,11 @@ from perdure.node.registry.catalogue import Catalogue
 SCHEDULE_HEADER = "x-perdure-schedule"
 PLANNED_HEADER = "x-perdure-planned-at"
 PLANNED_IN_KEY = "{planned-at}"
-"""Stands for the planned time in the key of a call, so that each run has its own workflow."""
+"""A placeholder for the planned time in a key, which gives each run a separate workflow."""
 
 
 class RunCalls:
-    """Creates the commands for runs."""
+    """Builds the ``Invoke`` commands for scheduled runs."""
 
     def __init__(self, catalogue: Callable[[], Catalogue], clock: Clock, entropy: Entropy) -> None:
         self.catalogue = catalogue
@@ -32,10 +35,10 @@ class RunCalls:
         self._entropy = entropy
 
     def make(self, name: str, row: Schedule, planned_ms: int) -> Invoke:
-        """Returns the command for the run of a planned time. The same run has the same id.
+        """Returns the command for a run. The same run always gets the same invocation ID.
 
         Raises:
-            NotFound, BadRequest: the handler isn't registered, or can't be called like this.
+            NotFound, BadRequest: the handler isn't registered, or the call is not valid for it.
         """
         catalogue, planned_at = self.catalogue(), _format_time(planned_ms)
         path = row.definition.call.replace(PLANNED_IN_KEY, planned_at)
@@ -65,10 +68,10 @@ class RunCalls:
 
 
 def check_workflow(definition: Definition, kind: int) -> None:
-    """Checks that each run of a workflow has its own key.
+    """Checks that a recurring schedule uses a different workflow key for each run.
 
     Raises:
-        BadRequest: the second run would be refused.
+        BadRequest: the key is constant, so every run after the first would be rejected.
     """
     times = definition.times
     if kind == HandlerKind.WORKFLOW_RUN and (times.cron or times.every):
@@ -81,6 +84,6 @@ def check_workflow(definition: Definition, kind: int) -> None:
 
 
 def _format_time(ms: int) -> str:
-    """Returns a time as ``2026-01-31T12:00:00Z``."""
+    """Formats a time like ``2026-01-31T12:00:00Z``, adding milliseconds only if needed."""
     moment = datetime.fromtimestamp(ms / 1000, UTC).replace(tzinfo=None)
     return f"{moment.isoformat(timespec='milliseconds' if ms % 1000 else 'seconds')}Z"

@@ -1,6 +1,6 @@
-"""Checks and makes changes of schedules, for operators and for handlers.
+"""Validates and proposes changes to schedules, on behalf of operators and handlers.
 
-It looks at no rights: the admin API does that first, and handlers have all.
+Permissions aren't checked here. The admin API checks them first, and handlers are unrestricted.
 """
 
 from collections.abc import Callable
@@ -22,11 +22,11 @@ from perdure.node.schedules.calls import RunCalls, check_workflow
 from perdure.node.schedules.occurrences import read_times
 
 CheckInput = Callable[[Handler, str | None, bytes], None]
-"""Checks content type and body of a call against the rules of its handler."""
+"""Validates a call's content type and body against its handler's input rules."""
 
 
 class ScheduleChanges:
-    """Reads and changes schedules at the leaders of their partitions."""
+    """Reads and modifies schedules on their partitions' leaders."""
 
     def __init__(
         self,
@@ -43,21 +43,18 @@ class ScheduleChanges:
         self._check_input = check_input
 
     def find(self, name: str) -> Schedule:
-        """Returns the row of a schedule with this name.
-
-        Raises:
-            NotFound: there is none with this name.
-        """
+        """Returns the named schedule, or raises ``NotFound``."""
         row = self.gateway.store(key_partition_key(name)).schedules.get(schedule_key(name))
         if row is None:
             raise _unknown(name)
         return row
 
     def check_callable(self, definition: Definition) -> None:
-        """Checks that the handler exists, and takes the input.
+        """Checks that a schedule can call its handler.
 
         Raises:
-            NotFound, BadRequest: it doesn't.
+            NotFound: the handler doesn't exist.
+            BadRequest: the handler is built in, or the key or input is invalid.
         """
         catalogue = self._catalogue()
         service, _, handler = parse_handler_path(definition.call, catalogue)
@@ -80,11 +77,12 @@ class ScheduleChanges:
             ) from error
 
     async def propose(self, name: str, command: ScheduleCommand) -> None:
-        """Proposes a command to the schedule's partition.
+        """Proposes a command to the schedule's partition, and waits until it is applied.
 
         Raises:
-            NotFound, Conflict: the schedule was removed; there are too many.
-            PerdureError: the command was rejected, or its outcome can't be known here.
+            NotFound: the schedule doesn't exist.
+            Conflict: the partition has too many schedules.
+            PerdureError: the command was rejected, or its outcome is unknown.
         """
         self.gateway.check_version(SCHEDULES, "schedules")
         outcome = await propose_and_wait(self.gateway, command, key_partition_key(name))
@@ -95,10 +93,10 @@ class ScheduleChanges:
 
 
 def next_times(times: Times, after_ms: int, count: int) -> list[int]:
-    """Returns the next planned times after a moment, without jitter.
+    """Returns up to ``count`` planned times after ``after_ms``, without jitter.
 
     Raises:
-        BadRequest: the times can't be read.
+        BadRequest: ``times`` is invalid.
     """
     times_ms: list[int] = []
     try:

@@ -1,7 +1,7 @@
-"""Schedules that deployments declare in the metadata of their handlers, under ``perdure.schedule``.
+"""Schedules declared in code, through a handler's ``perdure.schedule`` metadata.
 
-The value is a cron expression or an interval, with an optional time zone behind it, or the fields
-of a schedule in JSON. The schedule's name is ``Service/handler``.
+The value is either a cron expression or interval, optionally followed by a time zone, or a JSON
+object with the schedule's fields. The schedule is named ``Service/handler``.
 """
 
 from datetime import UTC
@@ -26,7 +26,7 @@ METADATA = "perdure.schedule"
 
 
 def declared_schedules(registry: Registry) -> dict[str, Definition]:
-    """Returns the schedules of the latest revisions of all services, by name."""
+    """Returns the schedules declared by each service's latest revision, by name."""
     schedules: dict[str, Definition] = {}
     for service, deployment in registry.latest.items():
         for handler in registry.deployments[deployment].services[service].handlers.values():
@@ -42,10 +42,10 @@ def declared_schedules(registry: Registry) -> dict[str, Definition]:
 
 
 def check_declarations(discovered: Discovered) -> None:
-    """Checks the schedules of services that are being registered.
+    """Validates the schedules of services that are being registered.
 
     Raises:
-        BadRequest: one can't be read. The message has the name of its handler.
+        BadRequest: a declaration is invalid. The message identifies the handler.
     """
     for service in discovered.services:
         for handler in service.handlers.values():
@@ -78,17 +78,17 @@ def without_declarations(discovered: Discovered) -> Discovered:
 
 
 class DeclaredFields(ScheduleFields, frozen=True, kw_only=True):
-    """The fields of a declared schedule. The handler is known, and an object needs its `key`."""
+    """The fields of a declared schedule. `call` is implied, but a keyed service needs a `key`."""
 
     call: str = ""
     key: str | None = None
 
 
 def read_declaration(text: str, service: str, handler: str) -> Definition:
-    """Returns the schedule that a handler's metadata declares.
+    """Parses the schedule in a handler's metadata.
 
     Raises:
-        BadRequest: the text can't be read.
+        BadRequest: the declaration is invalid.
     """
     if text.lstrip().startswith("{"):
         try:
@@ -107,15 +107,12 @@ def read_declaration(text: str, service: str, handler: str) -> Definition:
 
 
 def _split_zone(text: str) -> tuple[str, str]:
-    """Returns the expression, and the zone behind it.
-
-    Raises:
-        BadRequest: there is a zone, but with a wrong name.
-    """
+    """Splits a trailing time zone off an expression. The zone defaults to UTC."""
     when, _, last = text.rpartition(" ")
     try:
         find_zone(last)
     except ValueError as error:
+        # Report a misspelled zone, unless the last word could be part of the expression.
         if is_meant_as_zone(last) and ("/" in last or _is_whole(when)) and not _is_interval(text):
             raise BadRequest(str(error)) from error
         return text, "UTC"
@@ -123,7 +120,7 @@ def _split_zone(text: str) -> tuple[str, str]:
 
 
 def _is_whole(when: str) -> bool:
-    """Returns whether nothing but a zone can follow."""
+    """Returns whether an expression is complete, so that a further word must be a zone."""
     return when.startswith("@") or len(when.split()) >= 5 or _is_interval(when)
 
 

@@ -1,4 +1,4 @@
-"""Schedules and runs in words, as the admin API and SQL show them. Pure."""
+"""Human-readable descriptions of schedules and runs, for the admin API and SQL."""
 
 from typing import Literal
 
@@ -20,7 +20,7 @@ RUN_STATUSES: dict[int, RunStatusName] = {
     RunStatus.CANCELED: "canceled",
 }
 PAUSED_BY = "paused by "
-"""The reason of a pause begins with it, unless the schedule doesn't work."""
+"""The prefix that distinguishes a deliberate pause's reason from an error."""
 CauseName = Literal["plan", "trigger", "backfill"]
 CAUSES: dict[int, CauseName] = {
     RunCause.PLAN: "plan",
@@ -30,14 +30,14 @@ CAUSES: dict[int, CauseName] = {
 
 
 def status_of(row: Schedule) -> Status:
-    """Returns the status of a schedule. It is done if no time is left."""
+    """Returns a schedule's status. A schedule is done when it has no future runs."""
     if row.paused_at_ms:
         return "paused"
     return "active" if next_time(row) else "done"
 
 
 def next_time(row: Schedule) -> int:
-    """Returns the next planned time, also while the leader has yet to store it. 0: none."""
+    """Returns the next planned time or 0, computing it if the leader hasn't stored it yet."""
     if row.next_ms or not row.look_at_ms:
         return row.next_ms
     try:
@@ -47,7 +47,7 @@ def next_time(row: Schedule) -> int:
 
 
 def failure_of(row: Schedule) -> str:
-    """Returns why a schedule doesn't work, or "". One that people have paused is well."""
+    """Returns why a schedule is failing, or "" if it is healthy or deliberately paused."""
     if row.paused_at_ms:
         is_wanted = not row.pause_reason or row.pause_reason.startswith(PAUSED_BY)
         return "" if is_wanted else f"it is paused: {row.pause_reason}"
@@ -57,7 +57,7 @@ def failure_of(row: Schedule) -> str:
 
 
 def plan_text(row: Schedule) -> str:
-    """Returns in short when a schedule runs: ``0 2 * * * Europe/Berlin``."""
+    """Summarizes when a schedule runs, for example ``0 2 * * * Europe/Berlin``."""
     times = row.definition.times
     parts = [*times.cron, *(f"every {text}" for text in times.every), *times.at]
     zone = f" {times.zone}" if times.zone != "UTC" else ""
@@ -65,6 +65,6 @@ def plan_text(row: Schedule) -> str:
 
 
 def target_of(row: Schedule) -> tuple[str, str, str | None]:
-    """Returns service, handler and key of a schedule's calls."""
+    """Returns the service, handler and key that a schedule calls."""
     service, *key, handler = row.definition.call.split("/")
     return service, handler, key[0] if key else None

@@ -1,4 +1,4 @@
-"""The fields of a schedule, as people write them in requests, in files and in code."""
+"""Converts between a schedule's user-facing fields and its stored definition."""
 
 from collections.abc import Iterable
 from typing import Any, Literal
@@ -38,9 +38,10 @@ _JSON = "application/json"
 class ScheduleFields(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
 ):
-    """A schedule: its call, and its times. docs/schedules.md explains each field.
+    """A schedule: which handler to call, and when. See docs/schedules.md for each field.
 
-    `cron`, `every`, `at` and `except` are one text or several. `input` is any JSON.
+    `cron`, `every`, `at` and `except` accept a string or a list of strings. `input` can be any JSON
+    value.
     """
 
     call: str
@@ -66,10 +67,10 @@ _DEFAULTS = ScheduleFields(call="")
 
 
 def read_definition(fields: ScheduleFields, *, is_from_code: bool = False) -> Definition:
-    """Returns the definition that the fields describe.
+    """Validates user-facing fields and converts them to a definition.
 
     Raises:
-        BadRequest: a field can't be read. The message says which, and what to write.
+        BadRequest: a field is invalid.
     """
     lists = (fields.cron, fields.every, fields.at, fields.omitted)
     cron, every, at, omitted = (_texts(each) for each in lists)
@@ -118,7 +119,7 @@ def read_definition(fields: ScheduleFields, *, is_from_code: bool = False) -> De
 
 
 def fields_of(definition: Definition) -> ScheduleFields:
-    """Returns the fields that describe a definition."""
+    """Converts a definition back to user-facing fields."""
     times, headers = definition.times, dict(definition.headers)
     content: msgspec.Raw | UnsetType = UNSET
     if definition.input:
@@ -146,7 +147,7 @@ def fields_of(definition: Definition) -> ScheduleFields:
         catch_up_most=definition.catch_up_most,
         pause_on_failure=definition.pause_on_failure,
     )
-    # An equal value is left out only if it is the same object as the default.
+    # ``omit_defaults`` compares by identity, so replace equal values with the defaults themselves.
     equal = {
         name: getattr(_DEFAULTS, name)
         for name in ScheduleFields.__struct_fields__
@@ -156,10 +157,10 @@ def fields_of(definition: Definition) -> ScheduleFields:
 
 
 def check_name(name: str) -> str:
-    """Returns the name of a schedule, if it can be one.
+    """Validates and returns a schedule name.
 
     Raises:
-        BadRequest: the name is empty or too long, or has control characters.
+        BadRequest: the name is empty, too long, unprintable or padded with whitespace.
     """
     if not name.isprintable() or name != name.strip() or not name:
         raise BadRequest(f"{name!r} is not a valid schedule name: use letters, digits, and - _ . /")
@@ -176,7 +177,7 @@ def _read_flow(fields: ScheduleFields) -> FlowControl | None:
 
 
 def _texts(value: Texts) -> tuple[str, ...]:
-    """Returns the texts of a field that can have one or several."""
+    """Normalizes a string or a list of strings to a tuple, collapsing whitespace."""
     texts = [value] if isinstance(value, str) else value
     return tuple(" ".join(text.split()) for text in texts if text.strip())
 
@@ -207,7 +208,7 @@ def _milliseconds(name: str, text: str, most: int | None) -> int:
 
 
 def _plain_text(content: bytes) -> bytes:
-    """Returns the characters of a JSON string, for handlers that don't take JSON."""
+    """Unquotes a JSON string, for handlers whose input isn't JSON."""
     value: Any = msgspec.json.decode(content)
     if not isinstance(value, str):
         raise BadRequest("input: must be a string if the content-type is not JSON")

@@ -1,8 +1,8 @@
-"""Repeating intervals: ``15m``, ``PT1H``, ``P1M``, ``R5/2026-01-01T00:00:00Z/PT1H`` (ISO 8601).
+"""Repeating intervals: ``15m``, or ISO 8601 such as ``P1M`` and ``R5/2026-01-01T00:00:00Z/PT1H``.
 
-Hours, minutes and seconds are elapsed time. Days, weeks, months and years go by the calendar of the
-schedule's zone: a daily interval keeps its time of day when clocks change, and the 31st becomes the
-last day of a shorter month.
+Hours, minutes and seconds measure elapsed time. ISO days, weeks, months and years follow the
+calendar in the schedule's time zone: a daily interval keeps its local time across daylight saving
+changes, and the 31st becomes the last day of a shorter month.
 """
 
 import re
@@ -31,16 +31,15 @@ _SYNTAX = (
 
 
 class Interval(msgspec.Struct, frozen=True):
-    """Times ``start + n · (months, days, seconds)`` for ``n`` from 0 on, or below ``count``.
+    """The sequence of times ``start + n * (months, days, seconds)`` for ``0 <= n < count``."""
 
-    ``start`` is a local time without a zone.
-    """
-
+    # A naive datetime, interpreted in ``zone``.
     start: datetime
     zone: tzinfo
     months: int
     days: int
     seconds: int
+    # None repeats forever.
     count: int | None
 
     def after(self, ms: int) -> int | None:
@@ -56,9 +55,9 @@ class Interval(msgspec.Struct, frozen=True):
         return self._time(number - 1) if number > 0 else None
 
     def _first_after(self, ms: int) -> int:
-        """Returns the number of the first time after ``ms``, as if there was no ``count``."""
+        """Returns the index of the first time after ``ms``, ignoring ``count``."""
         length = _length(self.months, self.days, self.seconds)
-        number = max((ms - self._time(0)) // (1000 * length), 0)  # nearly
+        number = max((ms - self._time(0)) // (1000 * length), 0)  # an estimate, corrected below
         while self._time(number) <= ms:
             number += 1
         while number > 0 and self._time(number - 1) > ms:
@@ -75,7 +74,7 @@ class Interval(msgspec.Struct, frozen=True):
 
 
 def read_interval(text: str, start: str, zone: tzinfo) -> Interval:
-    """Returns the interval of a text. It counts from ``start``, unless the text has its own.
+    """Parses an interval, anchored at ``start`` unless the text includes a start time.
 
     Raises:
         ValueError: the text is not a valid interval.
@@ -94,9 +93,10 @@ def read_interval(text: str, start: str, zone: tzinfo) -> Interval:
 
 
 def read_time(text: str, zone: tzinfo) -> int:
-    """Converts a time such as ``2026-01-31T12:00:00Z`` to milliseconds since 1970.
+    """Converts a time such as ``2026-01-31T12:00:00Z`` to Unix milliseconds.
 
-    A time without an offset is one in ``zone``, and a date is its first moment.
+    A time without an offset is interpreted in ``zone``, and a bare date means the start of that
+    day.
 
     Raises:
         ValueError: the text is not a valid time.
@@ -114,7 +114,7 @@ def read_time(text: str, zone: tzinfo) -> int:
 
 
 def to_ms(moment: datetime) -> int:
-    """Returns the milliseconds since 1970."""
+    """Converts an aware datetime to Unix milliseconds."""
     return (moment - _EPOCH) // timedelta(milliseconds=1)
 
 
@@ -144,5 +144,5 @@ def _read_length(text: str, whole: str) -> tuple[int, int, int]:
 
 
 def _length(months: int, days: int, seconds: int) -> int:
-    """Returns a length in seconds, on average."""
+    """Returns an approximate length in seconds, using an average month."""
     return months * _MONTH_SECONDS + days * _DAY_SECONDS + seconds

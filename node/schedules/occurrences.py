@@ -1,7 +1,7 @@
-"""Computes when a schedule runs: the times of its cron expressions, intervals and moments.
+"""Computes a schedule's run times from its cron expressions, intervals and one-off times.
 
-Nothing here reads a clock. Only this module knows cronsim. Times are milliseconds since 1970, and
-days and hours are those of the schedule's zone.
+Times are Unix milliseconds, and calendar fields are interpreted in the schedule's time zone. This
+module never reads a clock, and is the only one that uses cronsim.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -27,8 +27,8 @@ _ALIASES = {
     "@hourly": "0 * * * *",
 }
 _OMITTED_IN_A_ROW_MAX = 2_000
-"""Searching further would block the node."""
-_LATEST_MS = 250_000_000_000_000  # the year 9892; dates end with 9999
+"""The maximum number of consecutive exclusions to skip. More would block the event loop."""
+_LATEST_MS = 250_000_000_000_000  # in the year 9892, safely below datetime's maximum
 _CHANGE_OF_CLOCKS_MS = 3 * 3600 * 1000
 _FIELDS = (
     "use five fields (minute, hour, day, month, weekday) such as '0 2 * * MON-FRI', or six with "
@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 
 class PlannedTimes(Protocol):
-    """Some planned times, in order."""
+    """An ordered sequence of times that can be searched in both directions."""
 
     def after(self, ms: int) -> int | None:
         """Returns the first time after ``ms``."""
@@ -51,10 +51,10 @@ class PlannedTimes(Protocol):
 
 
 class Timetable:
-    """All planned times of a schedule.
+    """The union of a schedule's planned times, minus its exclusions.
 
     Raises:
-        ValueError: a text of ``times`` can't be read, or no time is left.
+        ValueError: ``times`` contains an invalid expression, or specifies no times.
     """
 
     def __init__(self, times: Times) -> None:
@@ -78,7 +78,7 @@ class Timetable:
         """Returns the first planned time after ``ms``, or None if there is none.
 
         Raises:
-            ValueError: so many times in a row are omitted that the search was given up.
+            ValueError: too many consecutive times are excluded.
         """
         ms = max(ms, self._first_ms - 1)
         for _ in range(_OMITTED_IN_A_ROW_MAX):
@@ -97,7 +97,7 @@ class Timetable:
         """Returns the last planned time before ``ms``, or None if there is none.
 
         Raises:
-            ValueError: so many times in a row are omitted that the search was given up.
+            ValueError: too many consecutive times are excluded.
         """
         ms = min(ms, self._last_ms + 1)
         for _ in range(_OMITTED_IN_A_ROW_MAX):
@@ -113,7 +113,7 @@ class Timetable:
         raise _omits_too_much()
 
     def jitter_ms(self, name: str, planned_ms: int) -> int:
-        """Returns how much later the run of a schedule starts. The same run has the same delay."""
+        """Returns a run's pseudorandom start delay, which is always the same for a given run."""
         return hash_parts(name, planned_ms) % (self._jitter_ms + 1) if self._jitter_ms else 0
 
     @property
@@ -126,26 +126,26 @@ class Timetable:
         return self._last_ms < self._first_ms
 
     def _omission(self, ms: int) -> tuple[int, int] | None:
-        """Returns an omitted span ``[first, last]`` that contains a time, or None."""
+        """Returns an excluded range ``[first, last]`` that contains ``ms``, if there is one."""
         return next(_present(omission(ms) for omission in self._omissions), None)
 
 
 @lru_cache(maxsize=4096)
 def read_times(times: Times) -> Timetable:
-    """Returns the timetable of a schedule.
+    """Parses a schedule's times, caching the result.
 
     Raises:
-        ValueError: a text can't be read. The message says which, and what to write.
+        ValueError: an expression is invalid.
     """
     return Timetable(times)
 
 
 class _Cron:
-    """The times of a cron expression.
+    """The times that match a cron expression.
 
-    Like in Debian's cron, a fixed time of day happens once a day: one that is skipped when clocks
-    go forward runs right after the change. Expressions with ``*`` as minute or hour follow elapsed
-    time.
+    Daylight saving changes are handled as in Debian's cron. A fixed time of day occurs once a day,
+    and runs right after the change if the clocks skip it. Expressions with ``*`` as the minute or
+    hour follow elapsed time instead.
     """
 
     def __init__(self, text: str, zone: tzinfo) -> None:
@@ -160,13 +160,14 @@ class _Cron:
     def after(self, ms: int) -> int | None:
         next_ms = self._search(ms)
         if next_ms is not None and self._has_changes and not self._is_fixed:
-            # Where clocks change by half an hour, the search may jump over a time.
+            # In zones that shift by half an hour, the forward search can skip a match.
             while (earlier := self.before(next_ms)) is not None and earlier > ms:
                 next_ms = earlier
         return next_ms
 
     def before(self, ms: int) -> int | None:
-        # A fixed time in a repeated hour is the first one, although it may look later than ``ms``.
+        # In a repeated hour, a fixed time means its first occurrence, which can precede ``ms`` even
+        # though its local time is later. Start the search late enough to include it.
         latest = ms + _CHANGE_OF_CLOCKS_MS if self._is_fixed and self._has_changes else ms
         start = datetime.fromtimestamp(-(-latest // 1000), self._zone)
         for moment in self._times_from(start, reverse=True):
@@ -177,7 +178,7 @@ class _Cron:
     def _search(self, ms: int) -> int | None:
         start = datetime.fromtimestamp(ms // 1000, self._zone)
         for moment in self._times_from(start):
-            # In a repeated hour the search begins in the first one.
+            # In a repeated hour, the search starts from the hour's first occurrence.
             if (moment_ms := to_ms(moment)) > ms:
                 return moment_ms
         return None
@@ -190,7 +191,7 @@ class _Cron:
 
 
 def _first_in_zone(local: datetime, zone: tzinfo) -> datetime:
-    """Returns the first moment with a local time. If clocks skip that, it is right after."""
+    """Returns the first occurrence of a local time, or the end of the gap if clocks skip it."""
     while True:
         moment = local.replace(tzinfo=zone)
         if moment.astimezone(UTC).astimezone(zone) == moment:
@@ -210,7 +211,7 @@ class _Moments:
 
 
 Omission = Callable[[int], tuple[int, int] | None]
-"""Returns the omitted span that contains a time, or None if the time is not omitted."""
+"""Returns the excluded range that contains a time, or None if the time isn't excluded."""
 
 
 def _read_part(part: str, text: str, zone: tzinfo) -> int:
@@ -221,7 +222,7 @@ def _read_part(part: str, text: str, zone: tzinfo) -> int:
 
 
 def _read_omission(text: str, zone: tzinfo) -> Omission:
-    """Returns the omission of a date, of dates such as ``2026-12-24/2027-01-01``, or of cron."""
+    """Parses an exclusion: a date, a range like ``2026-12-24/2027-01-01``, or a cron pattern."""
     first, slash, last = text.strip().partition("/")
     try:
         dates = date.fromisoformat(first), date.fromisoformat(last if slash else first)
@@ -238,7 +239,7 @@ def _read_omission(text: str, zone: tzinfo) -> Omission:
 
 
 def _cron_omission(text: str, zone: tzinfo) -> Omission:
-    """Returns the omission of all that a cron expression matches: days, hours, minutes, seconds."""
+    """Returns an exclusion of the days, hours, minutes or seconds that a cron pattern matches."""
     cron = _simulate(text, datetime(2000, 1, 1, tzinfo=UTC))
     seconds, minute, hour = ["*", *_expression(text).split()[:2]]
     if len(_expression(text).split()) == 6:
@@ -262,7 +263,7 @@ def _cron_omission(text: str, zone: tzinfo) -> Omission:
 
 
 def _days(first: date, last: date, zone: tzinfo) -> tuple[int, int]:
-    """Returns the first and the last moment of some days."""
+    """Returns the first and last millisecond of an inclusive date range."""
     after = last + timedelta(days=1)
     start, end = (datetime(day.year, day.month, day.day, tzinfo=zone) for day in (first, after))
     return to_ms(start), to_ms(end) - 1
@@ -289,7 +290,7 @@ def _simulate(text: str, start: datetime, *, reverse: bool = False) -> CronSim:
 
 
 def _reason(text: str, problem: str) -> str:
-    """Returns what is wrong with an expression in which cronsim has found a problem."""
+    """Turns a cronsim error into an actionable message."""
     *earlier, day, month, weekday = ["", "", "", *_expression(text).split()]
     if text.strip().startswith("@"):
         return "unknown shortcut; use @hourly, @daily, @weekly, @monthly or @yearly"

@@ -1,6 +1,7 @@
-"""Decides what a schedule does now: which of its times run, which were missed, which is next. Pure.
+"""Decides which of a schedule's times are due or missed, and when it runs next.
 
-A time counts as missed if the node was down, or so busy, that it is more than a few seconds late.
+A time is missed if the node was down or overloaded for more than a few seconds past it. The
+schedule's catch-up policy determines whether it still runs.
 """
 
 import msgspec
@@ -10,29 +11,29 @@ from perdure.engine.tables.schedules import Definition, Schedule
 from perdure.node.schedules.occurrences import Timetable, read_times
 from perdure.node.schedules.zones import ZONE_DATA
 
-# A run that is later than this was missed, and is subject to `catch_up`.
+# A run that is overdue by more than this counts as missed, and is subject to `catch_up`.
 SCHEDULE_LATE_MS = 10_000
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """Times that run now, times that were missed, and the next one; 0: there is none.
-
-    ``until_ms``: all times up to here are decided. ``look_at_ms``: the next time with its jitter.
-    """
+    """The outcome of planning a schedule."""
 
     due: tuple[int, ...]
     missed: tuple[int, ...]
+    # All planned times up to and including this one have been handled.
     until_ms: int
+    # The next planned time, or 0 if there is none.
     next_ms: int
+    # The next planned time plus its jitter.
     look_at_ms: int
     zone_data: str
 
 
 def decide(name: str, row: Schedule, now_ms: int) -> Decision:
-    """Returns what a schedule does at ``now_ms``.
+    """Plans a schedule as of ``now_ms``.
 
     Raises:
-        ValueError: its next time can't be found. The message says why.
+        ValueError: the next time can't be computed.
     """
     timetable = read_times(row.definition.times)
     zone_data = _zone_data(row)
@@ -64,15 +65,15 @@ def decide(name: str, row: Schedule, now_ms: int) -> Decision:
 
 
 def needs_check(row: Schedule, now_ms: int) -> bool:
-    """Returns whether the next time may be wrong.
+    """Returns whether the stored next time has to be recomputed.
 
-    The clock was corrected, or another release of the zone data has computed the time.
+    This is the case if the clock was set back, or if the time zone database has changed.
     """
     return bool(row.next_ms) and (is_ahead(row, now_ms) or row.zone_data != _zone_data(row))
 
 
 def is_ahead(row: Schedule, now_ms: int) -> bool:
-    """Returns whether the plan was made by a clock that was far ahead."""
+    """Returns whether the schedule was last planned with a clock that was far ahead."""
     return row.planned_until_ms > now_ms + CLOCK_BACK_MS_MAX
 
 
@@ -83,7 +84,7 @@ def _zone_data(row: Schedule) -> str:
 def _latest(
     name: str, timetable: Timetable, until_ms: int, now_ms: int
 ) -> tuple[list[int], int | None]:
-    """Returns the latest of very many due times, and the first one that isn't due."""
+    """Returns the most recent due times and the next time, without walking a long backlog."""
     next_ms = timetable.after(now_ms - timetable.jitter_ms_max - 1)
     while next_ms is not None and next_ms + timetable.jitter_ms(name, next_ms) <= now_ms:
         next_ms = timetable.after(next_ms)
@@ -98,7 +99,7 @@ def _latest(
 def _divide(
     definition: Definition, due: list[int], late: list[int]
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Returns the due times that run, and those that are only noted as missed."""
+    """Splits due times into runs and missed times, according to the catch-up policy."""
     runs = [index for index, each in enumerate(late) if each <= SCHEDULE_LATE_MS]
     for index in reversed(range(len(due))):
         if len(runs) >= definition.catch_up_most or late[index] > definition.catch_up_ms:

@@ -1,7 +1,7 @@
-"""The built-in service ``perdure.Schedules``: handlers of any SDK change schedules by calls.
+"""The built-in ``perdure.Schedules`` service, which lets handlers in any SDK manage schedules.
 
-A call is in the journal of its caller, so it counts once. Its key is the name of the schedule. So
-the calls for a schedule run one after another, at the leader of its partition.
+Each call is recorded in the caller's journal, so a replay doesn't repeat it. The service is keyed
+by schedule name, so the calls for one schedule run sequentially on its partition's leader.
 """
 
 from collections.abc import Awaitable, Callable
@@ -59,13 +59,13 @@ Verb = Callable[[ScheduleChanges, Call], Awaitable[object]]
 
 
 class Plan(msgspec.Struct):
-    """The next planned time of a schedule, without jitter. None: no time is left."""
+    """A schedule's next planned time without jitter, or None if it has no future runs."""
 
     next_at: str | None
 
 
 class Description(msgspec.Struct):
-    """A schedule as ``describe`` returns it."""
+    """The result of ``describe``."""
 
     definition: ScheduleFields
     status: Status
@@ -73,8 +73,9 @@ class Description(msgspec.Struct):
 
 
 class TriggerInput(msgspec.Struct, forbid_unknown_fields=True):
-    """``overlap``: holds for this run instead of the schedule's own."""
+    """The input of ``trigger``."""
 
+    # Overrides the schedule's overlap policy for this run.
     overlap: OverlapName | None = None
 
 
@@ -87,7 +88,7 @@ class TriggeredRun(msgspec.Struct, omit_defaults=True):
 
 
 class ScheduleService:
-    """The handlers of the service. ``changes`` are those of a node whose partitions are open."""
+    """Implements the service's handlers. The node's partitions must already be open."""
 
     def __init__(self, changes: ScheduleChanges) -> None:
         self._changes = changes
@@ -101,11 +102,11 @@ class ScheduleService:
         }
 
     async def run(self, handler: str, call: Call) -> bytes:
-        """Runs a handler by its name.
+        """Dispatches a call to the named handler.
 
         Raises:
-            TerminalError: the call is refused.
-            PerdureError: it can be repeated.
+            TerminalError: the call is rejected.
+            PerdureError: the call failed with a retryable error.
         """
         try:
             _check_call(self._changes.gateway, call)
@@ -133,7 +134,7 @@ class ScheduleService:
         await changes.propose(call.key, PauseSchedule(call.key, is_paused, reason))
 
     async def _trigger(self, changes: ScheduleChanges, call: Call) -> TriggeredRun:
-        """Runs a schedule now. The run's id follows from the call, so it starts once."""
+        """Starts a run now. Its ID is derived from the call's, so retries are idempotent."""
         name, options = call.key, _decode(call, TriggerInput) if call.input else TriggerInput()
         row, store = changes.find(name), changes.gateway.store(key_partition_key(name))
         overlap = OVERLAPS[options.overlap] if options.overlap else row.definition.overlap
@@ -154,7 +155,7 @@ class ScheduleService:
             if run is not None and is_own:
                 id = format_invocation_id(run.id) if run.id else None
                 return TriggeredRun(RUN_STATUSES[run.status], id, run.reason or None)
-            planned_ms += 1  # another run has this time
+            planned_ms += 1  # runs are keyed by time, and this one is taken
 
     async def _describe(self, changes: ScheduleChanges, call: Call) -> Description | None:
         row = _find(changes, call.key)
@@ -166,12 +167,7 @@ class ScheduleService:
 
 
 def _check_call(gateway: Gateway, call: Call) -> None:
-    """Checks that a handler has made the call, and that it arrived where the schedule is.
-
-    Raises:
-        RightMissing: a webhook or another source has made it, which has no right to.
-        BadRequest: it has a scope, or a key that is not a valid name.
-    """
+    """Checks that a call comes from a handler and has reached the schedule's partition."""
     id = parse_invocation_id(call.id)
     row = gateway.store(partition_key_of(id)).invocations.get(id)
     if row is None or row.spec.source.kind not in FROM_SERVICES:
@@ -180,12 +176,13 @@ def _check_call(gateway: Gateway, call: Call) -> None:
         )
     count = gateway.partition_count
     own = partition_of(key_partition_key(check_name(call.key)), count)
+    # A scoped call is routed by its scope rather than by its key.
     if own != partition_of(partition_key_of(id), count):
         raise BadRequest(f"call {SERVICE} without a scope")
 
 
 def _with_uuid(run: Invoke, uuid: int) -> Invoke:
-    """Returns the command for a run with another id, unless its key determines the id."""
+    """Replaces the UUID in a run's invocation ID, unless a workflow key determines the ID."""
     if run.target.kind == HandlerKind.WORKFLOW_RUN:
         return run
     return msgspec.structs.replace(run, id=make_invocation_id(partition_key_of(run.id), uuid))
@@ -196,11 +193,7 @@ def _find(changes: ScheduleChanges, name: str) -> Schedule | None:
 
 
 def _decode(call: Call, type: type[T]) -> T:
-    """Returns the input of a call.
-
-    Raises:
-        BadRequest: it has other fields, or isn't JSON.
-    """
+    """Decodes a call's JSON input."""
     try:
         return msgspec.json.decode(call.input, type=type)
     except msgspec.DecodeError as error:

@@ -1,8 +1,9 @@
-"""Plans the schedules of a partition, while this node leads it.
+"""The scheduler that runs on a partition's leader.
 
-The next times are in memory, all are in the table, as with other timers. A due schedule is decided
-(``planning.py``) and proposed as ``PlanSchedules``. If a proposal is lost, the next leader finds
-the schedule still due. If it arrives twice, the second one changes nothing.
+As with other timers, all due times are stored in a table and the nearest are cached in memory. When
+a schedule is due, ``planning.decide`` computes its runs, which are proposed as ``PlanSchedules``.
+If the proposal is lost, the next leader finds the schedule still due. A duplicate proposal has no
+effect.
 """
 
 import asyncio
@@ -53,11 +54,11 @@ from perdure.node.schedules.statistics import ScheduleCounters
 
 log = logger("schedules")
 
-# Runs that one log record starts, unless one schedule starts more at once.
+# The maximum number of schedules that are planned in one log record.
 SCHEDULE_PLANS_PER_RECORD_MAX = 16
-# Computing the next times takes turns with other work after this time.
+# Planning yields to the event loop after this long.
 SCHEDULE_TIME_SLICE_MS = 2.0
-# Rows that are read at once when all schedules of a partition are checked.
+# The batch size for scanning all of a partition's schedules.
 SCHEDULE_SCAN_COUNT = 16
 
 
@@ -67,11 +68,11 @@ _DECLARED_RETRY_S = 1.0
 _SLEEP_S_MAX = 5.0
 
 Propose = Callable[[ScheduleCommand, Callable[[], None]], None]
-"""Appends a command; calls back once it is applied. May raise PerdureError."""
+"""Proposes a command, and calls back once it is applied. May raise ``PerdureError``."""
 
 
 class Scheduler:
-    """The schedules of one partition during one term. A ``LeaderTask`` of its leader."""
+    """The ``LeaderTask`` that runs one partition's schedules during a leadership term."""
 
     def __init__(
         self,
@@ -94,14 +95,15 @@ class Scheduler:
         self._wake_timer = Timer()
         self._scan_timer = Timer()
         self._declare_timer = Timer()
-        self._from_code: set[str] | None = None  # names; None until all schedules were read
+        # The names of the schedules declared in code, or None until the first scan finishes.
+        self._from_code: set[str] | None = None
         self._clock_lead_s = 0.0
         self.is_stopped = False
         self.failing: dict[str, str] = {}
-        """Schedules that don't work, by name, and why."""
+        """Maps the name of each failing schedule to the reason."""
 
     def start(self) -> None:
-        """Starts with the schedules in the tables, and compares them with the deployed code."""
+        """Starts running the stored schedules, and reconciles them with the deployed code."""
         self._clock_lead_s = self._lead_of_clock()
         self._check_all()
         self._arm()
@@ -113,7 +115,7 @@ class Scheduler:
         self._declare_timer.cancel()
 
     def act(self, action: Action) -> None:
-        """Notes the next time of a schedule, or counts a run."""
+        """Updates the timer, the failure status or the counters in response to an action."""
         if isinstance(action, ScheduleDue):
             if self._window.add(action.key):
                 self._arm()
@@ -123,7 +125,7 @@ class Scheduler:
             self._counters.count(action.status)
 
     def on_catalogue_change(self) -> None:
-        """Compares the schedules with the deployed code."""
+        """Reconciles the schedules with the deployed code."""
         if self._from_code is not None and not self.is_stopped:
             self._compare_with_code(self._from_code)
 
@@ -163,7 +165,7 @@ class Scheduler:
                 plans.append(plan)
                 calls = [run.call for run in plan.runs if run.call is not None]
                 size += sum(len(call.input) for call in calls)
-                if len(plan.runs) == len(calls) == 1:  # else the node was late for all of them
+                if len(plan.runs) == len(calls) == 1:  # don't measure lateness after missed runs
                     starts.append(split_schedule_time_key(due[0])[0])
         if plans and not self._send(plans, starts):
             self._window.put_back(keys)
@@ -172,7 +174,7 @@ class Scheduler:
             self._arm()
 
     def _plan(self, time_key: bytes, now_ms: int) -> SchedulePlan | None:
-        """Returns the plan of a due schedule, or None if there is nothing to plan."""
+        """Plans a due schedule. Returns None if the timer is stale or planning fails."""
         at_ms, key = split_schedule_time_key(time_key)
         row = self._store.schedules.get(key)
         if row is None or row.look_at_ms != at_ms:
@@ -205,7 +207,8 @@ class Scheduler:
             if call.host and self._store.apply_version < HOST_QUEUES:
                 raise NotImplementedHere(HOSTS_NEED_UPGRADE)
             if call.coalescing is not None and self._store.apply_version < UNIQUE_KEYS:
-                raise NotImplementedHere(unique.NEEDS_UPGRADE)  # runs of schedules never gather
+                # here, coalescing means a unique key
+                raise NotImplementedHere(unique.NEEDS_UPGRADE)
             if (
                 call.target.kind >= ReusableKind.START
                 and self._store.apply_version < REUSABLE_WORKFLOWS
@@ -217,9 +220,9 @@ class Scheduler:
         return PlannedRun(planned_ms, call)
 
     def _send(self, plans: list[SchedulePlan], starts: list[int]) -> bool:
-        """Proposes plans. Returns False if the log accepts nothing now.
+        """Proposes plans, returning False if the log is temporarily rejecting proposals.
 
-        ``starts``: when the runs on time were due.
+        ``starts`` contains the due times to report in the lateness metric.
         """
         try:
             self._propose(PlanSchedules(tuple(plans)), partial(self._note_lateness, starts))
@@ -249,7 +252,7 @@ class Scheduler:
         return self._clock.now_ms() / 1000 - self._clock.monotonic()
 
     def _notice_clock(self) -> None:
-        """Checks all schedules after the clock was set back: next times may be too late."""
+        """Rechecks all schedules if the clock was set back, as their next times may be late."""
         lead_s = self._lead_of_clock()
         if self._clock_lead_s - lead_s > CLOCK_BACK_MS_MAX / 1000:
             self._check_all()
@@ -259,7 +262,7 @@ class Scheduler:
         self._scan_timer.start_soon(self._check_some, b"", set[str]())
 
     def _check_some(self, lower: bytes, from_code: set[str]) -> None:
-        """Checks some schedules, and continues in a later turn of the event loop."""
+        """Checks one batch of schedules, and yields to the event loop before the next."""
         table, now_ms = self._store.schedules, self._clock.now_ms()
         rows = table.scan(lower, SCHEDULE_SCAN_COUNT)
         plans: list[SchedulePlan] = []
@@ -282,7 +285,7 @@ class Scheduler:
     # --- Schedules from code ----------------------------------------------------------------------
 
     def _compare_with_code(self, from_code: set[str]) -> None:
-        """Proposes what deployments declare, and removes what they no longer declare."""
+        """Creates, updates and removes schedules to match what the deployments declare."""
         self._declare_timer.cancel()
         self._from_code = from_code
         partition = self._store.opened_meta.partition
@@ -300,7 +303,7 @@ class Scheduler:
         try:
             for command in changes:
                 self._propose(command, _nothing)
-        except PerdureError:  # the log accepts nothing now, or a node has an older release
+        except PerdureError:  # the log is unavailable, or a node runs an older release
             self._declare_timer.start(
                 _DECLARED_RETRY_S, self._compare_with_code, from_code | declared.keys()
             )
@@ -309,6 +312,7 @@ class Scheduler:
 
     def _is_news(self, name: str, definition: Definition) -> bool:
         row = self._store.schedules.get(schedule_key(name))
+        # Code never overwrites a schedule that an operator or a handler has defined.
         return row is None or (row.definition.is_from_code and row.definition != definition)
 
 

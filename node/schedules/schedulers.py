@@ -14,17 +14,17 @@ from perdure.node.schedules.statistics import ScheduleCounters, ScheduleStatisti
 
 
 class Schedulers:
-    """Makes a scheduler for each term of a leader, and counts for the node."""
+    """Creates a scheduler for each leadership term, and aggregates their statistics."""
 
     def __init__(self, partition_count: int, clock: Clock, calls: RunCalls) -> None:
         self._partition_count = partition_count
         self._clock = clock
         self._calls = calls
         self._counters = ScheduleCounters()
-        self._latest: dict[int, Scheduler] = {}  # by partition; it may have stopped
+        self._latest: dict[int, Scheduler] = {}  # by partition, including stopped schedulers
 
     def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
-        """Returns the scheduler for the next term of a leader."""
+        """Returns the scheduler for a partition's next leadership term."""
         scheduler = self._latest[store.opened_meta.partition] = Scheduler(
             store,
             self._partition_count,
@@ -36,7 +36,7 @@ class Schedulers:
         return scheduler
 
     def on_catalogue_change(self) -> None:
-        """Compares all schedules with the deployed code."""
+        """Reconciles all schedules with the deployed code."""
         for scheduler in self._latest.values():
             scheduler.on_catalogue_change()
 

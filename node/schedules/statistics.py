@@ -1,4 +1,4 @@
-"""Counts the runs of schedules, and how late they start."""
+"""Metrics for scheduled runs."""
 
 from collections import Counter
 
@@ -9,13 +9,13 @@ from perdure.engine.tables.schedules import RunStatus
 
 
 class ScheduleStatistics(msgspec.Struct, frozen=True):
-    """Runs by status, counted when they get it, and the delays of runs behind their time.
+    """A snapshot of a node's schedule metrics."""
 
-    ``failing``: schedules whose last runs have failed, or that can't be planned, and why.
-    """
-
+    # The number of runs that have entered each status.
     runs: dict[RunStatus, int]
+    # How long after their due time runs started.
     lateness: SummaryStatistics
+    # The reason for each schedule whose recent runs failed or that can't be planned.
     failing: dict[str, str]
 
 
@@ -23,7 +23,7 @@ NO_SCHEDULES = ScheduleStatistics({}, NO_DURATIONS, {})
 
 
 class ScheduleCounters:
-    """Counters of a node since its start."""
+    """A node's cumulative run counts and lateness."""
 
     def __init__(self) -> None:
         self._runs: Counter[RunStatus] = Counter()

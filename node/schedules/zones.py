@@ -1,7 +1,7 @@
-"""Time zones by name, from the zone data that is installed with perdure.
+"""Time zone lookup, using the tzdata package.
 
-The zone data of the operating system is not used. So all schedules of a node go by one release of
-it, whose name is stored with each planned time.
+The operating system's database is never used, so all of a node's schedules follow one known version
+of the data. That version is stored with each planned time.
 """
 
 import re
@@ -10,7 +10,7 @@ from functools import cache, lru_cache
 from importlib import import_module
 
 ZONE_DATA = str(import_module("tzdata").IANA_VERSION)
-"""The release of the zone data, such as ``2026a``."""
+"""The version of the time zone database, such as ``2026a``."""
 
 _WORDS = re.compile("[A-Za-z]+")
 _OFFSET = re.compile(r"(?:UTC|GMT)?([+-])(\d{1,2})(?::?00)?", re.ASCII | re.IGNORECASE)
@@ -20,7 +20,7 @@ _WEEKDAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 
 @lru_cache(maxsize=1024)
 def find_zone(name: str) -> tzinfo:
-    """Returns a time zone by its name in any letter case, such as ``Europe/Berlin``.
+    """Returns the time zone with a case-insensitive name such as ``Europe/Berlin``.
 
     Raises:
         ValueError: there is no such zone.
@@ -39,23 +39,23 @@ def find_zone(name: str) -> tzinfo:
 
 
 def is_meant_as_zone(text: str) -> bool:
-    """Returns whether the last word of an expression is rather a time zone than weekdays."""
+    """Returns whether a word looks more like a time zone than a cron weekday field."""
     words = (word.upper() for word in _WORDS.findall(text))
     return text[:1] in ("+", "-") or any(word[:3] not in _WEEKDAYS for word in words if word != "L")
 
 
 def _advise(name: str) -> str:
-    """Returns a name that a wrong one may stand for."""
+    """Suggests a valid time zone name for an invalid one."""
     known = _names()
     if offset := _OFFSET.fullmatch(name.strip()):
         fixed = f"Etc/GMT{'-' if offset[1] == '+' else '+'}{int(offset[2])}"
         if fixed.casefold() in known:
             return f"{fixed}, whose sign is reversed"
-    if len(name.strip()) < _NAME_MIN:  # it is like many names
+    if len(name.strip()) < _NAME_MIN:  # too short for a meaningful match
         return "UTC"
     from difflib import get_close_matches
 
-    # EST has no summer, as CEST would suggest
+    # Suggest only regional zones. Otherwise CEST would match EST, which has no daylight saving.
     regional_zones = [each for each in known if "/" in each]
     close = get_close_matches(name.strip().casefold(), regional_zones, n=1, cutoff=0.55)
     return known[close[0]] if close else "Europe/Berlin"
