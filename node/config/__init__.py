@@ -1,1 +1,1 @@
-"""The node's settings, and how they are read from file, environment and flags."""
+"""Node configuration, read from a file, environment variables and command-line flags."""

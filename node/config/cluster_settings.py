@@ -1,4 +1,4 @@
-"""Settings of a cluster: its nodes, the connections between them, and the metadata store. Pure."""
+"""The ``[cluster]`` and ``[etcd]`` configuration tables."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Settings of handlers that gather calls, as people write them: in requests and in code. Pure."""
+"""Parses and validates debouncing and batching settings from API requests and handler metadata."""
 
 from collections.abc import Iterable
 
@@ -19,20 +19,24 @@ from perdure.proto.input_values import read_defaults
 log = logger("gathering")
 
 METADATA = "perdure.gather."
-"""Deployments declare the settings in the metadata of a handler: ``perdure.gather.quiet: 5s``."""
+"""The prefix of the handler metadata keys, as in ``perdure.gather.quiet: 5s``."""
 COUNT_MIN = 2
 
 
 class CoalescingSettings(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
 ):
-    """Settings for debouncing or batching the calls of a handler.
+    """Settings for debouncing or batching a handler's calls.
 
-    With `quiet`, only the last call runs, after that long without another call, or `at_most` after
-    the first. With `within`, one invocation receives the inputs of all calls as an array, `within`
-    after the first call or once there are `count`. With `lists`, each input is an array, and the
-    invocation receives their concatenation. `by` separates groups. With `off`, every call runs
-    individually, whatever the code declares.
+    To debounce, set `quiet`. Only the last call runs, once no further call has arrived for that
+    long, or once `at_most` has elapsed since the first call.
+
+    To batch, set `within`. One invocation receives all inputs as an array, once `within` has
+    elapsed since the first call or `count` calls have arrived. With `lists`, each input must be an
+    array, and the invocation receives their concatenation.
+
+    `by` is a template that divides calls into separate groups. With `off`, every call runs
+    individually, regardless of what the code declares.
     """
 
     by: str = ""
@@ -45,10 +49,10 @@ class CoalescingSettings(
 
 
 def read_settings(settings: CoalescingSettings) -> CoalescingRow:
-    """Returns the settings as they are stored.
+    """Validates user-facing settings and converts them to their stored form.
 
     Raises:
-        BadRequest: they contradict each other, or exceed a limit.
+        BadRequest: the settings conflict with each other, or exceed a limit.
     """
     if settings.off:
         if settings != CoalescingSettings(off=True):
@@ -85,7 +89,7 @@ def read_settings(settings: CoalescingSettings) -> CoalescingRow:
 
 
 def show_settings(row: CoalescingRow) -> CoalescingSettings:
-    """Returns stored settings in the form that people write."""
+    """Converts stored settings back to their user-facing form."""
     if row.is_off:
         return CoalescingSettings(off=True)
     wait = format_duration(row.wait_ms)
@@ -96,10 +100,10 @@ def show_settings(row: CoalescingRow) -> CoalescingSettings:
 
 
 def check_handler(service: Service, handler: Handler, row: CoalescingRow) -> None:
-    """Checks that a handler can gather calls.
+    """Checks that a handler supports the given debouncing or batching settings.
 
     Raises:
-        Unprocessable: it belongs to an object or workflow, or takes no JSON.
+        Unprocessable: the service is keyed, or a batching handler doesn't accept JSON.
     """
     name = f"{service.name}/{handler.name}"
     if row.is_off:
@@ -115,10 +119,10 @@ def check_handler(service: Service, handler: Handler, row: CoalescingRow) -> Non
 
 
 def declared_settings(handler: Handler) -> CoalescingRow | None:
-    """Returns the settings in the metadata of a handler, or None if there are none.
+    """Parses the settings in a handler's metadata, or returns None if there are none.
 
     Raises:
-        BadRequest: they can't be read.
+        BadRequest: the settings are invalid.
     """
     size = len(METADATA)
     settings = {k[size:]: v for k, v in handler.metadata.items() if k.startswith(METADATA)}
@@ -138,10 +142,10 @@ def declaring_handlers(registry: Registry) -> set[str]:
 
 
 def check_declared(services: Iterable[Service]) -> None:
-    """Checks the settings of services that are being registered.
+    """Validates the settings of services that are being registered.
 
     Raises:
-        BadRequest: a handler can't gather calls as it declares.
+        BadRequest: a handler's debouncing or batching settings are invalid.
     """
     for service in services:
         for handler in service.handlers.values():
@@ -156,9 +160,9 @@ def check_declared(services: Iterable[Service]) -> None:
 
 
 def rules_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, CoalescingRule]:
-    """Returns the rules of all handlers that gather calls, by ``Service/handler``.
+    """Returns the effective debouncing and batching rules, by ``Service/handler``.
 
-    Settings in the rules go over those that the code declares.
+    An operator's settings in the cluster rules override those declared in code.
     """
     rules: dict[str, CoalescingRule] = {}
     for name, deployment in registry.latest.items():

@@ -1,6 +1,6 @@
-"""Limits of shared pools that handlers declare, as defaults for an operator's rules. Pure.
+"""Shared pool limits that are declared in code, and that apply unless an operator overrides them.
 
-The metadata ``perdure.limits`` is a JSON object from patterns to limits, such as
+The ``perdure.limits`` metadata is a JSON object that maps patterns to limits, for example
 ``{"@embed": {"concurrency": 8, "rate": "100/s"}}``.
 """
 
@@ -40,14 +40,14 @@ def declared_rules(registry: Registry) -> dict[str, Rule]:
             try:
                 rules = _read(handler)
             except BadRequest:
-                continue  # an older node has registered it unchecked
+                continue  # an older node registered the service without validating it
             for pattern, rule in rules.items():
                 declarations[pattern].append((name, rule))
     return {pattern: _strictest(declarations[pattern]) for pattern in sorted(declarations)}
 
 
 def with_defaults(ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int) -> Ruleset:
-    """Returns the rules with the declared rule of each pattern that no operator has set.
+    """Synchronizes the ruleset with the declared rules, leaving operators' rules untouched.
 
     Raises:
         Unprocessable: there would be too many rules.
@@ -90,6 +90,7 @@ def _read(handler: Handler) -> dict[str, Rule]:
             rules[pattern] = Rule(
                 limits.concurrency, rate=rate, burst=limits.burst, queue=limits.queue
             )
+        # A dry run against an empty ruleset validates the values.
         put_rules(Ruleset(), [RuleChange(pattern=p, rule=rule) for p, rule in rules.items()], 0)
     except msgspec.DecodeError as error:
         raise BadRequest(str(error)) from error
@@ -99,7 +100,7 @@ def _read(handler: Handler) -> dict[str, Rule]:
 
 
 def _strictest(declarations: list[tuple[str, Rule]]) -> Rule:
-    """Combines the declarations of a pattern. The order of deployments doesn't matter."""
+    """Merges declarations by taking the strictest limits, so deployment order doesn't matter."""
     rules = {rule for _, rule in declarations}
     rates = [rule.rate for rule in rules if rule.rate is not None]
     return Rule(

@@ -1,4 +1,4 @@
-"""Allowed values of settings that are one of a few words."""
+"""Enumerations for settings with a fixed set of values."""
 
 from enum import Enum
 
@@ -19,7 +19,7 @@ class LogFormat(Enum):
 
 
 class LogColours(Enum):
-    """When log lines are coloured. ``AUTO``: if stderr is a terminal."""
+    """When to colour log output. ``AUTO`` uses colours if stderr is a terminal."""
 
     AUTO = "auto"
     ALWAYS = "always"
@@ -27,7 +27,7 @@ class LogColours(Enum):
 
 
 class HttpCore(Enum):
-    """The HTTP implementation; ``AUTO``: ``ZTTP`` if it is installed."""
+    """The HTTP implementation. ``AUTO`` selects ``ZTTP`` if it is installed."""
 
     AUTO = "auto"
     ZTTP = "zttp"
@@ -35,21 +35,21 @@ class HttpCore(Enum):
 
 
 class AuditDestination(Enum):
-    """Places for lines of the audit log. ``STDERR``: it gets them as well as the file."""
+    """Where the audit log is written. ``STDERR`` writes to both stderr and the file."""
 
     FILE = "file"
     STDERR = "stderr"
 
 
 class MetricsAccess(Enum):
-    """States of the node's own port for clients without an API key."""
+    """Whether the metrics endpoint requires an API key."""
 
     OPEN = "open"
     CLOSED = "closed"
 
 
 class UiMode(Enum):
-    """Rights of the web UI's pages."""
+    """What users can do in the web UI."""
 
     FULL = "full"
     READ_ONLY = "read-only"
@@ -67,7 +67,7 @@ class UiColour(Enum):
 
 
 class StreamKeep(Enum):
-    """Content that remains when a stream has reached its size."""
+    """Which content a stream retains once it reaches its size limit."""
 
     ALL = "all"
     LATEST = "latest"

@@ -1,4 +1,8 @@
-"""Finds the settings that were given but have no effect on this start. Pure."""
+"""Detects settings that were specified but have no effect.
+
+These normally cause only a warning, because one file is often shared between a laptop and a
+cluster. Startup fails only if ignoring a setting would lose data or leave a port unprotected.
+"""
 
 from collections.abc import Iterator, Mapping
 
@@ -13,7 +17,7 @@ _EMPTY = (None, (), False)
 
 
 class Ignored(msgspec.Struct, frozen=True):
-    """A setting without effect. ``risk`` is what that endangers, considering its value."""
+    """A setting that has no effect, and the risk of ignoring its value."""
 
     key: str
     source: str
@@ -35,7 +39,7 @@ def server_mode(config: Config) -> Mode:
 def find_ignored(
     loaded: ResolvedConfig, mode: Mode, *, has_program: bool = False
 ) -> Iterator[Ignored]:
-    """Yields the given settings that have no effect. Those that ask for nothing don't count."""
+    """Yields the specified settings that have no effect, unless set to an empty default."""
     rows = list(loaded.rows())
     texts = {each.key: each.kind.show(value) for each, value, _ in rows if value not in _EMPTY}
     for setting, value, source in rows:
@@ -51,9 +55,10 @@ def find_ignored(
 def check_ignored(
     loaded: ResolvedConfig, mode: Mode, exposure: Risk, *, has_program: bool = False
 ) -> list[str]:
-    """Returns all notices for the start of a node.
+    """Returns the configuration notices to log at startup.
 
-    ``exposure`` has ``DATA`` if the node would start empty, and the ports that it opens.
+    ``exposure`` contains the risks that apply to this node: ``DATA`` if it would start empty, plus
+    a flag for each port that it opens.
 
     Raises:
         InvalidConfiguration: ignoring a setting would lose data or open access.
@@ -72,7 +77,7 @@ def check_ignored(
 def find_too_late(
     loaded: ResolvedConfig, fixed: Mapping[str, str], mode: Mode
 ) -> Iterator[Ignored]:
-    """Yields the given settings that differ from the ``fixed`` values of existing data."""
+    """Yields the settings that conflict with values ``fixed`` when the data was created."""
     for setting, value, source in loaded.rows():
         actual = fixed.get(setting.key)
         is_wanted = setting.key in loaded.given and value is not None

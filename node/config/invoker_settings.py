@@ -1,4 +1,4 @@
-"""Settings of calls from the node to services. Pure."""
+"""The ``[invoker]`` configuration table, which controls calls from the node to services."""
 
 from pathlib import Path
 
@@ -31,7 +31,7 @@ from perdure.node.config.value_types import (
     size,
 )
 
-# Requests from this size on are compressed. For smaller ones it isn't worthwhile.
+# The default compression threshold. Compressing smaller requests isn't worthwhile.
 FUNCTION_COMPRESSION_BYTES_MIN = 4 * MIB
 
 

@@ -20,7 +20,7 @@ from perdure.node.config.resolution import (
 from perdure.node.config.restate_keys import KeyPath
 from perdure.node.config.value_types import NAME
 
-# Settings are written by hand: a larger file is the wrong one.
+# Configuration is written by hand, so anything larger is almost certainly the wrong file.
 _FILE_BYTES_MAX = 1024 * 1024
 
 
@@ -33,9 +33,9 @@ def load(
 ) -> ResolvedConfig:
     """Returns the effective configuration.
 
-    Without ``config_file``, ``PERDURE_CONFIG`` or else ``RESTATE_CONFIG`` names the file.
-    ``is_lenient`` is passed to ``resolve``, and makes an unreadable file a notice unless it is
-    ``config_file``.
+    ``config_file`` defaults to the path in ``PERDURE_CONFIG``, and then ``RESTATE_CONFIG``.
+    ``is_lenient`` is passed to ``resolve``. It also downgrades an unreadable file to a notice,
+    unless the file was given as ``config_file``.
 
     Raises:
         InvalidConfiguration: a key is unknown, or a value is not allowed.
@@ -79,7 +79,7 @@ def read_file(path: Path) -> File:
 
 
 def _apply_zone_file(loaded: ResolvedConfig) -> ResolvedConfig:
-    """Takes ``cluster.zone`` from ``cluster.zone-file``, unless it is set."""
+    """Reads the zone from ``cluster.zone-file``. An explicit ``cluster.zone`` takes precedence."""
     cluster = loaded.config.cluster
     if cluster.zone_file is None:
         return loaded

@@ -6,6 +6,6 @@ from perdure.node.config.model import Config
 
 
 def start_logging(config: Config) -> None:
-    """Writes log lines in the configured format from now on."""
+    """Configures the process's log level, format and colours."""
     colours = {LogColours.ALWAYS: True, LogColours.NEVER: False}.get(config.log_colours)
     structured_logging.configure(config.log_level.value, config.log_format.value, colours)

@@ -1,9 +1,11 @@
-"""All settings of a node: key, default, unit, bounds and meaning of each.
+"""The configuration schema: each setting's key, type, default, bounds and description.
 
-The node reads the values from these classes. Parsing, ``perdure config`` and docs/configuration.md
-use the same definitions as a table, ``settings()``. A setting's key is the name of its field in
-kebab case without the unit: ``abort_timeout_ms`` is ``abort-timeout``. Nested classes are tables
-of the file, and their docstrings are printed on the page. Pure.
+Every setting is defined once, as a struct field. The node reads its values from these structs,
+while the parser, ``perdure config`` and docs/configuration.md enumerate them with ``settings()``.
+
+A setting's key is its field name in kebab case without the ``ms`` unit, so ``abort_timeout_ms``
+becomes ``abort-timeout``. Nested structs are TOML tables, and their docstrings appear on the
+reference page.
 """
 
 from collections.abc import Iterator
@@ -82,9 +84,11 @@ _PAGES = ALL_NODES.without("ui.mode=off")
 
 
 class Setting(msgspec.Struct, frozen=True):
-    """One setting. ``path``: its key, by parts; ``field_path``: where ``Config`` has the value."""
+    """The definition of one setting."""
 
+    # The components of the setting's key.
     path: tuple[str, ...]
+    # The attribute path to the value in ``Config``.
     field_path: tuple[str, ...]
     kind: Kind[object]
     default: object
@@ -98,7 +102,7 @@ class Setting(msgspec.Struct, frozen=True):
 
     @property
     def variable(self) -> str:
-        """The environment variable that sets it."""
+        """The name of the setting's environment variable."""
         return "PERDURE_" + variable_stem(self.path)
 
 
@@ -490,7 +494,7 @@ class UiConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Config(msgspec.Struct, frozen=True, kw_only=True):
-    """The complete configuration. Immutable; ``resolution.Loaded`` has the source of each value."""
+    """A node's complete, immutable configuration. See ``ResolvedConfig`` for value sources."""
 
     node_name: str = setting(
         "node-1",
@@ -683,14 +687,14 @@ TABLES: dict[str, type[msgspec.Struct]] = {
 
 
 def settings() -> Iterator[Setting]:
-    """Yields all settings in the order of the classes, the top level first."""
+    """Yields all settings in definition order, starting with the top-level ones."""
     yield from _rows(Config, ())
     for name, table in TABLES.items():
         yield from _rows(table, (name,))
 
 
 def advertised(explicit: str | None, address: Address, port: int, *, has_tls: bool = False) -> str:
-    """Returns the URL to publish for a listener: ``explicit``, or else one with ``port``."""
+    """Returns a listener's advertised URL, deriving it from the address unless ``explicit``."""
     if explicit is not None:
         return explicit
     return f"{'https' if has_tls else 'http'}://{Address(address.reachable_host, port)}/"

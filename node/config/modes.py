@@ -1,4 +1,4 @@
-"""The ways to run a node, and the declaration of where a setting has an effect. Pure."""
+"""Run modes, and the conditions under which each setting applies."""
 
 from enum import Flag, auto
 
@@ -12,11 +12,11 @@ class Mode(Flag):
     PROCESSES = auto()  # several engine processes on one machine, without a configured cluster
     CLUSTER = auto()
     DEV = auto()
-    EMBEDDED = auto()  # has only the arguments of ``Embedded``, so no setting lists it
+    EMBEDDED = auto()  # configured only through ``Embedded``'s arguments, so no setting applies
 
 
 class Risk(Flag):
-    """What ignoring a setting puts at risk. A node refuses to start rather than take the risk."""
+    """The harm that ignoring a setting could cause, in which case the node refuses to start."""
 
     NONE = 0
     DATA = auto()  # a new node would serve without the data that it should have
@@ -35,29 +35,27 @@ MODE_PHRASES = {
 
 
 class Applies(msgspec.Struct, frozen=True):
-    """Where a setting has an effect.
+    """The modes and conditions in which a setting has an effect.
 
-    A condition is the key of another setting, which must have a value, or ``key=text``, where its
-    value must start with the text.
-
-    Attributes:
-        needs: At least one of these conditions must hold, if there are any.
-        unless: None of these conditions may hold.
-        with_program: Whether it also has an effect on a node that runs a program's workers.
+    A condition is either another setting's key, which holds if that setting has a value, or
+    ``key=prefix``, which holds if the value starts with the prefix.
     """
 
     modes: Mode
+    # If not empty, at least one of these conditions must hold.
     needs: tuple[str, ...] = ()
+    # None of these conditions may hold.
     unless: tuple[str, ...] = ()
     risk: Risk = Risk.NONE
+    # Whether the setting also applies on a node that runs a program's workers.
     with_program: bool = True
 
     def given(self, *conditions: str) -> "Applies":
-        """Returns a copy that needs one of the conditions."""
+        """Returns a copy that applies only if at least one of the conditions holds."""
         return msgspec.structs.replace(self, needs=conditions)
 
     def without(self, *conditions: str) -> "Applies":
-        """Returns a copy that any of the conditions rules out."""
+        """Returns a copy that applies only if none of the conditions holds."""
         return msgspec.structs.replace(self, unless=conditions)
 
     def guarding(self, risk: Risk) -> "Applies":
@@ -72,5 +70,5 @@ ALL_NODES = Applies(SERVERS.modes | Mode.DEV)
 
 
 def describe_conditions(conditions: tuple[str, ...]) -> str:
-    """Returns the conditions as words, joined by "or"."""
+    """Formats conditions for a message, joined by "or"."""
     return " or ".join(f"`{each}…`" if each.endswith("/") else f"`{each}`" for each in conditions)

@@ -1,4 +1,4 @@
-"""Rate limits as text, such as ``300/1m``. Pure."""
+"""Parses and formats rate limits such as ``300/1m``."""
 
 import re
 
@@ -10,10 +10,10 @@ _RATE_SYNTAX = "expected a number of starts per period, such as 300/1m"
 
 
 def parse_rate(text: str) -> tuple[int, int]:
-    """Returns starts and milliseconds of a rate such as ``300/1m`` or ``5/s``.
+    """Parses a rate such as ``300/1m`` or ``5/s`` into a count and a period in milliseconds.
 
     Raises:
-        Unprocessable: it is another text.
+        Unprocessable: the text is not a valid rate.
     """
     match = _RATE.fullmatch(text)
     if match is None:
@@ -26,6 +26,6 @@ def parse_rate(text: str) -> tuple[int, int]:
 
 
 def format_rate(rate: tuple[int, int]) -> str:
-    """Returns a rate such as ``300/1m``."""
+    """Formats a count and a period as a rate, such as ``300/1m``."""
     starts, period_ms = rate
     return f"{starts}/{format_duration(period_ms)}"

@@ -136,7 +136,7 @@ def _limitations(applies: Applies) -> str:
 
 
 def _allowed_values(row: Setting) -> str:
-    """Returns the allowed values; for types that the page's head explains, only name and bounds."""
+    """Describes a setting's allowed values, briefly for types covered under "Value formats"."""
     kind = row.kind
     if kind.name not in ("duration", "size", "address", "boolean"):
         return kind.syntax

@@ -1,8 +1,8 @@
-"""Combines defaults, file, environment and flags into a configuration; later sources win.
+"""Layered configuration: merges defaults, the file, environment variables and flags.
 
-Keys of a Restate server are accepted too. Within the same source, perdure's own keys win over them.
-Each value keeps its source. Errors name the key, the source and what is allowed. Pure: ``loader``
-reads the sources.
+Later sources take precedence. Restate's keys are also accepted, but perdure's keys override them
+within the same source. Each value records its source, so that errors can report the key, where it
+was set and what is allowed. All I/O is left to ``loader``.
 """
 
 import re
@@ -46,13 +46,13 @@ _LISTENERS: tuple[KeyPath, ...] = (
 # A node belongs to a cluster if one of these is set.
 _CLUSTER_KEYS: tuple[KeyPath, ...] = (("cluster", "members"), ("etcd", "endpoints"))
 
-# In such a variable, Kubernetes puts a URL. A bare number must come from a user.
+# Kubernetes sets variables of this form to a URL, so a bare number must have come from a user.
 _PORT_VARIABLE = r"PERDURE_([A-Z]+__?)?(?<!SERVICE_)PORT"
 _TOML_ENDS = frozenset({'""', "''", "[]", "{}"})
 
 
 class SourceKind(Enum):
-    """Kinds of sources; later members win over earlier ones."""
+    """The kinds of configuration source, in increasing order of precedence."""
 
     DEFAULT = "default"
     FILE = "file"
@@ -61,9 +61,10 @@ class SourceKind(Enum):
 
 
 class ValueSource(msgspec.Struct, frozen=True):
-    """The source of a value. ``name``: file and line (``perdure.toml:12``), variable or flag."""
+    """Where a setting's value came from."""
 
     kind: SourceKind
+    # A variable, a flag, or a file and line such as ``perdure.toml:12``.
     name: str = "default"
 
 
@@ -79,15 +80,13 @@ class File(msgspec.Struct, frozen=True):
 
 
 class ResolvedConfig(msgspec.Struct, frozen=True):
-    """The configuration with the source of each value, and ``notices`` to log at the start.
-
-    ``given`` has the keys that were set directly, rather than derived from another setting.
-    """
+    """A configuration, the source of each value, and the notices to log at startup."""
 
     config: Config
     sources: Mapping[str, ValueSource]
     notices: tuple[str, ...] = ()
     file: Path | None = None
+    # The keys that were set explicitly, rather than derived from another setting.
     given: frozenset[str] = frozenset()
 
     def rows(self) -> Iterator[tuple[Setting, object, ValueSource]]:
@@ -121,7 +120,7 @@ class _Layers(msgspec.Struct):
 
     @contextmanager
     def applying(self, path: KeyPath) -> Iterator[None]:
-        """If lenient, turns an error about a key into a notice, unless ignoring it is a risk."""
+        """In lenient mode, downgrades an error to a notice if the setting is safe to ignore."""
         try:
             yield
         except InvalidConfiguration as error:
@@ -147,10 +146,12 @@ def resolve(
     *,
     is_lenient: bool = False,
 ) -> ResolvedConfig:
-    """Returns the effective configuration. ``flags``: value and name of each flag, by key path.
+    """Merges all sources into the effective configuration.
 
-    With ``is_lenient``, an invalid variable or key of the file is only a notice, unless ignoring it
-    is a risk.
+    Args:
+        flags: Maps a setting's key path to the value and name of its flag.
+        is_lenient: Report invalid variables and file entries as notices instead of errors, unless
+            they are unsafe to ignore.
 
     Raises:
         InvalidConfiguration: a key is unknown, or a value is not allowed.
@@ -161,6 +162,7 @@ def resolve(
     _apply_environment(layers, environment)
     for path, (raw, name) in flags.items():
         layers.put(SETTINGS[path], raw, SETTINGS[path].key, ValueSource(SourceKind.FLAG, name))
+    # Capture what was set explicitly before derived values are filled in.
     given = frozenset(layers.sources)
     has_ingress_address = _INGRESS in layers.values
     _apply_bind_ip(layers)
@@ -237,7 +239,7 @@ def _apply_environment(layers: _Layers, environment: Mapping[str, str]) -> None:
             elif path in TRANSLATIONS:
                 _apply_foreign(layers, path, raw, ".".join(path), source)
             else:
-                # No error: other programs use variables with this prefix too.
+                # This isn't an error, because other programs also use the prefix.
                 layers.notices.append(f"{name} {consequence(path)}")
     own = _variables(environment, OWN_PREFIX, _is_own_setting)
     for path, name, raw in sorted(own, key=lambda variable: variable[1]):
@@ -334,7 +336,7 @@ def _apply_bind_ip(layers: _Layers) -> None:
 
 
 def _apply_platform_port(layers: _Layers, text: str) -> None:
-    """Moves the ingress to the port in ``PORT``. Its host stays, so nothing new is exposed.
+    """Sets the ingress port from ``PORT``. The host is unchanged, so nothing new is exposed.
 
     The variable may be meant for another program, so an invalid value is not an error.
     """
@@ -373,7 +375,7 @@ def _check_listeners(layers: _Layers) -> None:
 
 
 def build_config(values: Mapping[KeyPath, object]) -> Config:
-    """Returns the configuration with these parsed values, and defaults for the others."""
+    """Builds a ``Config`` from parsed values, using defaults for all other settings."""
     top: dict[str, Any] = {}
     tables: dict[str, dict[str, Any]] = {name: {} for name in TABLES}
     for path, value in values.items():
@@ -384,11 +386,11 @@ def build_config(values: Mapping[KeyPath, object]) -> Config:
 
 
 def read_variable(text: str) -> object:
-    """Returns the value that a variable stands for.
+    """Parses the value of an environment variable.
 
-    A value in quotes, brackets or braces is TOML, as in the file: Restate servers read variables
-    in this way, and ``docker run --env-file`` keeps the quotes. Everything else is text, even if it
-    only looks like TOML, such as the address ``[::1]``.
+    A value enclosed in quotes, brackets or braces is parsed as TOML, because Restate's server does
+    the same and ``docker run --env-file`` doesn't strip quotes. Anything that isn't valid TOML,
+    such as the address ``[::1]``, remains a string.
     """
     text = text.strip()
     if text[:1] + text[-1:] in _TOML_ENDS:

@@ -1,6 +1,7 @@
-"""Settings of a Restate server: which of ours replaces each, and which have no effect here.
+"""Compatibility with the configuration of Restate's server.
 
-A key that is in neither group is treated as a typing error. Pure.
+Each known Restate key is either translated to a perdure setting or ignored with a notice. Any other
+key is treated as a typo.
 """
 
 import re
@@ -16,7 +17,7 @@ KeyPath = tuple[str, ...]
 
 
 class Precedence(IntEnum):
-    """Which of several keys for one setting wins within the same source: the highest."""
+    """Ranks alternative keys for the same setting within one source. The highest wins."""
 
     OLD_NAME = 0
     FOREIGN = 1
@@ -25,13 +26,11 @@ class Precedence(IntEnum):
 
 
 class Translation(msgspec.Struct, frozen=True):
-    """The setting that replaces a Restate key.
-
-    ``convert`` translates its value, if needed, or raises a ValueError that says what is allowed.
-    None means that the value changes nothing.
-    """
+    """Maps a Restate key to a perdure setting."""
 
     path: KeyPath
+    # An optional value conversion. It returns None to leave the setting unchanged, and raises
+    # ValueError if the value is invalid.
     convert: Callable[[object], object] | None = None
     precedence: Precedence = Precedence.FOREIGN
 
@@ -73,7 +72,7 @@ _INVOKER = {
     "aws-profile": "aws-profile",
     "aws-assume-role-external-id": "aws-assume-role-external-id",
 }
-# Names of an older release, which were at top level. The others are the same there.
+# Older Restate releases had these keys at the top level.
 _OLD_INVOKER = (
     "connect-timeout",
     "additional-request-headers",
@@ -146,7 +145,7 @@ TRANSLATIONS: dict[KeyPath, Translation] = {
     },
 }
 
-# What the server does instead, for ignored keys where an operator should know.
+# Advice for ignored keys whose absence an operator might notice.
 CONSEQUENCES: dict[KeyPath, str] = {
     ("worker", "invoker", "http-proxy"): "services are called directly",
     ("http-proxy",): "services are called directly",
@@ -166,7 +165,7 @@ CONSEQUENCES: dict[KeyPath, str] = {
     ("listen-mode",): "all ports are TCP",
 }
 
-# Tables of which every key is ignored.
+# Tables that are ignored entirely.
 _TABLES: tuple[KeyPath, ...] = (
     ("metadata-client",),
     ("metadata-server",),
@@ -185,7 +184,7 @@ _TABLES: tuple[KeyPath, ...] = (
     ("worker", "shuffle"),
     ("worker", "invoker", "rate-limiting"),
 )
-# Compiled by ``re.fullmatch``, because few configurations need them.
+# This pattern isn't precompiled, because few configurations need it.
 _NAMES = (
     r"(rocksdb|gossip|experimental|tracing-json|tokio-console|hlc|metadata)-[a-z0-9-]+"
     r"|tracing-(filter|runtime-endpoint)|http-proxy|no-proxy|initial-max-send-streams"
@@ -207,7 +206,7 @@ _NAMES = (
     r"|request-identity-(?!private)[a-z-]+|max-awaited-future-depth|tmp-dir|no-proxy"
     r"|initial-max-send-streams|(invocation|action)-throttling)"
 )
-# Variables with the prefix RESTATE_ that clients and services read, not the server.
+# RESTATE_ variables that configure clients and services rather than the server.
 _CLIENT_VARIABLES = (
     r"(ADMIN_URL|INGRESS_URL|HOST|HOST_SCHEME|AUTH_TOKEN|ENVIRONMENT|EDITOR|CONFIG|CLI_\w+|API_\w+"
     r"|IDENTITY_\w+|LOGGING|JOURNAL_\w+|CORE_\w+)"
@@ -215,7 +214,7 @@ _CLIENT_VARIABLES = (
 
 
 def is_ignored(path: KeyPath) -> bool:
-    """True for a key of a Restate server that has no effect here."""
+    """Returns whether a key is a Restate setting that has no effect in perdure."""
     if any(path[: len(table)] == table for table in _TABLES):
         return True
     return any(
@@ -225,7 +224,7 @@ def is_ignored(path: KeyPath) -> bool:
 
 
 def consequence(path: KeyPath) -> str:
-    """Returns a notice for an ignored key, to be put after its name."""
+    """Returns the notice text that follows an ignored key's name."""
     for length in range(len(path), 0, -1):
         if path[:length] in CONSEQUENCES:
             return f"is ignored: {CONSEQUENCES[path[:length]]}"
@@ -233,5 +232,5 @@ def consequence(path: KeyPath) -> str:
 
 
 def is_setting_variable(stem: str) -> bool:
-    """True if ``RESTATE_<stem>`` is a setting of a server, not of a client or the platform."""
+    """Returns whether ``RESTATE_<stem>`` is meant for the server, not a client or platform."""
     return not re.fullmatch(_CLIENT_VARIABLES, stem, re.ASCII) and not is_platform_variable(stem)

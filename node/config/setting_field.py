@@ -1,4 +1,4 @@
-"""Declares a field of a struct as a setting. Pure."""
+"""Declares a struct field as a configuration setting."""
 
 from typing import Generic, TypeVar
 
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class Declaration(msgspec.Struct, Generic[T], frozen=True):
-    """The definition of a setting. It is the factory of its field, by which it is found."""
+    """A setting's definition, stored as the field's default factory for later introspection."""
 
     default: T
     kind: Kind[T]
@@ -23,6 +23,6 @@ class Declaration(msgspec.Struct, Generic[T], frozen=True):
 
 
 def setting(default: T, kind: Kind[T], applies: Applies, meaning: str) -> T:
-    """Returns a field with this default, which also carries the rest of the definition."""
+    """Returns a struct field that has the given default and carries the setting's definition."""
     declared: T = msgspec.field(default_factory=Declaration(default, kind, applies, meaning))
     return declared

@@ -1,4 +1,4 @@
-"""Settings of streams. Pure."""
+"""The ``[streams]`` configuration table."""
 
 import msgspec
 

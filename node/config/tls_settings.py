@@ -1,4 +1,4 @@
-"""Settings of TLS on the ports of a node. Pure."""
+"""The ``[tls]`` configuration table."""
 
 from pathlib import Path
 

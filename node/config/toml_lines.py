@@ -1,7 +1,7 @@
-"""Finds the line numbers of keys in a TOML file, for error messages. Pure.
+"""Finds the line numbers of keys in a TOML file, for error messages.
 
-``tomllib`` keeps no positions. This module finds ``key = value`` lines below ``[table]`` lines.
-Keys that are written in another way have no line number.
+``tomllib`` doesn't report positions, so this module scans for ``[table]`` headers and ``key =
+value`` lines. Keys that use any other syntax get no line number.
 """
 
 import re
@@ -11,7 +11,7 @@ _KEY = re.compile(r"\s*([A-Za-z0-9_-]+(?:\s*\.\s*[A-Za-z0-9_-]+)*)\s*=")
 
 
 def lines_of_keys(text: str) -> dict[tuple[str, ...], int]:
-    """Returns line numbers, from 1, by key path. A table has the line of its header."""
+    """Maps key paths to 1-based line numbers. A table maps to the line of its header."""
     line_numbers: dict[tuple[str, ...], int] = {}
     table: tuple[str, ...] = ()
     for number, line in enumerate(text.splitlines(), start=1):

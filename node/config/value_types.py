@@ -1,7 +1,7 @@
-"""Types of settings: how values are parsed, checked against bounds, and shown. Pure.
+"""Value types for settings, which define how a value is parsed, validated and displayed.
 
-``parse`` accepts a TOML value, or the text of a variable or flag. Otherwise it raises a
-``ValueError`` that says what is allowed; ``resolution`` adds the key and the source.
+``parse`` accepts either a TOML value or the string from a variable or flag. For invalid input, it
+raises a ``ValueError`` that describes what is allowed, and ``resolution`` adds the key and source.
 """
 
 import re
@@ -30,21 +30,20 @@ Json = str | int | float | bool | None | dict[str, str]
 
 
 class Kind(msgspec.Struct, Generic[T], frozen=True):
-    """A type of values. ``syntax`` completes the sentence "expected …".
-
-    ``range``: the bounds as text, if ``syntax`` doesn't include them.
-    """
+    """The value type of a setting."""
 
     name: str
+    # Completes the error message "expected …".
     syntax: str
     parse: Callable[[object], T]
     show: Callable[[T], str]
     json: Callable[[T], Json]
+    # A description of the bounds, unless ``syntax`` already includes them.
     range: str = ""
 
 
 def duration(lower_ms: int = 0, upper_ms: int = _UNBOUNDED_MS) -> Kind[int]:
-    """Returns the type of durations in milliseconds, within bounds."""
+    """Returns a bounded duration type, whose values are in milliseconds."""
 
     def parse(raw: object) -> int:
         return _within(
@@ -57,7 +56,7 @@ def duration(lower_ms: int = 0, upper_ms: int = _UNBOUNDED_MS) -> Kind[int]:
 
 
 def size(lower: int, upper: int) -> Kind[int]:
-    """Returns the type of sizes in bytes, within bounds."""
+    """Returns a bounded size type, whose values are in bytes."""
 
     def parse(raw: object) -> int:
         parsed = raw if _is_integer(raw) else values.parse_size(_text(raw))
@@ -69,7 +68,7 @@ def size(lower: int, upper: int) -> Kind[int]:
 
 
 def count(lower: int, upper: int) -> Kind[int]:
-    """Returns the type of whole numbers within bounds."""
+    """Returns a bounded integer type."""
     syntax = f"a whole number from {lower} to {upper}"
 
     def parse(raw: object) -> int:
@@ -83,7 +82,7 @@ def count(lower: int, upper: int) -> Kind[int]:
 
 
 def factor(lower: float, upper: float) -> Kind[float]:
-    """Returns the type of decimal numbers within bounds."""
+    """Returns a bounded floating-point type."""
     syntax = f"a number from {lower:g} to {upper:g}"
 
     def parse(raw: object) -> float:
@@ -97,7 +96,7 @@ def factor(lower: float, upper: float) -> Kind[float]:
 
 
 def choice(options: type[E]) -> Kind[E]:
-    """Returns the type of an enum's values; upper and lower case are the same."""
+    """Returns a type that accepts an enum's values, ignoring case."""
     words = {str(option.value).lower(): option for option in options}
     syntax = f"one of {', '.join(words)}"
 
@@ -114,9 +113,10 @@ def choice(options: type[E]) -> Kind[E]:
 
 
 def optional(kind: Kind[T], word: str) -> Kind[T | None]:
-    """Returns a type that accepts ``word`` for None, besides the values of ``kind``.
+    """Extends ``kind`` to parse ``word`` as None.
 
-    Empty text means None, too, unless ``kind`` accepts it: deployment tools pass empty variables.
+    An empty string also means None unless ``kind`` accepts it, because deployment tools often pass
+    empty variables.
     """
     syntax = f"{kind.syntax}; or {word!r}"
 
@@ -170,7 +170,7 @@ def _path(raw: object) -> Path:
 
 
 def is_header_name(text: str) -> bool:
-    """Returns whether HTTP allows a header to have this name."""
+    """Returns whether ``text`` is a valid HTTP header name."""
     return _HEADER_NAME.fullmatch(text) is not None
 
 
@@ -261,7 +261,7 @@ def _links(raw: object) -> tuple[tuple[str, str], ...]:
 
 
 def _list(raw: object, syntax: str) -> list[str]:
-    """Returns the texts of a list, or of a line with commas, without empty ones."""
+    """Parses a TOML array or a comma-separated string, dropping empty items."""
     parts = raw.split(",") if isinstance(raw, str) else raw
     if parts == ["none"]:
         return []

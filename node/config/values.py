@@ -1,4 +1,4 @@
-"""Parsing and formatting of addresses, URLs and sizes. Pure."""
+"""Parses and formats addresses, URLs and sizes."""
 
 import re
 from ipaddress import ip_address
@@ -55,10 +55,10 @@ _IPV6 = re.compile(r"[0-9A-Fa-f:.]{2,45}", re.ASCII)
 
 
 def parse_address(text: str) -> Address:
-    """Parses an address to listen on.
+    """Parses a ``host:port`` address to listen on.
 
     Raises:
-        ValueError: the text isn't one.
+        ValueError: the address is malformed.
     """
     host, colon, port = text.strip().rpartition(":")
     if not colon or not re.fullmatch(r"[0-9]{1,5}", port, re.ASCII) or int(port) > PORT_MAX:
@@ -67,7 +67,7 @@ def parse_address(text: str) -> Address:
 
 
 def parse_host(text: str) -> str:
-    """Returns the host without brackets; empty, for all interfaces, if the text is ``*`` or empty.
+    """Parses a host, stripping IPv6 brackets. ``*`` (all interfaces) becomes an empty string.
 
     Raises:
         ValueError: the text is not a valid host.
@@ -87,10 +87,10 @@ def parse_host(text: str) -> str:
 
 
 def parse_url(text: str) -> str:
-    """Returns an http(s) URL with a slash at its end. ``host:port`` without a scheme means http.
+    """Normalizes an HTTP or HTTPS URL to end in a slash. The scheme defaults to ``http``.
 
     Raises:
-        ValueError: the text is not such a URL, or has a query, a fragment or credentials.
+        ValueError: the URL is malformed, or contains a query, a fragment or credentials.
     """
     try:
         url = complete_http_url(text)
@@ -109,10 +109,10 @@ _COLLECTOR_SCHEMES = {
 
 
 def parse_collector_url(text: str) -> str:
-    """Returns the URL of an OpenTelemetry collector, with a slash at its end.
+    """Normalizes the URL of an OpenTelemetry collector to end in a slash.
 
     Raises:
-        ValueError: the text is not such a URL.
+        ValueError: the URL is malformed.
     """
     scheme, _, rest = text.strip().partition(":")
     plain = _COLLECTOR_SCHEMES.get(scheme.lower())
@@ -128,7 +128,7 @@ _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]", re.ASCII)
 
 
 def parse_destination(text: str) -> str:
-    """Returns the URL of a place for snapshots, without a slash at its end.
+    """Validates a snapshot destination URL, and strips any trailing slash.
 
     Raises:
         ValueError: the text is neither an S3 bucket nor an absolute directory.
@@ -163,7 +163,7 @@ _SIZE_TEXT_LENGTH_MAX = 40
 
 
 def parse_size(text: str) -> int:
-    """Returns the bytes of a size such as ``32 MiB``.
+    """Parses a size such as ``32 MiB`` into a number of bytes.
 
     Raises:
         ValueError: the text is not a valid size, or not a whole number of bytes.
