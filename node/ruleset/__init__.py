@@ -1,1 +1,1 @@
-"""The rules of the cluster, which all partitions adopt."""
+"""The cluster rules: limits, hooks, webhooks and subscriptions, replicated to every partition."""

@@ -1,4 +1,4 @@
-"""Edits of the rules that have a name: hooks and webhooks. Pure."""
+"""Generic edits for the cluster rules that are keyed by name: hooks and webhooks."""
 
 import re
 from collections.abc import Mapping
@@ -15,10 +15,10 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", re.ASCII)
 
 
 def check_name(name: str) -> None:
-    """Checks the name of an entry, which is part of paths.
+    """Validates an entry's name, which must be safe to use in a URL path.
 
     Raises:
-        Unprocessable: it has characters that a name can't have.
+        Unprocessable: the name is too long or contains invalid characters.
     """
     if not _NAME.fullmatch(name):
         raise Unprocessable(
@@ -27,10 +27,10 @@ def check_name(name: str) -> None:
 
 
 def with_entry(entries: Mapping[str, E], name: str, entry: E, count_max: int) -> dict[str, E]:
-    """Returns the entries with a new or replaced one. An equal one keeps its time.
+    """Returns a copy with an entry added or replaced. An unchanged entry keeps its timestamp.
 
     Raises:
-        Unprocessable: there are too many.
+        Unprocessable: there are too many entries.
     """
     known = entries.get(name)
     if known is None and len(entries) >= count_max:
@@ -41,21 +41,13 @@ def with_entry(entries: Mapping[str, E], name: str, entry: E, count_max: int) ->
 
 
 def without_entry(entries: Mapping[str, E], name: str, what: str) -> dict[str, E]:
-    """Returns the entries without one.
-
-    Raises:
-        NotFound: there is none of this name.
-    """
+    """Returns a copy without the named entry, or raises ``NotFound``."""
     find_entry(entries, name, what)
     return {each: entry for each, entry in entries.items() if each != name}
 
 
 def find_entry(entries: Mapping[str, E], name: str, what: str) -> E:
-    """Returns the entry with this name.
-
-    Raises:
-        NotFound: there is none of this name.
-    """
+    """Returns the named entry, or raises ``NotFound`` with ``what`` as the kind of entry."""
     entry = entries.get(name)
     if entry is None:
         raise NotFound(f"there is no {what} {name!r}")

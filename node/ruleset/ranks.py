@@ -1,7 +1,7 @@
-"""Ranks of shared pools: the order in which an invocation enters several of them. Pure.
+"""Ranks, which define the order in which an invocation acquires slots in shared pools.
 
-All invocations enter pools in the same order, so they can't wait for each other in a circle. So a
-rank belongs to the pool: all its rules and memberships have the same.
+As with lock ordering, a single global order prevents deadlocks. A rank is therefore a property of
+the pool, and all of the pool's rules and memberships must agree on it.
 """
 
 from msgspec.structs import replace
@@ -14,25 +14,25 @@ RANK_MAX = 99
 
 
 def is_shared(pool: str) -> bool:
-    """Returns whether a pool or pattern is that of a shared pool."""
+    """Returns whether a pool name or pattern refers to a shared pool."""
     return pool.startswith("@")
 
 
 def first_name(pool: str) -> str:
-    """Returns the name that a pool begins with."""
+    """Returns the first component of a pool name, such as ``@openai`` for ``@openai/acme``."""
     return pool.partition("/")[0]
 
 
 class Ranks:
-    """The ranks of all shared pools while the rules are edited."""
+    """Tracks the rank of each shared pool during an edit of the ruleset."""
 
     def __init__(self, ruleset: Ruleset) -> None:
         self._known = ranks_in(ruleset.rules.items(), ruleset.memberships.values())
 
     def choose(self, pool: str, requested: int | None) -> int | None:
-        """Returns the rank for a rule or membership of a pool. ``requested`` is for the whole pool.
+        """Returns the rank for one of a pool's rules or memberships, or None for a scope.
 
-        Without it, the pool keeps its rank. Scopes have none.
+        If ``requested`` is given, it becomes the rank of the whole pool.
 
         Raises:
             Unprocessable: the rank is out of range, or the pool isn't shared.
@@ -49,7 +49,7 @@ class Ranks:
         return requested
 
     def settle(self, ruleset: Ruleset) -> Ruleset:
-        """Returns the rules in which all rules and memberships have the rank of their pool."""
+        """Returns a copy of the ruleset in which every rule and membership has its pool's rank."""
         known = self._known
         rules, memberships = dict(ruleset.rules), dict(ruleset.memberships)
         for pattern, rule in ruleset.rules.items():

@@ -1,4 +1,4 @@
-"""The register ``book``: rules, hooks and subscriptions, and a key for signatures. Pure."""
+"""The ``book`` register, which stores the cluster rules and the cluster's signing key."""
 
 from functools import cached_property
 
@@ -34,26 +34,29 @@ SIGNING_KEY_BITS = 256
 
 
 class Ruleset(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """The register's value. ``version`` counts its changes, and partitions adopt each of them.
+    """The value of the ``book`` register."""
 
-    ``signing_key``: random, and the same on all nodes. ``rules`` are by pattern, hooks and webhooks
-    by name, memberships by ``memberships.name_of``, connections by scheme and name, subscriptions
-    by id, gatherings by ``Service/handler``.
-    """
-
+    # Incremented by every change. A partition adopts only versions newer than its own.
     version: int = 0
+    # A random key shared by all nodes. It isn't copied to the partitions.
     signing_key: bytes = b""
+    # Keyed by pattern.
     rules: dict[str, Rule] = {}
+    # Hooks and webhooks are keyed by name.
     hooks: dict[str, Hook] = {}
     webhooks: dict[str, Webhook] = {}
+    # Keyed by ``memberships.name_of``.
     memberships: dict[str, Membership] = {}
+    # Keyed by ``scheme/name``.
     connections: dict[str, Connection] = {}
+    # Keyed by ID.
     subscriptions: dict[str, Subscription] = {}
+    # Debouncing and batching settings, keyed by ``Service/handler``.
     gatherings: dict[str, CoalescingRow] = {}
 
     @cached_property
     def rows(self) -> dict[str, RuleRow]:
-        """The rows that partitions adopt, by their keys in the table ``book``."""
+        """The rules as rows of a partition's ``book`` table."""
         rules = {rule_key(pattern): rule for pattern, rule in self.rules.items()}
         hooks = {hook_key(name): hook for name, hook in self.hooks.items()}
         webhooks = {webhook_key(name): row for name, row in self.webhooks.items()}
@@ -66,7 +69,7 @@ class Ruleset(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
 
 def with_rows(ruleset: Ruleset, version: int, rows: dict[str, RuleRow]) -> Ruleset:
-    """Returns the rules that has the rows of a partition, as of ``version``."""
+    """Rebuilds a ruleset from a partition's rows, preserving the signing key."""
     return msgspec.structs.replace(
         ruleset,
         version=version,

@@ -1,7 +1,7 @@
-"""Edits of the rules for pools: functions from rules to rules. Pure.
+"""Edits to the rules that set concurrency and rate limits for pools.
 
-A pattern whose first part begins with ``@`` is for a shared pool, otherwise for scopes and limit
-keys. So ``*`` matches no shared pool.
+A pattern that starts with ``@`` applies to a shared pool. Any other pattern applies to scopes and
+limit keys, so ``*`` never matches a shared pool.
 """
 
 import re
@@ -26,21 +26,21 @@ _PATTERN = re.compile(rf"({_PART}|@[A-Za-z0-9_.-]{{1,35}})(/{_PART}){{0,2}}")
 
 
 class RuleChange(msgspec.Struct, frozen=True, kw_only=True):
-    """A rule to write. ``rule`` is as it shall be; its version and time don't count.
-
-    ``expected_version``: of the present rule, 0 if there must be none; None: whatever there is.
-    """
+    """A request to create or replace a rule."""
 
     pattern: str
+    # The rule's version and modification time are ignored.
     rule: Rule
+    # The version that the existing rule must have. 0 requires that there is no rule yet, and None
+    # makes the write unconditional.
     expected_version: int | None = None
 
 
 def parse_pattern(text: str) -> str:
-    """Returns a pattern without what doesn't matter: spaces around it, and one slash at its end.
+    """Validates a pattern, stripping surrounding whitespace and one trailing slash.
 
     Raises:
-        Unprocessable: it is malformed.
+        Unprocessable: the pattern is malformed.
     """
     pattern = text.strip().removesuffix("/")
     if not _PATTERN.fullmatch(pattern):
@@ -53,19 +53,20 @@ def parse_pattern(text: str) -> str:
 
 
 def version_of_rule(pattern: str, rule: Rule) -> int:
-    """Returns the first apply version that knows all that a rule says."""
+    """Returns the lowest apply version that supports every feature that a rule uses."""
     is_plain = (rule.rate, rule.queue, rule.weight, rule.idle_ms) == (None, None, 1, None)
     return FLOW_CONTROL if is_plain and not pattern.startswith("@") else SHARED_POOLS
 
 
 def put_rules(ruleset: Ruleset, changes: Sequence[RuleChange], now_ms: int) -> Ruleset:
-    """Returns the rules with rules written, in order.
+    """Returns a copy of the ruleset with all changes applied in order.
 
-    A new rule's version continues the ruleset's. That of a known rule grows if its effect changes.
+    A new rule starts at the ruleset's next version. An existing rule's version is incremented if
+    anything other than its description changes.
 
     Raises:
-        Conflict: a rule has another version than expected. Nothing is written then.
-        Unprocessable: there would be too many rules, or a rule has a wrong value.
+        Conflict: a rule doesn't have the expected version.
+        Unprocessable: a rule is invalid, or there would be too many rules.
     """
     rules, ranks = dict(ruleset.rules), Ranks(ruleset)
     for change in changes:
@@ -81,12 +82,12 @@ def put_rules(ruleset: Ruleset, changes: Sequence[RuleChange], now_ms: int) -> R
 
 
 def remove_rules(ruleset: Ruleset, patterns: Sequence[tuple[str, int | None]]) -> Ruleset:
-    """Returns the rules without some rules, of which unknown ones are ignored.
+    """Returns a copy of the ruleset without the given rules, ignoring any that don't exist.
 
-    Each pattern comes with the version that the rule must have, or None.
+    Each pattern is paired with the rule's expected version, or None to skip the check.
 
     Raises:
-        Conflict: a rule has another version than expected. Nothing is removed then.
+        Conflict: a rule doesn't have the expected version.
     """
     rules = dict(ruleset.rules)
     for pattern, expected in patterns:
@@ -107,11 +108,7 @@ def _check_version(pattern: str, known: Rule | None, expected: int | None) -> No
 
 
 def _check_values(pattern: str, rule: Rule) -> None:
-    """Checks the numbers of a rule.
-
-    Raises:
-        Unprocessable: one is out of range.
-    """
+    """Checks that a rule's limits are within range."""
     if rule.rate is not None:
         starts, period_ms = rule.rate
         longest = POOL_RATE_PERIOD_MS_MAX

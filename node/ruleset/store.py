@@ -1,4 +1,8 @@
-"""The present rules on this node: reads and changes its register, and notifies listeners."""
+"""Reads, updates and watches the register that holds the cluster rules.
+
+``apply`` can't read the register, because replicas would diverge. Instead, each leader listens to
+this store and appends the changes to its partition's log.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -24,21 +28,21 @@ StartTask = Callable[[str, Coroutine[None, None, None]], object]
 
 
 class RuleStore(WatchedRegister[Ruleset]):
-    """The rules as this node knows them."""
+    """This node's copy of the cluster rules."""
 
     def __init__(self, metadata: MetadataStore, start_task: StartTask) -> None:
         super().__init__(metadata, KEY)
         self._start_task = start_task
         self._registers = CompressedRegisters(metadata)
-        # Completes each edit with the limits that code declares.
+        # Applied after every edit, to add the limits that are declared in code.
         self.add_defaults: Callable[[Ruleset], Ruleset] = lambda ruleset: ruleset
         self.ruleset = Ruleset()
 
     async def open(self, entropy: Entropy) -> None:
-        """Reads the rules, and creates their register if the cluster has none yet.
+        """Loads the rules, creating the register if it doesn't exist yet.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: try again.
+            MetadataConflict, MetadataUnavailable: the operation failed and can be retried.
         """
         await self.load()
         if self._version is not None:
@@ -47,14 +51,14 @@ class RuleStore(WatchedRegister[Ruleset]):
         await self._edit(lambda known: Ruleset(signing_key=key) if known is None else None)
 
     async def change(self, edit: Callable[[Ruleset], Ruleset]) -> Ruleset:
-        """Applies an edit, and returns when all living nodes know the result.
+        """Edits the rules, and waits until all live nodes have seen the change.
 
-        Their leaders have then appended it to the logs, so it counts for all later records. An edit
-        that changes nothing isn't stored. The store sets the version.
+        By then, their leaders have appended the change to the logs, so it applies to all later
+        records. This method increments the version, and writes nothing if the edit has no effect.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: the register can't be written now.
-            PerdureError: any error of ``edit``; the rules are then unchanged.
+            MetadataConflict, MetadataUnavailable: the register can't be written.
+            PerdureError: ``edit`` failed. The rules are unchanged.
         """
 
         def change(known: Ruleset | None) -> Ruleset | None:
@@ -67,11 +71,11 @@ class RuleStore(WatchedRegister[Ruleset]):
         return await self._edit(change)
 
     def report_newer(self, version: int, rows: dict[str, RuleRow]) -> None:
-        """Reports that a partition has adopted a later version than these.
+        """Reports that a partition has a newer version of the rules than this store.
 
-        Either this node hasn't read the register yet, or the register is older than the tables:
-        the metadata was restored from an older copy, or the cluster from snapshots. Then the copy
-        of the partition replaces it.
+        Usually this node just hasn't reloaded the register yet. However, the register itself can be
+        outdated after the metadata or the cluster is restored from a backup. In that case, it is
+        overwritten with the partition's copy.
         """
         self._start_task("book.restore", self._restore(version, rows))
 
@@ -90,7 +94,7 @@ class RuleStore(WatchedRegister[Ruleset]):
 
     async def _edit(self, change: Callable[[Ruleset | None], Ruleset | None]) -> Ruleset:
         edited = await edit_register(self._registers, KEY, Ruleset, change)
-        if edited is None:  # the edit left a missing register as it is
+        if edited is None:  # the register doesn't exist, and the edit didn't create it
             return self.ruleset
         self._update(edited.register.version, edited.value)
         if edited.is_changed:
