@@ -1,1 +1,1 @@
-"""Webhooks, in both directions: events of invocations to receivers, and requests of senders."""
+"""Outgoing webhooks for invocation events, and verification of incoming webhooks."""

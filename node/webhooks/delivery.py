@@ -1,7 +1,8 @@
-"""Delivers events of invocations to webhooks: the built-in service ``perdure.Webhooks``.
+"""The built-in ``perdure.Webhooks`` service, which delivers invocation events to hooks.
 
-Requests are signed as Standard Webhooks say, and have the event's id. A receiver may get an event
-more than once, always with the same id.
+Each delivery is an ordinary invocation, so it is retried and can be paused or cancelled. Requests
+are signed according to the Standard Webhooks specification. Delivery is at least once, and a
+receiver can deduplicate by event ID.
 """
 
 import asyncio
@@ -52,7 +53,7 @@ _RETRY = RetryOptions(
     initial_interval_ms=HOOK_RETRY_MS,
     exponentiation_factor=2.0,
     interval_ms_max=HOOK_RETRY_INTERVAL_MS_MAX,
-    attempts_max=1_000_000,  # time is the limit
+    attempts_max=1_000_000,  # retries are limited by elapsed time instead
 )
 
 
@@ -61,15 +62,16 @@ class _Event(msgspec.Struct):
 
 
 class _ReceiverResponse(msgspec.Struct):
-    """The answer of a receiver. ``problem``: empty if it has accepted the event."""
+    """The outcome of one request to a receiver."""
 
     status: int
+    # Empty if the receiver accepted the event.
     problem: str = ""
     retry_after_ms: int | None = None
 
 
 def open_client(config: Config, clock: Clock, entropy: Entropy) -> HttpClient:
-    """Returns the client for webhooks. It reaches the same addresses as that for services."""
+    """Returns the HTTP client for webhooks, with the invoker's address restrictions."""
     return HttpClient(
         partial(make_client_codec, config.http_core.value),
         entropy,
@@ -80,9 +82,10 @@ def open_client(config: Config, clock: Clock, entropy: Entropy) -> HttpClient:
 
 
 class WebhookDelivery:
-    """Posts events to the URLs of hooks. ``outcomes`` counts requests by hook and outcome.
+    """Delivers events to hooks.
 
-    ``takes_lists``: returns whether each call of a handler brings a list.
+    ``takes_lists`` is called with a service and handler name, and returns whether the handler
+    batches lists, in which case each event must be wrapped in an array.
     """
 
     def __init__(
@@ -96,15 +99,16 @@ class WebhookDelivery:
         self._takes_lists = takes_lists
         self.client = client
         self._clock = clock
+        # The number of requests, by hook and outcome.
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self._last_failures: dict[str, tuple[Hook, str]] = {}
 
     def close(self) -> None:
-        """Closes all connections. Deliveries are repeated by the next leader."""
+        """Closes all connections. The next leader retries any interrupted deliveries."""
         self.client.close()
 
     def failing(self) -> dict[str, str]:
-        """Returns the hooks whose last request has failed, and why."""
+        """Returns the error for each enabled hook whose last request failed."""
         hooks = self._ruleset().hooks
         failures = self._last_failures = {
             name: each for name, each in self._last_failures.items() if hooks.get(name) == each[0]
@@ -112,7 +116,7 @@ class WebhookDelivery:
         return {name: problem for name, (hook, problem) in failures.items() if not hook.disabled}
 
     def add_to(self, services: BuiltinServices) -> None:
-        """Adds the service. Its objects are hooks, so each hook has a list of its deliveries."""
+        """Registers the service. It is keyed by hook name, so deliveries can be listed by hook."""
         deliver = BuiltinHandler(
             function=self.deliver,
             access=Access.ENGINE,
@@ -123,9 +127,10 @@ class WebhookDelivery:
         services.add(SERVICE, {HANDLER: deliver, FORWARD: forward}, ServiceType.VIRTUAL_OBJECT)
 
     async def forward(self, call: Call) -> Reply:
-        """Calls the handler of a hook with the options that the handler declares.
+        """Forwards an event to a hook's handler, applying the handler's declared call options.
 
-        The engine can't resolve options such as pools, unique keys, labels and deadlines.
+        This extra hop is needed because ``apply`` can't resolve pools, unique keys, labels or
+        deadlines.
         """
         name = dict(call.headers).get(HOOK_HEADER, call.key)
         hook = self._ruleset().hooks.get(name)
@@ -143,7 +148,7 @@ class WebhookDelivery:
         return Reply(b"", sends=(send,))
 
     async def deliver(self, call: Call) -> bytes:
-        """Posts an event once. The invoker repeats this until the receiver has accepted it."""
+        """Makes one delivery attempt. The invoker retries until the receiver accepts the event."""
         name = dict(call.headers).get(HOOK_HEADER, call.key)
         hook = self._ruleset().hooks.get(name)
         if hook is None or hook.to.startswith(HANDLER_PREFIX):
@@ -163,16 +168,16 @@ class WebhookDelivery:
         raise OSError(response.problem)
 
     async def send_once(self, name: str, hook: Hook, event: bytes) -> str:
-        """Posts an event, and returns what went wrong, if anything did."""
+        """Posts an event without retrying, and returns an error message or an empty string."""
         try:
             return (await self._send(name, hook, event)).problem
-        except ValueError as error:  # the secret
+        except ValueError as error:  # a secret is unreadable or malformed
             return str(error)
 
     async def _send(self, name: str, hook: Hook, event: bytes) -> _ReceiverResponse:
         try:
             response = await self._deliver(name, hook, event)
-        except ValueError as error:  # the secret
+        except ValueError as error:  # a secret is unreadable or malformed
             self._last_failures[name] = hook, str(error)
             raise
         self._last_failures.pop(name, None)
@@ -215,7 +220,7 @@ class WebhookDelivery:
 async def post(
     client: HttpClient, url: str, headers: Headers, body: bytes
 ) -> WholeResponse | StreamFailure:
-    """Posts a webhook, and returns the answer of its receiver."""
+    """Posts a webhook, and returns the receiver's response or the transport failure."""
     parts = urlsplit(url)
     port = parts.port or (443 if parts.scheme == "https" else 80)
     version = None if parts.scheme == "https" else "HTTP/1.1"

@@ -1,4 +1,4 @@
-"""Makes hooks from the settings of users. Pure."""
+"""Validates hook settings, and decides how events reach each hook's target."""
 
 import re
 from collections.abc import Container, Iterable
@@ -35,10 +35,11 @@ _CALL_METADATA = (
 
 
 class HookSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A hook, as users write it. `to` is a URL, or `service://Service/handler`.
+    """The settings of a hook.
 
-    `handlers` are patterns such as `Billing/*`; without them, all handlers count. `secrets` are
-    places, `env:NAME` or `file:/path`. `include` adds `input` or `result` to events.
+    `to` is a URL or `service://Service/handler`. `handlers` restricts the hook to patterns such as
+    `Billing/*`, and defaults to all handlers. `secrets` contains references of the form `env:NAME`
+    or `file:/path`. `include` adds the `input` or `result` to each event.
     """
 
     to: str
@@ -52,10 +53,10 @@ class HookSettings(msgspec.Struct, frozen=True, kw_only=True):
 def make_hook(
     name: str, settings: HookSettings, catalogue: Catalogue, source: str, now_ms: int
 ) -> Hook:
-    """Returns the hook that a user has described.
+    """Validates a user's settings and builds a hook from them.
 
     Raises:
-        Unprocessable: a setting is wrong, or the handler of ``to`` isn't registered.
+        Unprocessable: a setting is invalid, or the target handler isn't registered.
     """
     check_name(name)
     _check_words("events", settings.events, EVENTS)
@@ -93,7 +94,7 @@ def make_hook(
 
 
 def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
-    """Returns the handler that gets the events, and the retention of its invocations."""
+    """Returns the handler that receives a hook's events, and its retention periods."""
     if to.startswith(HANDLER_PREFIX):
         service, key, handler = parse_handler_path(to.removeprefix(HANDLER_PREFIX), catalogue)
     else:
@@ -112,7 +113,7 @@ def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tupl
 
 
 def _has_call_options(catalogue: Catalogue, service: str, route: Route) -> bool:
-    """Returns whether the handler's code or the rules give its calls any options."""
+    """Returns whether the handler has call options, from either its code or the cluster rules."""
     handler = route.handler
     return (
         any(key.startswith(_CALL_METADATA) for key in handler.metadata)
@@ -122,10 +123,7 @@ def _has_call_options(catalogue: Catalogue, service: str, route: Route) -> bool:
 
 
 def _forward(name: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
-    """Returns the built-in handler that calls others like any handler does.
-
-    Its calls therefore get all of their handler's options.
-    """
+    """Returns the target and retention periods for delivery through ``forward``."""
     route = catalogue.latest(SERVICE, FORWARD)
     assert route is not None
     kind = route.handler.kind
@@ -133,7 +131,7 @@ def _forward(name: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
 
 
 def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalogue) -> Ruleset:
-    """Returns the rules with hooks that call some handlers like any handler does."""
+    """Returns the ruleset with every hook that targets one of ``handlers`` set to forwarding."""
     changed = dict(ruleset.hooks)
     for name, hook in ruleset.hooks.items():
         if f"{hook.target.service}/{hook.target.handler}" in handlers:
@@ -143,14 +141,14 @@ def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalo
 
 
 def handlers_with_call_options(services: Iterable[Service]) -> set[str]:
-    """Returns the handlers whose code declares options that need events to be forwarded."""
+    """Returns the handlers whose declared call options require their events to be forwarded."""
     return declaring(services, *_CALL_METADATA)
 
 
 def forward_outdated(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset:
-    """Returns the rules with forwarding for each hook whose stored call no longer fits its handler.
+    """Switches hooks to forwarding if their stored target no longer matches the handler.
 
-    Forwarding is never undone, so nodes with different registries or defaults can't keep
+    The switch is never reversed, so nodes with different registries or defaults can't keep
     overwriting each other's changes.
     """
     outdated = set[str]()

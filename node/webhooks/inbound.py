@@ -1,4 +1,4 @@
-"""Makes webhooks, which senders call, from the settings of users. Pure."""
+"""Validates the settings of incoming webhooks."""
 
 import msgspec
 
@@ -16,11 +16,12 @@ HANDLER = "service://"
 
 
 class WebhookSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """A webhook, as users write it.
+    """The settings of an incoming webhook.
 
-    `to` is `service://Service/handler`, and then `key` is a template for the key of an object. Or
-    it is `awakeable:` with a template for the id of an awakeable. `secrets` are places, `env:NAME`
-    or `file:/path`. `header`, `digest`, `encoding` and `id_header` are for `hmac`.
+    `to` is either `service://Service/handler`, or `awakeable:` followed by a template for an
+    awakeable's ID. For a keyed service, `key` is a template for the key. `secrets` contains
+    references of the form `env:NAME` or `file:/path`. `header`, `digest`, `encoding` and
+    `id_header` configure the `hmac` scheme.
     """
 
     verify: Scheme
@@ -37,11 +38,10 @@ class WebhookSettings(msgspec.Struct, frozen=True, kw_only=True):
 def make_webhook(
     name: str, settings: WebhookSettings, catalogue: Catalogue, now_ms: int
 ) -> Webhook:
-    """Returns the webhook that a user has described.
+    """Validates a user's settings and builds an incoming webhook from them.
 
     Raises:
-        Unprocessable, BadRequest: a setting is wrong.
-        NotFound: the handler isn't registered.
+        Unprocessable, BadRequest: a setting is invalid, or the handler isn't registered.
     """
     check_name(name)
     scheme = settings.verify
@@ -74,17 +74,17 @@ def make_webhook(
 
 
 def verification_of(webhook: Webhook) -> Verification:
-    """Returns how requests of a webhook are verified."""
+    """Returns a webhook's signature verification settings."""
     return Verification(
         Scheme(webhook.scheme), webhook.header, Digest(webhook.digest), Encoding(webhook.encoding)
     )
 
 
 def split_handler(to: str) -> tuple[str, str]:
-    """Returns service and handler of ``service://Service/handler``.
+    """Splits ``service://Service/handler`` into the service and handler names.
 
     Raises:
-        Unprocessable: it has another form.
+        Unprocessable: the target is malformed.
     """
     service, slash, handler = to.removeprefix(HANDLER).partition("/")
     if not to.startswith(HANDLER) or not slash or "/" in handler:

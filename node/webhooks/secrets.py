@@ -1,4 +1,7 @@
-"""Reads secrets from where a setting says. The setting names the place, never the secret."""
+"""Secret references of the form ``env:NAME`` or ``file:/path``.
+
+Settings store only the reference, which keeps secrets out of registers, logs and backups.
+"""
 
 import os
 import re
@@ -12,10 +15,10 @@ _REFERENCE = re.compile(r"env:[A-Za-z_][A-Za-z0-9_]*|file:/.+", re.ASCII | re.DO
 
 
 def check_reference(reference: str) -> str:
-    """Returns the reference to a secret, if it is one.
+    """Validates and returns a secret reference.
 
     Raises:
-        ValueError: it is something else, perhaps the secret itself. So the message doesn't show it.
+        ValueError: the reference is malformed. The message omits it, in case it is the secret.
     """
     if not _REFERENCE.fullmatch(reference):
         raise ValueError(
@@ -25,10 +28,10 @@ def check_reference(reference: str) -> str:
 
 
 def read_secret(reference: str) -> Secret[str]:
-    """Returns the secret at a place. It may change at any time, so it is read for each use.
+    """Reads a referenced secret. It isn't cached, because it may be rotated at any time.
 
     Raises:
-        ValueError: there is none. The message names the place.
+        ValueError: the secret is missing, empty or unreadable.
     """
     kind, _, place = reference.partition(":")
     if kind == "env":

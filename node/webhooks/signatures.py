@@ -1,8 +1,8 @@
-"""Signatures of webhooks: Standard Webhooks, Stripe, GitHub, Durable Streams, and plain HMAC.
+"""Webhook signatures: Standard Webhooks, Stripe, GitHub, Durable Streams and plain HMAC.
 
-A signature covers the body exactly as it was sent. Several secrets are valid while one is replaced.
-Texts are compared, because base64 has several texts for the same bytes. Comparisons take the same
-time, wherever a signature is wrong.
+A signature covers the exact bytes of the body. Several secrets can be valid at once, to allow
+rotation. Signatures are compared in constant time, and in encoded form, because different base64
+strings can decode to the same bytes.
 """
 
 import hashlib
@@ -21,7 +21,7 @@ _SECRET = "whsec_"
 
 
 class Scheme(StrEnum):
-    """A rule by which senders sign webhooks."""
+    """The scheme that a sender uses to sign webhooks."""
 
     STANDARD = "standard"
     STRIPE = "stripe"
@@ -31,7 +31,7 @@ class Scheme(StrEnum):
 
 
 class Digest(StrEnum):
-    """Hash functions of plain HMAC."""
+    """The hash function for the `hmac` scheme."""
 
     SHA1 = "sha1"
     SHA256 = "sha256"
@@ -39,32 +39,30 @@ class Digest(StrEnum):
 
 
 class Encoding(StrEnum):
-    """Encodings of a signature in a header."""
+    """The encoding of a signature in its header."""
 
     HEX = "hex"
     BASE64 = "base64"
 
 
 class Verification(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The scheme of a sender, and its settings. All but ``scheme`` is for plain HMAC.
-
-    ``header``: has the signature. It may begin with the name of the digest, as in ``sha256=…``.
-    """
+    """A sender's signature scheme. The other fields apply only to plain HMAC."""
 
     scheme: Scheme
+    # The name of the signature header. Its value may have a prefix such as ``sha256=``.
     header: str = ""
     digest: Digest = Digest.SHA256
     encoding: Encoding = Encoding.HEX
 
 
 class WrongSignature(Exception):
-    """A webhook isn't from its sender, or is too old. The message says what is wrong."""
+    """A webhook's signature is missing, invalid or expired."""
 
 
 class SigningKey:
-    """Signs webhooks of the Durable Streams protocol with Ed25519, and makes tokens for workers.
+    """Signs Durable Streams webhooks with Ed25519, and issues tokens to stream consumers.
 
-    ``secret``: the same on all nodes. The keys are derived from it.
+    Both keys are derived from ``secret``, which must be the same on all nodes.
     """
 
     def __init__(self, secret: bytes) -> None:
@@ -84,17 +82,17 @@ class SigningKey:
         return msgspec.json.encode({"keys": [key]})
 
     def sign(self, timestamp: int, body: bytes) -> str:
-        """Returns the header ``webhook-signature`` of a request."""
+        """Returns the value of a request's ``webhook-signature`` header."""
         signature = self._private_key.sign(f"{timestamp}.".encode() + body)
         return f"t={timestamp},kid={self.id},ed25519={_base64url(signature)}"
 
     def token(self, *parts: str) -> str:
-        """Returns a token that stands for some texts."""
+        """Returns an HMAC token that authenticates ``parts``."""
         return _base64url(_hmac(self._token_key, "\n".join(parts).encode(), "sha256"))
 
 
 def sign(secrets: Iterable[str], message_id: str, timestamp: int, body: bytes) -> str:
-    """Returns the header ``webhook-signature`` of Standard Webhooks: a signature for each secret.
+    """Returns a Standard Webhooks ``webhook-signature`` value, with one signature per secret.
 
     Raises:
         ValueError: a secret is malformed.
@@ -105,10 +103,10 @@ def sign(secrets: Iterable[str], message_id: str, timestamp: int, body: bytes) -
 
 
 def decode_secret(secret: str) -> bytes:
-    """Returns the key in a secret of Standard Webhooks: base64, mostly after ``whsec_``.
+    """Decodes a Standard Webhooks secret, which is base64 with an optional ``whsec_`` prefix.
 
     Raises:
-        ValueError: it isn't base64.
+        ValueError: the secret is not valid base64.
     """
     try:
         return b64decode(secret.removeprefix(_SECRET), validate=True)
@@ -126,10 +124,12 @@ def verify(
     secrets: Sequence[str],
     now_ms: int,
 ) -> str | None:
-    """Returns the sender's id of a delivery, or None if it has none. ``headers``: in lower case.
+    """Verifies a webhook, and returns the sender's delivery ID if there is one.
+
+    Header names must be lowercase.
 
     Raises:
-        WrongSignature: the webhook must not be trusted.
+        WrongSignature: verification failed.
         ValueError: a secret is malformed.
     """
     match verification.scheme:
@@ -153,7 +153,7 @@ def verify(
 def _verify_standard(
     headers: Mapping[str, str], body: bytes, secrets: Sequence[str], now_ms: int
 ) -> str:
-    # Svix, whose senders the standard comes from, has names of its own.
+    # Svix, on which the standard is based, uses a different header prefix.
     brand = "svix" if "webhook-id" not in headers and "svix-id" in headers else "webhook"
     message_id = _header(headers, f"{brand}-id")
     timestamp = _header(headers, f"{brand}-timestamp")
@@ -214,13 +214,13 @@ def _compare(
 
 
 def _without(digest: Digest, header: str) -> str:
-    """Returns a signature without the name of its digest, as in ``sha256=…``."""
+    """Strips an optional prefix such as ``sha256=`` from a signature."""
     name, _, rest = header.partition("=")
     return rest if name.lower() == digest.value else header
 
 
 def _check_age(timestamp: str, now_ms: int) -> None:
-    """Checks a signed time, so that a recorded webhook can't be sent again."""
+    """Checks that the signed timestamp is recent, to prevent replay attacks."""
     if not (timestamp.isascii() and timestamp.isdigit() and len(timestamp) < 16):
         raise WrongSignature("the signed timestamp is missing or is not a number of seconds")
     age_ms = now_ms - int(timestamp) * 1000

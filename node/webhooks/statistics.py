@@ -1,4 +1,4 @@
-"""Counters of hooks and webhooks since the start of the node. Pure."""
+"""Metrics for hooks and incoming webhooks."""
 
 from collections import Counter
 
@@ -8,11 +8,11 @@ Counts = Counter[tuple[str, str]]
 
 
 class WebhookStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """``events`` by hook and event, ``deliveries`` by hook and outcome.
+    """Counts since the node started."""
 
-    ``received``: requests by webhook and outcome.
-    """
-
+    # Emitted events, by hook and event type.
     events: Counts
+    # Outgoing requests, by hook and outcome.
     deliveries: Counts
+    # Incoming requests, by webhook and outcome.
     received: Counts
