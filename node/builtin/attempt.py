@@ -1,7 +1,8 @@
-"""An attempt of a built-in handler, with the interface of an HTTP request stream.
+"""Runs a built-in handler behind the interface of an HTTP request stream.
 
-The invoker sends the same frames as to any service: Start, then the journal. Its response is an
-Output and End, or an Error. So retries, pauses and cancellation are those of all invocations.
+The invoker sends the same frames as it would to any service: Start, followed by the journal. The
+response is either Output and End, or Error. Built-in handlers therefore need no separate code path
+for retries, pausing or cancellation.
 """
 
 import asyncio
@@ -30,7 +31,10 @@ _CANCELED = TerminalError(409, "canceled")
 
 
 class BuiltinStream:
-    """Runs the handler once the journal has arrived. Callbacks come in later turns of the loop."""
+    """One attempt of a built-in handler, which starts once the whole journal has arrived.
+
+    The listener is always called from a separate task, never from within ``write``.
+    """
 
     http_version = ""
 
@@ -46,15 +50,15 @@ class BuiltinStream:
         self._task: asyncio.Task[None] | None = None
 
     def write(self, data: bytes) -> None:
-        """Reads frames of the invoker."""
+        """Processes frames from the invoker."""
         for frame in self._reader.feed(data):
             self._on_frame(frame)
 
     def end(self) -> None:
-        """Ignores the end of the request: the handler runs on."""
+        """Ignores the end of the request, letting the handler continue."""
 
     def reset(self) -> None:
-        """Cancels the handler; the listener gets nothing more."""
+        """Cancels the handler without making any further calls to the listener."""
         self._is_closed = True
         if self._task is not None:
             self._task.cancel()
@@ -63,7 +67,7 @@ class BuiltinStream:
         return True
 
     def consumed(self, size: int) -> None:
-        """Ignores flow control: the response is short."""
+        """Ignores flow control, because the response is small."""
 
     def _on_frame(self, frame: Frame) -> None:
         start = self._start
@@ -87,6 +91,7 @@ class BuiltinStream:
 
     async def _run(self, start: pb.StartMessage) -> None:
         try:
+            # If an earlier attempt already recorded the output, only End is missing.
             response = _END if self._has_output else await self._call(start)
         except asyncio.CancelledError:
             if self._is_closed or not self._is_cancelled:

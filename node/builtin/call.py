@@ -1,4 +1,4 @@
-"""An invocation as the handler of a built-in service gets it, and its ways to end."""
+"""The interface of built-in handlers: their input, their result and their exceptions."""
 
 from collections.abc import Awaitable, Callable
 
@@ -6,23 +6,23 @@ import msgspec
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True):
-    """An attempt to run an invocation. Each of its attempts has the same ``id`` and ``input``.
-
-    ``key`` is "" for plain services. ``failures``: earlier attempts that failed. ``waited_ms``:
-    time since the invocation started, or was resumed. ``state``: that of the object.
-    """
+    """The input of one attempt. ``id`` and ``input`` are the same for every attempt."""
 
     id: str
+    # Empty for an unkeyed service.
     key: str
     input: bytes
     headers: tuple[tuple[str, str], ...]
+    # The number of earlier attempts that failed.
     failures: int
+    # The time since the invocation started or was last resumed.
     waited_ms: int
+    # The object's state.
     state: dict[str, bytes] = {}
 
 
 class Send(msgspec.Struct, frozen=True, kw_only=True):
-    """A one-way call of a handler. ``key`` is "" for plain services."""
+    """A one-way call to a handler. ``key`` is empty for an unkeyed service."""
 
     service: str
     handler: str
@@ -32,19 +32,20 @@ class Send(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """A result with changes to the state of the object, and one-way calls. None removes a key.
+    """A result, along with state changes and one-way calls.
 
-    They are stored together if they fit a record (``EFFECTS_PER_RECORD_MAX`` and
-    ``EFFECT_BYTES_PER_RECORD_MAX``). Only exclusive handlers may change state.
+    These are stored atomically if they fit in one record (see ``EFFECTS_PER_RECORD_MAX`` and
+    ``EFFECT_BYTES_PER_RECORD_MAX``).
     """
 
     result: bytes
+    # A value of None deletes the key. Only exclusive handlers may change state.
     state: dict[str, bytes | None] = {}
     sends: tuple[Send, ...] = ()
 
 
 class TerminalError(Exception):
-    """Ends the invocation with a failure, without further attempts."""
+    """Fails the invocation without retrying."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)
@@ -52,7 +53,7 @@ class TerminalError(Exception):
 
 
 class RetryLater(Exception):
-    """Repeats the attempt after a delay, instead of the one that the handler's policy says."""
+    """Retries after the given delay, overriding the handler's retry policy."""
 
     def __init__(self, message: str, delay_ms: int) -> None:
         super().__init__(message)
@@ -64,7 +65,8 @@ class PauseInvocation(Exception):
 
 
 Function = Callable[[Call], Awaitable[bytes | Reply]]
-"""A handler: returns the result. Any other exception than those above is retried.
+"""A built-in handler. Exceptions other than the ones above cause a normal retry.
 
-An attempt may run twice, for example after a crash. So the function must be idempotent by ``id``.
+An attempt may run twice, for example after a crash, so the function must be idempotent for a given
+``Call.id``.
 """

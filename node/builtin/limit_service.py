@@ -1,7 +1,7 @@
-"""The built-in service ``perdure.Limits``: handlers of any SDK wait for a shared pool.
+"""The built-in ``perdure.Limits`` service, which lets handlers in any SDK wait for a shared pool.
 
-``take`` does nothing. But each of its calls enters the pool that its input names, so it returns
-when the pool has let it start.
+``take`` itself does nothing. However, each call counts against the pool given in its input, so it
+returns only once that pool has admitted it.
 """
 
 from perdure.core.errors import BadRequest
@@ -12,7 +12,7 @@ from perdure.node.registry.model import Options
 
 
 def add_limit_service(services: BuiltinServices) -> None:
-    """Adds ``perdure.Limits``. Its calls leave nothing behind."""
+    """Registers ``perdure.Limits``. Its completed invocations aren't retained."""
     options = Options(journal_retention_ms=0)
     handler = BuiltinHandler(function=_take, access=Access.HANDLERS, options=options)
     services.add(SERVICE, {HANDLER: handler})

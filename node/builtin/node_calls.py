@@ -1,4 +1,4 @@
-"""Calls of built-in handlers by the node itself. They are ordinary invocations."""
+"""Lets the node itself call handlers, as ordinary invocations."""
 
 import asyncio
 from collections.abc import Callable
@@ -22,7 +22,7 @@ _JSON = (("content-type", "application/json"),)
 
 
 class NodeCalls:
-    """Calls handlers of objects, also those that only the engine may call."""
+    """An internal client, which can also call engine-only handlers."""
 
     def __init__(
         self,
@@ -37,23 +37,23 @@ class NodeCalls:
         self._entropy = entropy
 
     async def call(self, service: str, key: str, handler: str, input: bytes) -> bytes:
-        """Returns the result of a handler.
+        """Calls a built-in handler and returns its result.
 
         Raises:
-            TerminalError: the handler has failed.
-            PerdureError: this node can't learn the result. The call may have been accepted.
+            TerminalError: the handler failed.
+            PerdureError: the outcome is unknown. The call may have been accepted.
         """
         return await self._run(self._make(service, key, handler, input, 0))
 
     async def call_once(self, path: str, input: bytes, idempotency_key: str) -> bytes:
-        """Returns the result of a registered handler, such as ``Service/handler``.
+        """Calls the handler at a path such as ``Service/handler``, and returns its result.
 
-        A repeated call with the same key waits for the first one. Results are kept for
+        Calls with the same idempotency key share one invocation, whose result is retained for
         ``CALL_ONCE_KEPT_MS``.
 
         Raises:
-            NotFound, BadRequest: there is no such handler, or it can't be called like this.
-            TerminalError, PerdureError: as ``call``.
+            NotFound, BadRequest: the handler doesn't exist, or the call is not valid for it.
+            TerminalError, PerdureError: see ``call``.
         """
         catalogue = self._catalogue()
         service, key, handler = parse_handler_path(path, catalogue)
@@ -70,7 +70,7 @@ class NodeCalls:
         return await self._run(replace(command, completion_retention_ms=CALL_ONCE_KEPT_MS))
 
     async def _run(self, command: Invoke) -> bytes:
-        """Returns the result of an invocation, which may exist already."""
+        """Starts an invocation or attaches to an existing one, and returns its result."""
         done: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
 
         def settle(result: Result | PerdureError) -> None:
@@ -100,10 +100,10 @@ class NodeCalls:
     async def send(
         self, service: str, key: str, handler: str, input: bytes, execute_at_ms: int = 0
     ) -> None:
-        """Sends a call, which is accepted when this returns.
+        """Makes a one-way call, and waits until it has been accepted.
 
         Raises:
-            PerdureError: it may not have been accepted.
+            PerdureError: the call was rejected, or its outcome is unknown.
         """
         command = self._make(service, key, handler, input, execute_at_ms)
         await propose_and_wait(self._gateway, command, partition_key_of(command.id))

@@ -1,4 +1,4 @@
-"""The built-in services of a node: their declarations, as if registered, and their functions."""
+"""The registry of a node's built-in services and their handler functions."""
 
 from enum import Enum
 
@@ -21,7 +21,7 @@ from perdure.web.request_stream import StreamListener
 
 
 class Access(Enum):
-    """The callers of a handler: clients and handlers, handlers only, or only the engine."""
+    """Who may call a handler: anyone, only other handlers, or only the engine."""
 
     ALL = "all"
     HANDLERS = "handlers"
@@ -29,7 +29,7 @@ class Access(Enum):
 
 
 class BuiltinHandler(msgspec.Struct, frozen=True, kw_only=True):
-    """A handler and its settings. ``kind``: a ``HandlerKind``."""
+    """A built-in handler's function and settings."""
 
     function: Function
     access: Access = Access.ALL
@@ -39,7 +39,7 @@ class BuiltinHandler(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BuiltinServices:
-    """Services by name. They may be added until the partitions are opened."""
+    """A node's built-in services. They must all be added before the partitions are opened."""
 
     def __init__(self) -> None:
         self.services: dict[str, Service] = {}
@@ -51,7 +51,7 @@ class BuiltinServices:
         handlers: dict[str, BuiltinHandler],
         type: ServiceType = ServiceType.SERVICE,
     ) -> None:
-        """Adds a service, as if it were registered."""
+        """Adds a service, declaring it in the same form as a registered one."""
         declared = {
             handler: Handler(
                 name=handler,
@@ -69,5 +69,5 @@ class BuiltinServices:
             self._functions[f"/invoke/{name}/{handler}"] = builtin.function
 
     def open(self, path: str, headers: Headers, listener: StreamListener) -> BuiltinStream:
-        """Begins an attempt. ``path`` is that of the service protocol."""
+        """Starts an attempt for a service protocol path, such as ``/invoke/Service/handler``."""
         return BuiltinStream(self._functions[path], headers, listener)
