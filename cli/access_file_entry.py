@@ -1,4 +1,4 @@
-"""Makes an API key for the access file, which has its digest and its rights."""
+"""Generates API keys offline, as entries for the access file."""
 
 import json
 from datetime import UTC, datetime
@@ -13,7 +13,7 @@ from perdure.node.access.permissions import Grant
 
 
 def make_entry(name: str, grant: Grant, lifetime_ms: int | None) -> tuple[str, Secret[str]]:
-    """Returns the lines of a new key in TOML, and the key."""
+    """Returns a TOML entry with a new key's digest and permissions, along with the key itself."""
     key = make_key(SystemEntropy().bits(SECRET_BITS))
     fields = {"digest": format_digest(digest_of(key)), **msgspec.to_builtins(grant)}
     lines = [f"{field} = {_toml(value)}" for field, value in fields.items()]
@@ -24,5 +24,5 @@ def make_entry(name: str, grant: Grant, lifetime_ms: int | None) -> tuple[str, S
 
 
 def _toml(value: object) -> str:
-    """Returns a text or a list of texts as TOML, which has them like JSON."""
+    """Formats a string or a list of strings as TOML, which shares JSON's syntax for both."""
     return json.dumps(value, ensure_ascii=False)

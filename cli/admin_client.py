@@ -1,4 +1,8 @@
-"""Client for a node's admin API. It sends one request at a time over one connection, in JSON."""
+"""A synchronous JSON client for a node's admin API.
+
+It is built on ``http.client`` rather than the node's own HTTP client, because sequential requests
+don't need an event loop and ``http.client`` imports much faster.
+"""
 
 import http.client
 import json
@@ -26,17 +30,20 @@ Document = dict[str, object]
 
 DEFAULT_ADMIN_URL = "http://localhost:9070"
 DEPLOYMENTS = "/v3/deployments"
-"""To read them. Behind a proxy that adds `/perdure`, a path without a version would be another."""
-# Long enough for a discovery with retries, and for the node's own timeout of SQL statements.
+"""The versioned path for reading deployments.
+
+Behind a proxy that adds a ``/perdure`` prefix, the unversioned path would match a different route.
+"""
+# Long enough for service discovery with retries, and for the node's own SQL statement timeout.
 _TIMEOUT_S = 75.0
-_READ_TIMEOUT_S = 15.0  # for reads that a working node answers at once
-# For these reads the node searches all invocations, or waits for a partition's new leader.
+_READ_TIMEOUT_S = 15.0  # for reads that a healthy node serves immediately
+# These reads may scan all invocations, or wait for a partition to elect a new leader.
 _SLOW_READS = ("/perdure/invocations", "/perdure/state/", "/perdure/deployments/")
 _CONNECT_TIMEOUT_S = 5.0
 _RECONNECT_S = 1.0
 _NOTHING_MORE = 204
 _RESPONSE_BYTES_MAX = 256 * 1024 * 1024
-# Errors of the ingress have this as their source.
+# The `source` field of the ingress's error responses.
 _INGRESS = "ingress"
 _CODE_PREFIX = re.compile(r"\[([A-Z]{2,5}[0-9]{4})\]\s*", re.ASCII)
 _WARNING = re.compile(r'299 - "(.*)"')
@@ -50,7 +57,10 @@ class AdminResponse(msgspec.Struct, frozen=True):
 
 
 class AdminClient:
-    """The admin API at one address, or at the Unix socket of a node on this machine."""
+    """A client for the admin API at a URL, or at the Unix socket of a local node.
+
+    If ``socket_path`` is given, ``url`` is ignored. ``make_tls`` is called only for ``https`` URLs.
+    """
 
     def __init__(
         self,
@@ -59,8 +69,8 @@ class AdminClient:
         socket_path: Path | None = None,
         make_tls: Callable[[], ssl.SSLContext] = ssl.create_default_context,
     ) -> None:
-        """``socket_path``: used instead of the URL. ``make_tls``: called for an ``https`` URL."""
-        shown = mask_credentials(url.rstrip("/"))  # it is in messages, and isn't sent
+        # The URL appears in messages, so mask any credentials in it. They are never sent anyway.
+        shown = mask_credentials(url.rstrip("/"))
         self.url = shown if socket_path is None else f"unix:{socket_path}"
         self._token = token
         self._warned: set[str] = set()
@@ -69,13 +79,7 @@ class AdminClient:
         self._connection: http.client.HTTPConnection | None = None
 
     def get(self, path: str, query: dict[str, str] | None = None) -> Document:
-        """Returns the document at ``path``.
-
-        Raises:
-            AdminApiError: the node has returned an error.
-            NodeUnreachable: no node answers.
-            UnexpectedAnswer: the server at this address isn't an admin API.
-        """
+        """Fetches the JSON document at ``path``. Raises the same errors as ``request``."""
         return self.request("GET", path, query=query).document
 
     def request(
@@ -89,9 +93,9 @@ class AdminClient:
         """Sends a request, and decodes the response.
 
         Raises:
-            AdminApiError: the node has returned an error.
-            NodeUnreachable: no node answers.
-            UnexpectedAnswer: the server at this address isn't an admin API.
+            AdminApiError: The node returned an error.
+            NodeUnreachable: The connection failed or timed out.
+            UnexpectedAnswer: The server at this address isn't an admin API.
         """
         target = f"{path}?{urlencode(query)}" if query else path
         request = f"{method} {self.url}{target}"
@@ -99,7 +103,7 @@ class AdminClient:
         timeout_s = timeout_s or (_READ_TIMEOUT_S if is_fast else _TIMEOUT_S)
         status, content = self._exchange(method, target, body, timeout_s)
         if len(content) > _RESPONSE_BYTES_MAX:
-            self.close()  # the connection still has the rest of the response
+            self.close()  # the unread part of the response makes the connection unusable
             what = (
                 f"the response exceeds the limit of {_RESPONSE_BYTES_MAX} bytes: request less data"
             )
@@ -120,14 +124,14 @@ class AdminClient:
         return AdminResponse(status, document or {})
 
     def events(self, path: str, *, is_live: bool) -> Iterator[tuple[str, str]]:
-        """Yields the server-sent events at ``path``: their type and their text.
+        """Yields the type and data of each server-sent event at ``path``.
 
-        With ``is_live`` it continues after a broken or finished response, where that ended. The
-        caller stops when it has all it wants.
+        If ``is_live`` is true, the client reconnects whenever a response ends or is interrupted,
+        and resumes after the last event, until the node returns 204 or the caller stops iterating.
 
         Raises:
-            AdminApiError: the node has returned an error.
-            NodeUnreachable: no node answers.
+            AdminApiError: The node returned an error.
+            NodeUnreachable: The connection failed and the stream can't be resumed.
         """
         last_id = ""
         while True:
@@ -136,7 +140,7 @@ class AdminClient:
                 headers["last-event-id"] = last_id
             if self._token:
                 headers["authorization"] = f"Bearer {self._token}"
-            self.close()  # the connection is that of one response
+            self.close()  # each event stream gets a new connection
             try:
                 connection, prefix = self._connect()
                 connection.request("GET", prefix + path, headers=headers)
@@ -183,7 +187,7 @@ class AdminClient:
         try:
             connection, prefix = self._connect()
             if (sock := cast(socket.socket | None, connection.sock)) is not None:
-                sock.settimeout(timeout_s)  # without a socket, the request connects again
+                sock.settimeout(timeout_s)  # if there is no socket, `request` reconnects
             connection.request(method, prefix + target, content, headers)
             response = connection.getresponse()
             data = response.read(_RESPONSE_BYTES_MAX + 1)
@@ -210,7 +214,7 @@ class AdminClient:
 
     def _connect(self) -> tuple[http.client.HTTPConnection, str]:
         if self._connection is not None and _is_closed(self._connection):
-            self.close()  # a proxy has closed it while the user answered a question
+            self.close()  # a proxy may have closed it during a confirmation prompt
         if self._connection is None:
             self._connection = self._make_connection()
             self._connection.connect()
@@ -227,7 +231,7 @@ class AdminClient:
             )
         else:
             connection = http.client.HTTPConnection(host, port, timeout=_CONNECT_TIMEOUT_S)
-        # http.client has no other way to try the next address while one is silent.
+        # This private hook is the only way to make http.client try several addresses concurrently.
         cast(Any, connection)._create_connection = connect
         return connection
 
@@ -252,12 +256,12 @@ def rows_of(document: Document, name: str) -> list[Document]:
 
 
 def path_to(collection: str, *names: str) -> str:
-    """Returns the path to something in a collection. Names may have any characters."""
+    """Appends percent-encoded segments to a collection's path."""
     return "/".join([collection, *(quote(name, safe="") for name in names)])
 
 
 def _read_events(response: http.client.HTTPResponse) -> Iterator[tuple[str, str, str]]:
-    """Yields type, text and id of the events in a response."""
+    """Parses server-sent events, and yields the type, data and ID of each."""
     kind, id, lines = "message", "", list[str]()
     while raw := response.readline():
         line = raw.decode(errors="replace").rstrip("\r\n")
@@ -276,7 +280,7 @@ def _read_events(response: http.client.HTTPResponse) -> Iterator[tuple[str, str,
 
 
 def _is_closed(connection: http.client.HTTPConnection) -> bool:
-    """True if the idle connection has something to read, which mostly is its end."""
+    """Returns whether an idle connection is readable, which usually means the peer closed it."""
     sock = cast(socket.socket | None, connection.sock)
     return sock is not None and bool(select.select([sock], [], [], 0)[0])
 

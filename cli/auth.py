@@ -31,7 +31,7 @@ from perdure.core.text_files import decode_text
 from perdure.node.access.keys import PREFIX
 from perdure.node.access.permissions import Role, make_grant
 
-# A link of `perdure auth login` is clicked at once.
+# The lifetime of a `perdure auth login` link, which is meant to be opened immediately.
 LOGIN_LINK_MS = 60_000
 
 
@@ -327,7 +327,8 @@ def login(context: CliContext, role: str, is_opened: bool) -> None:
     name = f"{_BROWSER_KEY_PREFIX}{SystemEntropy().bits(_BROWSER_KEY_NAME_BITS):08x}"
     wanted: Document = {"name": name, "role": role, "expires_in_ms": SESSION_MS}
     key = client.request("POST", _KEYS_AT, wanted).document["key"]
-    # The session goes on with a second secret, which nothing but its cookie stands for.
+    # Rotate the key now, so that the secret in the link expires in a minute while the session
+    # cookie stays valid.
     client.request("POST", f"{_KEYS_AT}/{name}/roll", {"overlap_ms": LOGIN_LINK_MS})
     link = f"{page}#sign-in={key}"
 
@@ -361,7 +362,7 @@ def _show_doors(document: Document) -> None:
 
 
 def _callers(document: Document, ports: Iterable[str], field: str) -> list[list[object]]:
-    """Returns port, address, program, requests and last time of each caller in a field."""
+    """Returns a table row for each caller that these ports list under ``field``."""
     return [
         [door.get("port"), *(each.get(name) for name in ("address", "program", "count", "last_at"))]
         for door in rows_of(document, "doors")
@@ -371,7 +372,7 @@ def _callers(document: Document, ports: Iterable[str], field: str) -> list[list[
 
 
 def _emit_key(context: CliContext, document: Document) -> None:
-    """Prints a new key alone to stdout, so that scripts can keep it."""
+    """Prints a new key to stdout with nothing else, so that scripts can capture it."""
 
     def show_key() -> None:
         click.echo(document.get("key"))
@@ -392,7 +393,7 @@ def _expiry(key: Document) -> str:
 
 
 def _expires_soon(key: Document) -> bool:
-    """Returns whether a key expires soon. Those with a short lifetime are meant to."""
+    """Returns whether a key expires soon, ignoring keys that were created to be short-lived."""
     newest = _newest(key)
     if "expires_at" not in newest:
         return False
@@ -402,7 +403,7 @@ def _expires_soon(key: Document) -> bool:
 
 
 def _remove_expired(client: AdminClient) -> None:
-    """Removes the keys of former sessions."""
+    """Removes the API keys of expired browser sessions."""
     now_ms = SystemClock().now_ms()
     for key in rows_of(client.get(_KEYS_AT), "keys"):
         name, newest = str(key["name"]), rows_of(key, "secrets")[0]
@@ -411,7 +412,7 @@ def _remove_expired(client: AdminClient) -> None:
 
 
 def _read_secret() -> str:
-    """Reads it from standard input, so that no list of processes shows it."""
+    """Reads a key or token from standard input, which keeps it out of process listings."""
     if sys.stdin and sys.stdin.isatty():
         text = str(click.prompt("API key or token", hide_input=True, err=True))
     else:

@@ -1,4 +1,4 @@
-"""``perdure auth trust`` and its companions: tokens, certificates and proxies, and their rules."""
+"""The ``perdure auth`` subcommands for token issuers, client certificates and proxies."""
 
 import json
 from typing import Any, cast
@@ -17,7 +17,7 @@ _AT = "/perdure/access/sources"
 def _claims(
     context: click.Context, parameter: click.Parameter, value: tuple[str, ...]
 ) -> dict[str, Any]:
-    """Parses conditions: ``name=value``, or a JSON object for values that are not text."""
+    """Parses ``--when`` options, each ``name=value`` or a JSON object for non-string values."""
     found: dict[str, Any] = {}
     for text in value:
         if text.lstrip().startswith("{"):

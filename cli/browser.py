@@ -1,11 +1,11 @@
-"""Opens pages of the web UI in the browser of this machine."""
+"""Opens the web UI in a local browser."""
 
 import os
 import sys
 
 from perdure.cli.output import print_message
 
-# One of them is set where a window can be shown. Otherwise a text browser could take the terminal.
+# If none of these is set on Linux, `webbrowser` could take over the terminal with a text browser.
 _DESKTOP_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
 
 
@@ -15,8 +15,8 @@ def ui_url(admin_url: str) -> str:
 
 
 def open_page(url: str) -> None:
-    """Opens a page, or says that it can't be opened here."""
-    import webbrowser  # a node has started meanwhile
+    """Opens a URL in the browser, or prints it if no browser is available."""
+    import webbrowser  # imported lazily, so that it doesn't delay a node's startup
 
     has_desktop = sys.platform != "linux" or any(map(os.environ.get, _DESKTOP_VARIABLES))
     if not has_desktop or not webbrowser.open(url):

@@ -21,7 +21,7 @@ from perdure.cli.options import (
 )
 from perdure.cli.output import emit_json, print_message, style
 
-if TYPE_CHECKING:  # loaded when it runs: other commands start sooner without it
+if TYPE_CHECKING:  # imported lazily at runtime, so that other commands start faster
     from perdure.cli.journals import JournalClient
     from perdure.embed.check.fetching import Skipped
     from perdure.embed.check.journals import Comparison, Difference
@@ -46,7 +46,7 @@ def without_traces() -> Iterator[None]:
 
 @contextmanager
 def _without_output() -> Iterator[None]:
-    """Drops what the handlers print and log: each is run for each journal, also twice."""
+    """Suppresses the handlers' stdout and logging, which every replay would repeat."""
     level = logging.root.manager.disable
     logging.disable()
     try:
@@ -152,7 +152,7 @@ def _load(program: str) -> "App":
 async def _compare(
     comparison: "Comparison", admin: "JournalClient", services: set[str], save: Path | None
 ) -> "list[Skipped]":
-    """Replays the in-flight journals of some services. Returns those that couldn't be fetched."""
+    """Replays these services' in-flight journals, and returns the skipped invocations."""
     from perdure.cli.journals import JournalSource
     from perdure.embed.check import journals
     from perdure.embed.check.fetching import IN_FLIGHT, fetch_journals

@@ -1,4 +1,7 @@
-"""The hash seeds of ``perdure check``: its own differs from the workers', to expose set order."""
+"""Hash seed handling for ``perdure check``.
+
+The command runs with a different seed from the workers, to expose code that depends on set order.
+"""
 
 import os
 import sys
@@ -16,7 +19,7 @@ _USER_SEED = "_PERDURE_USER_HASH_SEED"
 
 
 def has_fixed_seed() -> bool:
-    """Returns whether this process has the user's seed, which the workers probably share."""
+    """Returns whether the user has set a fixed hash seed, which the workers probably share."""
     return os.environ.get(VARIABLE, "").isdecimal()
 
 
@@ -33,7 +36,7 @@ def rerun_with_random_seed(context: click.Context) -> int:
 
 
 def find_worker_seeds(admin: AdminClient) -> list[str]:
-    """Returns the user's seed, if any, and the server's, if the caller may read it."""
+    """Returns the hash seeds that workers may use: the user's, and the server's if readable."""
     seeds = [os.environ[_USER_SEED]] if _USER_SEED in os.environ else []
     with suppress(AdminApiError, NodeUnreachable, UnexpectedAnswer):
         if isinstance(seed := admin.get("/perdure/workers/hash-seed").get("seed"), int):

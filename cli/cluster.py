@@ -1,4 +1,4 @@
-"""``perdure cluster``: shows the status of a cluster, and creates one."""
+"""``perdure cluster``: inspects, creates and reconfigures a cluster."""
 
 import asyncio
 from collections.abc import Iterable
@@ -296,7 +296,7 @@ def _replica(row: Document) -> str:
 
 
 def _most(partition: Document, name: str) -> int:
-    """Returns the highest number that a replica of the partition has in a field."""
+    """Returns the maximum value of a field across a partition's replicas."""
     numbers = (replica.get(name) for replica in rows_of(partition, "replicas"))
     return max((number for number in numbers if isinstance(number, int)), default=0)
 

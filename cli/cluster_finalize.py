@@ -1,4 +1,4 @@
-"""``perdure cluster finalize``: ends the hold on an upgrade."""
+"""``perdure cluster finalize``: completes an upgrade that ``hold-upgrade`` is holding back."""
 
 import threading
 from typing import cast

@@ -1,4 +1,4 @@
-"""``perdure cluster recover``: continues a cluster without nodes that are permanently lost."""
+"""``perdure cluster recover``: disaster recovery after the permanent loss of nodes."""
 
 import asyncio
 import os
@@ -27,7 +27,7 @@ from perdure.node.config.resolution import ResolvedConfig
 
 _PATH = "/perdure/cluster/recover"
 _RETRY_S = 0.5
-# The command gives up once the cluster has been waiting for the same thing for this long.
+# The command gives up if the recovery makes no progress for this long.
 _STALLED_S = 180.0
 _CLOCK = SystemClock()
 
@@ -35,7 +35,7 @@ Connect = Callable[[], AdminClient]
 
 
 class _Consent:
-    """Describes the recovery once, and asks the operator before anything changes."""
+    """Shows the recovery plan, and asks the operator to confirm it before anything changes."""
 
     def __init__(self, *, is_dry_run: bool, accepts_loss: bool, yes: bool) -> None:
         self.is_dry_run = is_dry_run
@@ -127,7 +127,8 @@ def recover(
     if dry_run:
         print_message("This was a dry run. Nothing was changed.")
     else:
-        is_accepted = bool(consent.plan["partitions_at_risk"])  # only a loss that was described
+        # Accept data loss only if the plan that the operator confirmed warned about it.
+        is_accepted = bool(consent.plan["partitions_at_risk"])
         done = _finish(connect, query | {"accept_data_loss": str(is_accepted).lower()})
         document["replication"] = done.get("replication")
         _print_next_steps(config, names, done)
@@ -136,7 +137,7 @@ def recover(
 
 
 async def _recover_quorum(config: Config, names: list[str], consent: _Consent) -> None:
-    """Replaces the metadata quorum, unless the survivors have a majority of it."""
+    """Forms a new metadata quorum, unless a majority of the voters has survived."""
     from perdure.core.entropy import SystemEntropy
     from perdure.core.task_supervisor import Supervisor
     from perdure.node.access.local_user import user_name
@@ -181,7 +182,7 @@ def _finish(connect: Connect, query: dict[str, str]) -> Document:
 
 
 def _request(connect: Connect, method: str, query: dict[str, str], *, is_patient: bool) -> Document:
-    """Sends a request. ``is_patient``: waits for a node that is restarting."""
+    """Sends a recovery request. If ``is_patient`` is true, retries while the node restarts."""
     transient = (NodeUnreachable.code, MetadataUnavailable.code, PartitionUnavailable.code)
     deadline = _CLOCK.monotonic() + _STALLED_S
     while True:
@@ -205,7 +206,8 @@ def _print_next_steps(config: Config, names: list[str], done: Document) -> None:
         return
     start = "start it with an empty data directory"
     if config.cluster.members and config.node_name not in dict(config.cluster.members):
-        # If none of the members has survived, they would wait for each other or form a new cluster.
+        # If none of the configured members survived, their replacements would wait for each other
+        # or form a new cluster. Point them at this node instead.
         member = f"{config.node_name}={advertised_addresses(config).fabric}"
         start += f" and `--set cluster.members={member}`,"
     print_message(f"To bring a machine back, {start} and run `perdure nodes replace {names[0]}`.")

@@ -85,7 +85,7 @@ def split(
 
 
 def _take_snapshot(client: AdminClient) -> None:
-    """Retries, because a set fails while leaders move or another node is taking one."""
+    """Takes a snapshot set, retrying while leaders are moving or another node is taking one."""
     for retries_left in range(_SNAPSHOT_RETRIES, -1, -1):
         try:
             client.request("POST", "/perdure/snapshots")
@@ -119,7 +119,7 @@ def _follow(client: AdminClient) -> Document:
 
 
 def _wait_until_settled(client: AdminClient) -> None:
-    """Waits for leaders and replicas. Unrelated problems of the cluster don't count."""
+    """Waits until all partitions' leaders and replicas are ready, ignoring unrelated problems."""
     shown = ""
     for _, status in zip(
         range(_SETTLING_POLLS_MAX), _poll(client, "/perdure/cluster"), strict=False
@@ -145,7 +145,7 @@ def _wait_until_settled(client: AdminClient) -> None:
 
 
 def _poll(client: AdminClient, path: str) -> Iterator[Document | None]:
-    """Yields the document repeatedly, or None while the node restarts. Ends if it stays down."""
+    """Polls a path, yielding None while the node is unavailable. Stops if the node stays down."""
     silent_polls = 0
     while silent_polls < _SILENT_POLLS_MAX:
         document = None

@@ -17,8 +17,8 @@ from perdure.core.errors import NodeUnreachable
 from perdure.core.limits import FD_ISOLATED_TICKS, FD_TICK_MS, REPLICA_LAG_RECORDS_MAX
 
 _POLL_S = 0.5
-# Before 0.7.0, a node doesn't report peers that fail to respond. Its status must therefore stay
-# good for as long as it takes to notice a node that has just stopped.
+# Nodes older than 0.7.0 don't report unresponsive peers. Their status must therefore stay healthy
+# for as long as the failure detector needs to notice a node that has just stopped.
 _OLD_NODE_SETTLE_S = FD_ISOLATED_TICKS * FD_TICK_MS / 1000
 
 
@@ -73,7 +73,7 @@ def wait(context: CliContext, timeout: int) -> None:
 
 
 def _read_blockers(client: AdminClient, is_last_try: bool) -> tuple[list[str], float]:
-    """Returns the reasons against a restart, and for how many seconds there must be none."""
+    """Returns the reasons why a restart is unsafe, and how many seconds they must stay absent."""
     try:
         status: Any = client.get("/perdure/cluster")
     except (NodeUnreachable, AdminApiError) as error:
@@ -86,7 +86,7 @@ def _read_blockers(client: AdminClient, is_last_try: bool) -> tuple[list[str], f
 
 
 def _blockers_of_old_node(status: Any) -> Iterator[str]:
-    """Derives the reasons from the status of a node that is older than 0.7.0."""
+    """Derives the restart blockers from the status of a node that is older than 0.7.0."""
     yield from (each["what"] for each in status["problems"] if each["severity"] == "critical")
     if status["is_single_node"]:
         return

@@ -1,4 +1,4 @@
-"""Options of commands that read the configuration, such as ``--base-dir`` and ``--set``."""
+"""Shared options for commands that read the configuration, such as ``--base-dir`` and ``--set``."""
 
 import functools
 import os
@@ -20,7 +20,7 @@ from perdure.node.config.resolution import (
 )
 from perdure.node.config.restate_keys import KeyPath
 
-# Settings with their own option. All others are set with ``--set``.
+# Settings that have a dedicated flag. All others are set with `--set`.
 FLAGS: dict[str, KeyPath] = {
     "--base-dir": ("base-dir",),
     "--node-name": ("node-name",),
@@ -33,7 +33,8 @@ FLAGS: dict[str, KeyPath] = {
     "--log-format": ("log-format",),
 }
 _ENGINE_PROCESSES = "--engine-processes"
-# `perdure dev` has no port for metrics and no names. It still accepts its former flags.
+# The flags of `perdure dev`, with the former names that it still accepts. It has no metrics port,
+# node name or cluster name.
 _DEV_FLAGS = {
     "--base-dir": ("--data",),
     "--bind-ip": (),
@@ -55,15 +56,15 @@ Flags = Mapping[KeyPath, tuple[str, str]]
 
 
 def settings_options(command: Command) -> Command:
-    """Adds the options. The command gets the ``ResolvedConfig`` configuration as first argument."""
+    """Adds the configuration options, and passes a ``ResolvedConfig`` as the first argument."""
     return _add_options(command, dict.fromkeys(FLAGS, ()), load, _NOTES)
 
 
 def dev_settings_options(command: Command) -> Command:
-    """Like ``settings_options``, for ``perdure dev``.
+    """Like ``settings_options``, but for ``perdure dev``.
 
-    A developer's shell often has variables for other programs, so ``PORT`` doesn't move the
-    ingress, and an invalid setting is only a warning.
+    A developer's shell often has variables meant for other programs, so ``PORT`` is ignored, and an
+    invalid setting only causes a warning.
     """
 
     def load_for_dev(file: Path | None, flags: Flags) -> ResolvedConfig:
@@ -74,7 +75,7 @@ def dev_settings_options(command: Command) -> Command:
 
 
 def engine_processes_option(command: Command) -> Command:
-    """Adds ``--engine-processes`` below ``settings_options``, where it overrides the setting."""
+    """Adds ``--engine-processes``. This decorator must be placed below ``settings_options``."""
 
     @functools.wraps(command)
     def wrapped(

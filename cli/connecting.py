@@ -1,7 +1,7 @@
-"""Connects a blocking socket to a host that may have several addresses (RFC 8305), or to a file.
+"""Blocking TCP connections with Happy Eyeballs (RFC 8305), and Unix socket connections.
 
-The client of the node does the same on its event loop (web/happy_eyeballs.py), which would take
-most of a command's time to import.
+The node has an asyncio implementation in web/happy_eyeballs.py, but importing it would dominate a
+command's running time.
 """
 
 import errno
@@ -20,12 +20,12 @@ _STARTED = (0, errno.EINPROGRESS)
 
 
 def connect(address: tuple[str, int], timeout: float, source: None = None) -> socket.socket:
-    """Returns a socket that is connected to the first address that answers.
+    """Tries a host's addresses concurrently, and returns the first socket that connects.
 
-    It can replace ``socket.create_connection``, which waits for each address until the timeout.
+    This replaces ``socket.create_connection``, which waits for each address to time out in turn.
 
     Raises:
-        OSError: the host is unknown, or no address answers.
+        OSError: The host can't be resolved, or none of its addresses accepts the connection.
     """
     left = deque(socket.getaddrinfo(*address, type=socket.SOCK_STREAM))
     failure = OSError("the host has no address")
@@ -50,6 +50,7 @@ def connect(address: tuple[str, int], timeout: float, source: None = None) -> so
                 if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                     failure = OSError(code, os.strerror(code))
                     continue
+                # Detach the descriptor, so that the exit stack closes only the other sockets.
                 connected = socket.socket(fileno=sock.detach())
                 connected.settimeout(timeout)
                 return connected
@@ -57,13 +58,13 @@ def connect(address: tuple[str, int], timeout: float, source: None = None) -> so
 
 
 def connect_unix(path: Path, timeout: float) -> socket.socket:
-    """Returns a socket that is connected to the Unix socket of a file.
+    """Connects to a Unix socket.
 
-    The file may be a link into a directory that others can write to. So the user of the process
-    that listens there has to be the owner of the link.
+    The path may be a symlink into a directory that other users can write to. To prevent
+    impersonation, the listening process must then run as the symlink's owner.
 
     Raises:
-        OSError: no process listens there, or that of another user.
+        OSError: No process is listening, or the listener belongs to another user.
     """
     is_link = path.is_symlink()
     connected = socket.socket(socket.AF_UNIX)

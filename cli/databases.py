@@ -1,4 +1,4 @@
-"""``perdure databases``: the PostgreSQL databases whose outboxes call handlers."""
+"""``perdure databases``: manages the PostgreSQL databases that outbox subscriptions read."""
 
 import click
 

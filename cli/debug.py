@@ -16,7 +16,7 @@ from perdure.cli.options import client_options, identifier, open_client_of
 from perdure.cli.output import emit_json, plain, print_error, print_message, print_warning
 from perdure.core import hash_seed
 
-if TYPE_CHECKING:  # loaded when it runs: other commands start sooner without it
+if TYPE_CHECKING:  # imported lazily at runtime, so that other commands start faster
     from perdure.cli.debugging.account import Account
     from perdure.cli.debugging.session import Session
     from perdure.cli.debugging.subject import Subject
@@ -30,7 +30,7 @@ _OTHER_SEED = (
 
 
 class _RestartableCommand(click.Command):
-    """Remembers its arguments, so that it can start again with another hash seed."""
+    """A command that saves its raw arguments, so that it can restart with another hash seed."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[_ARGUMENTS] = list(args)
@@ -122,7 +122,7 @@ def debug(
 
 
 def _load_subject(source: str, url: str | None, ca_file: Path | None) -> "tuple[Subject, str]":
-    """Returns the invocation, and what to say about the hash seed if the replay diverges."""
+    """Loads the invocation, along with a note on the hash seed to show if the replay diverges."""
     from perdure.cli.debugging.subject import fetch_subject, read_subject
     from perdure.cli.journals import JournalClient
 
@@ -137,7 +137,7 @@ def _load_subject(source: str, url: str | None, ca_file: Path | None) -> "tuple[
 
 
 def _adopt_hash_seed(admin: "JournalClient") -> str:
-    """Restarts the process with the workers' hash seed. If it can't, returns a note about that."""
+    """Restarts with the workers' hash seed if needed, or returns a note if that's impossible."""
     from perdure.cli.check_seeds import find_worker_seeds
     from perdure.cli.debugging.editor import find_editor
 
@@ -146,7 +146,8 @@ def _adopt_hash_seed(admin: "JournalClient") -> str:
         return ""
     if not (seeds := find_worker_seeds(admin)):
         return _OTHER_SEED.format("set PYTHONHASHSEED, or use a key with the `connect` permission")
-    if find_editor() is not None or sys.gettrace() is not None:  # a restart would detach it
+    # Restarting would detach the debugger.
+    if find_editor() is not None or sys.gettrace() is not None:
         return _OTHER_SEED.format(
             "run the command in a terminal, or set PYTHONHASHSEED in the launch configuration to "
             "the result of GET /perdure/workers/hash-seed"

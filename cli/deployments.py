@@ -1,4 +1,4 @@
-"""``perdure deployments``: registers endpoints of services, shows and removes them."""
+"""``perdure deployments``: registers, lists and removes service deployments."""
 
 from typing import cast
 
@@ -18,7 +18,7 @@ from perdure.cli.output import emit_facts, emit_rows, print_message
 from perdure.core.http_urls import complete_http_url
 
 _PROGRAM = "perdure.program"
-"""Metadata of deployments whose processes connect by themselves."""
+"""The metadata key that marks deployments whose workers connect to the server."""
 
 
 @click.group(cls=CommandGroup)
@@ -176,7 +176,7 @@ def remove(context: CliContext, deployment_id: str, force: bool, yes: bool) -> N
 
 
 def _add_programs(context: CliContext, rows: list[Document]) -> None:
-    """Adds program, version and processes to deployments whose processes connect by themselves."""
+    """Adds the program, version and processes to deployments served by connected workers."""
     programs = [row for row in rows if _PROGRAM in cast(Document, row.get("metadata") or {})]
     if not programs:
         return

@@ -22,11 +22,11 @@ from perdure.node.config import resolution
 from perdure.node.config.enums import UiMode
 from perdure.sdk.runtime.slots import CONCURRENCY_VARIABLE
 
-if TYPE_CHECKING:  # loaded when it runs: other commands start sooner without it
+if TYPE_CHECKING:  # imported lazily at runtime, so that other commands start faster
     from perdure.embed.dev_process import Report, Started
 
 _MEMORY = "/dev/shm"
-# A node rejects calls once only its disk reserve is free, which is all that a container has.
+# A container's /dev/shm may be no larger than the disk reserve, so the node would reject all calls.
 _MEMORY_BYTES_MIN = 8 * DISK_FREE_BYTES_MIN
 
 
@@ -97,7 +97,7 @@ def dev(
 
 
 class _Printer:
-    """Prints what happens. ``place``: of the data."""
+    """Prints status reports. ``place`` describes where the data is stored."""
 
     def __init__(self, as_json: bool, place: str, is_reloading: bool) -> None:
         self._as_json, self._place, self._is_reloading = as_json, place, is_reloading
@@ -136,7 +136,7 @@ class _Printer:
                 )
             case Failed(reason, files):
                 print_message(style(reason, "red"))
-                if files:  # it could not be loaded
+                if files:  # the program failed to load
                     print_message(
                         "The previous version is still running."
                         if self._is_running
@@ -170,7 +170,7 @@ class _Printer:
 def _find_memory() -> str | None:
     """Returns a memory-backed folder with enough free space, if the system has one.
 
-    The data has to outlive the process that a new version of the program replaces.
+    The data can't be stored in the process's own memory, because each reload replaces the process.
     """
     if os.access(_MEMORY, os.W_OK) and shutil.disk_usage(_MEMORY).free >= _MEMORY_BYTES_MIN:
         return _MEMORY

@@ -12,7 +12,7 @@ from perdure.node.config.resolution import ResolvedConfig, SourceKind, build_con
 from perdure.server.first_start import has_data
 
 _FOLDER = Path(".perdure")
-# The environment may be a server's, whose invocations must not run unfinished code.
+# The environment may point to a real server's data, whose invocations mustn't run development code.
 _NEEDS_FLAG = "`perdure dev` uses a server's data directory only with --base-dir"
 
 
@@ -20,7 +20,7 @@ def configure_dev(loaded: ResolvedConfig, *, is_in_memory: bool) -> tuple[Config
     """Returns the engine's configuration, and notices about the settings that it ignores.
 
     Raises:
-        InvalidConfiguration: ignoring a setting would lose data.
+        InvalidConfiguration: Ignoring a setting would lose data.
     """
     values = {
         each.path: value for each, value, _ in loaded.rows() if Mode.DEV in each.applies.modes

@@ -53,7 +53,7 @@ def compact(context: CliContext) -> None:
 
 
 def read_disk(client: AdminClient) -> Document | None:
-    """Returns the disk space of a node, or None if the node doesn't report it."""
+    """Fetches a node's disk usage, or returns None if the node doesn't report it."""
     try:
         return client.get(_PATH)
     except AdminApiError:  # releases up to 0.5.0 lack the route
@@ -61,7 +61,7 @@ def read_disk(client: AdminClient) -> Document | None:
 
 
 def summarize(document: Document) -> str:
-    """Returns a line about the free space and the reserve."""
+    """Summarizes the free space and the reserve in one line."""
     free, reserve = _mib(document["free_bytes"]), _mib(document["reserve_bytes"])
     return f"{free} free, {reserve} reserved" + ("; rejecting new work" * bool(document["is_full"]))
 
@@ -86,7 +86,7 @@ def _show(document: Document) -> None:
 
 
 def _compaction(row: Document) -> str:
-    is_migrating = row.get("is_migrating")  # nodes of 0.6.0 don't send it
+    is_migrating = row.get("is_migrating")  # 0.6.0 nodes omit this field
     if "copied_bytes" in row:
         verb = "migrated" if is_migrating else "copied"
         return f"{verb} {_mib(row['copied_bytes'])} of {_mib(row['live_bytes'])}"

@@ -1,4 +1,4 @@
-"""``perdure doctor``: checks a node and everything that it depends on, whether it runs or not."""
+"""``perdure doctor``: diagnoses a node and its dependencies, whether or not it is running."""
 
 import asyncio
 from collections.abc import Iterator
@@ -77,7 +77,7 @@ def doctor(
     warning or a critical problem.
     """
     processes = _processes(loaded.config, workers)
-    # Workers share some ports, which gives the same findings.
+    # Engine processes share some ports, so remove duplicate findings.
     examined = dict.fromkeys(_examine(loaded.config, processes, admin_url, ca_file))
     mode = server_mode(replace(loaded.config, engine_processes=len(processes)))
     ignored = (
@@ -93,13 +93,14 @@ def doctor(
 
 
 def _processes(config: Config, workers: int | None) -> list[Config]:
-    """Returns the configuration of each worker, or that of the only process.
+    """Returns the configuration of each engine process.
 
     Raises:
-        InvalidConfiguration: the data directory was made for another number of workers.
+        InvalidConfiguration: The data directory was created for a different number of processes.
     """
     count = workers or engine_process_count(config.base_dir) or config.engine_processes
-    if workers is None and config.is_clustered:  # the node may have been started with the option
+    # The node may have been started with --engine-processes, which the settings don't show.
+    if workers is None and config.is_clustered:
         count = max(count, needed_processes(config))
     return process_configs(config, count)
 
@@ -119,7 +120,9 @@ def _examine(
     is_running = any(runs for _, runs, _ in folders)
     ports = (each for one, runs, _ in folders for each in machine.check_ports(one, is_running=runs))
     yield from (each for _, _, found in folders for each in found)
-    if admin_url is None:  # a node that answers elsewhere may have other ports than the settings
+    # With --admin-url, the node may not use the configured ports, so they are checked only if it
+    # doesn't respond.
+    if admin_url is None:
         yield from ports
     yield from machine.check_open_files()
     yield from lmdb_build.check_lmdb()
@@ -137,7 +140,7 @@ def _examine(
     make_tls = partial(trusting, ca_file)
     own = config.tls.certificate_file
     if own is not None and not (ca_file or admin_url or config.admin.advertised_address):
-        make_tls = partial(trusting_only, own)  # this machine may not know its authority
+        make_tls = partial(trusting_only, own)  # this machine may not trust the issuing CA
     first = processes[0]
     local = socket_in(first.base_dir, first.node_name) if admin_url is None else None
     try:
@@ -159,12 +162,10 @@ def _examine(
 
 
 def _read_cluster(client: AdminClient, local: Path | None) -> tuple[AdminClient, Document]:
-    """Returns the status of the cluster, and the client that got it.
+    """Fetches the cluster's status, and returns it with the client that succeeded.
 
-    ``local``: the node's Unix socket, which is asked if the port needs an API key.
-
-    Raises:
-        AdminApiError, InvalidConfiguration, NodeUnreachable, UnexpectedAnswer: as a request.
+    If the admin port requires an API key, this falls back to the node's Unix socket at ``local``.
+    Other request errors are propagated.
     """
     try:
         return client, client.get(_CLUSTER)

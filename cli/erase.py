@@ -1,4 +1,4 @@
-"""``perdure erase``: erases everything with a label value or an object key."""
+"""``perdure erase``: permanently erases data by label or object key."""
 
 import threading
 from typing import Any
@@ -11,7 +11,7 @@ from perdure.cli.output import emit_facts, print_message, print_warning
 from perdure.core.clock import SystemClock
 from perdure.core.errors import ErasedDataPinned
 
-# Clients wait this long for the report, which is enough for millions of invocations.
+# The timeout of an erasure request, which is long enough for millions of invocations.
 ERASURE_RESPONSE_MS = 3_600_000
 
 
@@ -101,7 +101,7 @@ def erase(context: CliContext, /, **options: Any) -> None:
 
 
 def _is_worth_waiting(files: Any) -> bool:
-    """Returns False once the data is gone, or the rest depends on the operator."""
+    """Returns False once the data is gone, or remains only in snapshots with pinned sets."""
     return bool({*files["pending"]} - ({"snapshots"} if files.get("pinned_sets") else set()))
 
 
@@ -111,7 +111,7 @@ def _show(report: Any, *, is_dry_run: bool) -> None:
         scope = f" in scope {each['scope']}" if each["scope"] else ""
         facts.append(("state kept", f"{each['service']}/{each['key']}{scope}"))
     facts += [("caller kept", each) for each in report["kept_callers"]]
-    # Nodes of release 0.6 send neither of these lists.
+    # 0.6 nodes omit both of these lists.
     facts += [("shared kept", each) for each in report.get("kept_shared", ())]
     facts += [("not searched", each) for each in report.get("not_searched", ())]
     emit_facts(facts)
@@ -132,7 +132,7 @@ def _show_files(files: Any) -> None:
     )
     for node in files["nodes"]:
         for problem in node["problems"]:
-            if ErasedDataPinned.code not in problem:  # every node has this one: see below
+            if ErasedDataPinned.code not in problem:  # reported once below, not for every node
                 print_warning(f"node {node['node']}: {problem}")
     for name in files.get("pinned_sets", ()):
         print_warning(

@@ -1,8 +1,8 @@
-"""Errors of the command line, in a module that is fast to import."""
+"""CLI exceptions, in a separate module so that they are fast to import."""
 
 
 class AdminApiError(Exception):
-    """An error response of the admin API. ``code`` is None if the response has none."""
+    """An error response from the admin API. ``code`` is None if it has no error code."""
 
     def __init__(self, request: str, status: int, code: str | None, message: str) -> None:
         super().__init__(message)

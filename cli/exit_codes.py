@@ -1,4 +1,4 @@
-"""Exit codes of the ``perdure`` command, and their errors."""
+"""The exit codes of the ``perdure`` command, and the mapping from errors to exit codes."""
 
 from typing import Final
 

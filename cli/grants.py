@@ -1,4 +1,4 @@
-"""Texts for keys and their rights, as the admin API describes them. Pure."""
+"""Formatting of API keys and their permissions."""
 
 from typing import cast
 
@@ -8,19 +8,19 @@ _LIMITS = ("services", "handlers", "keys")
 
 
 def rights_of(grant: Document) -> str:
-    """Returns the role and single rights of a grant."""
+    """Formats a grant's role and individual permissions."""
     role = [str(grant["role"])] if "role" in grant else []
     return ", ".join([*role, *texts_of(grant, "rights")])
 
 
 def limits_of(grant: Document) -> str:
-    """Returns the limits of a grant, such as ``services Checkout, shop.*``."""
+    """Formats a grant's restrictions, such as ``services Checkout, shop.*``."""
     found = ((name, ", ".join(texts_of(grant, name))) for name in _LIMITS)
     return "; ".join(f"{name} {texts}" for name, texts in found if texts)
 
 
 def last_use(key: Document) -> str | None:
-    """Returns the time at which one of the secrets of a key was last used."""
+    """Returns the last time that any of a key's secrets was used, or None."""
     secrets = cast("list[Document]", key.get("secrets") or [])
     return max(
         (str(each["last_used_at"]) for each in secrets if "last_used_at" in each), default=None
@@ -28,5 +28,5 @@ def last_use(key: Document) -> str | None:
 
 
 def texts_of(document: Document, name: str) -> list[str]:
-    """Returns a list of texts; empty if the document lacks it."""
+    """Returns a field as a list of strings, which is empty if the field is missing."""
     return [str(each) for each in cast("list[object]", document.get(name) or [])]

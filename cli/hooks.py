@@ -1,4 +1,4 @@
-"""``perdure hooks``: calls a handler or a URL when invocations fail, end or are paused."""
+"""``perdure hooks``: manages notifications about invocations that fail, finish or pause."""
 
 import click
 
@@ -16,7 +16,7 @@ def hooks() -> None:
 
 
 def _words(context: click.Context, parameter: click.Parameter, value: tuple[str, ...]) -> list[str]:
-    """Reads repeated options, each with one word or several between commas."""
+    """Flattens a repeatable option whose values are comma-separated lists."""
     words = [word.strip() for text in value for word in text.split(",")]
     found = [word for word in words if word]
     if value and not found:

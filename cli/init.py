@@ -1,4 +1,4 @@
-"""``perdure init``: a first service with its test, and a skill for coding agents."""
+"""``perdure init``: scaffolds an example service, its test and a skill for coding agents."""
 
 import re
 from importlib.resources import files
@@ -9,7 +9,7 @@ import click
 from perdure.cli.output import emit_json, print_message
 
 _SKILL = "manual/python/SKILL.md"
-# In the skill, each program follows its name.
+# The example files are extracted from the skill, where each code block follows its file name.
 _PROGRAM = re.compile(r"`(\w+\.py)`.*?^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 
 

@@ -13,7 +13,7 @@ from perdure.core.durations import format_duration
 from perdure.core.errors import NotFound, NotImplementedHere
 
 ATTEMPT_FIELDS = ("attempt_histories", "current_failure")
-"""What ``fetch_attempts`` adds to an invocation."""
+"""The fields that ``fetch_attempts`` can return."""
 
 _HISTORIES_SHOWN = 10
 
@@ -55,7 +55,7 @@ def show_attempts(document: Document) -> None:
 
 
 def describe_step_attempts(state: Document) -> list[str]:
-    """Returns the running or next attempt of each step that has failed."""
+    """Describes the current or next attempt of each failing step."""
     return [
         f"attempt {cast(int, each['failed']) + 1} of {plain(each['step'])}"
         for each in rows_of(state, "step_attempts")[:_HISTORIES_SHOWN]

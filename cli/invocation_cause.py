@@ -1,31 +1,32 @@
-"""Finds the invocation that holds up another one, so that commands can point to it."""
+"""Finds the root cause of a blocked invocation by following its wait chain."""
 
 from typing import cast
 
 from perdure.cli.admin_client import AdminClient, Document, rows_of
 from perdure.cli.output import print_message
 
-FAILING = ("failing", "code_changed", "gave_up", "crash_suspect")  # codes of reasons
+FAILING = ("failing", "code_changed", "gave_up", "crash_suspect")  # status reason codes
 _UNSTARTED = ("pending", "scheduled")
 _REQUESTS_MAX = 100
 
 
 def fetch_why(client: AdminClient, path: str) -> Document:
-    """Returns an invocation's explanation, once the node has searched all of its calls."""
+    """Fetches the explanation of an invocation's status, polling while it is incomplete."""
     why = client.get(f"{path}/why")
     for _ in range(_REQUESTS_MAX):
         if not why.get("is_partial"):
             break
-        why = client.get(f"{path}/why")  # the node waits a moment for its search
+        why = client.get(f"{path}/why")  # no delay is needed, because the node waits briefly
     if why.get("is_partial"):
         print_message("Its calls are still being searched. Repeat the command for the cause.")
     return why
 
 
 def find_replayable_cause(why: Document) -> Document | None:
-    """Returns the link to look at next, among those that have a journal to replay.
+    """Returns the invocation in a wait chain that should be debugged next, if any.
 
-    That is the last failing one, the next one in a deadlock, or else the last one.
+    Only invocations that have started qualify, because the others have no journal to replay. The
+    last failing invocation is preferred, then the first in a deadlock, then the last in the chain.
     """
     started = [link for link in rows_of(why, "chain")[1:] if link.get("status") not in _UNSTARTED]
     failing = [link for link in started if _reason_of(link).get("code") in FAILING]
@@ -35,7 +36,7 @@ def find_replayable_cause(why: Document) -> Document | None:
 
 
 def describe_cause(why: Document) -> list[tuple[str, str]]:
-    """Returns the root cause and the command to run next as facts, if it is another invocation."""
+    """Returns rows for the blocking invocation, if there is one, and a command to examine it."""
     links = rows_of(why, "chain")
     if len(links) <= 1:
         return []

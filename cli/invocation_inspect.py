@@ -106,14 +106,14 @@ def _read_response(document: object) -> "InspectionResponse":
 
 
 def _show(context: CliContext, path: str, inspection: "Inspection") -> None:
-    """Prints a report, which ends with the stacks, what they refer to, and the root cause."""
+    """Prints a report, followed by the commands that its stacks refer to and the root cause."""
     from perdure.sdk.client.inspection import format_command
 
     commands, subjects = inspection.commands, []
     if _is_default("first"):
         subjects = _fetch_subjects(context, path, inspection)
     if subjects and inspection.next_from is not None and _is_default("limit"):
-        # The first page of a long journal rarely has to do with the problem.
+        # Shorten the first page of a long journal, which is rarely relevant to the problem.
         shown, hidden = commands[:_SCREEN_COMMANDS], commands[_SCREEN_COMMANDS:]
         if hidden and (index := hidden[0].index) is not None:
             inspection = msgspec.structs.replace(inspection, commands=shown, next_from=index)

@@ -1,4 +1,4 @@
-"""``perdure invocations retry``: starts failed invocations again, each of them at most once."""
+"""``perdure invocations retry``: retries failed invocations, each at most once."""
 
 from collections import Counter
 

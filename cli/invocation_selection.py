@@ -1,4 +1,4 @@
-"""Selects the invocations that a command changes: by id, or by filters such as labels."""
+"""Selects invocations by ID or by filter, and applies bulk operations to them."""
 
 import re
 from collections.abc import Callable
@@ -28,10 +28,10 @@ STATUSES = (
     "invoked",
     *SYNONYMS,
 )
-# How a completed invocation has ended. The admin API has a separate filter for these.
+# The outcomes of completed invocations, for which the admin API has a separate filter.
 OUTCOMES = ("succeeded", "failed", "cancelled", "killed")
 _UNFINISHED = ("scheduled", "inboxed", "invoked", "suspended", "paused")
-# The statuses that a command can change. They are the default for --status.
+# The statuses that each command applies to, which are also its default for --status.
 ELIGIBLE = {
     "cancel": _UNFINISHED,
     "kill": _UNFINISHED,
@@ -41,7 +41,7 @@ ELIGIBLE = {
     "pause": ("invoked", "suspended"),
     "resume": ("paused", "backing-off"),
 }
-# The node accepts these commands before their effect is complete.
+# Notes for commands that take effect asynchronously, after the node has accepted them.
 PENDING = {
     "cancel": "A cancelled invocation finishes once its handler has cleaned up, which can "
     "take a while. To stop it immediately without cleanup, use `perdure invocations kill`.",
@@ -49,12 +49,12 @@ PENDING = {
 }
 _PAGE = 500
 _CODE = re.compile(r"\[([A-Z]{2,5}[0-9]{4})\]\s*", re.ASCII)
-# How a node refuses an invocation that has completed, or that no longer exists.
+# Matches the node's error message for an invocation that has completed or no longer exists.
 _FINISHED = re.compile(r"\S+ has completed\b|there is no invocation ")
 
 
 class Selection(msgspec.Struct, frozen=True, kw_only=True):
-    """Invocations given by ``ids``, or by ``query``, the filters of the admin API."""
+    """A set of invocations, specified either by ``ids`` or by admin API filters in ``query``."""
 
     ids: tuple[str, ...]
     query: dict[str, str]
@@ -66,7 +66,7 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
     def find(self, context: CliContext, verb: str) -> list[str]:
         """Returns the ids of all invocations that match now."""
         query = {"status": ",".join(ELIGIBLE[verb]), **self.query, "limit": str(_PAGE)}
-        query["order"] = "newest"  # otherwise a node of release 0.5.0 rejects a newer cursor
+        query["order"] = "newest"  # otherwise 0.5.0 nodes reject cursors from newer nodes
         found: list[str] = []
         while True:
             document = context.client.get("/perdure/invocations", query)
@@ -77,10 +77,10 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def matching_rows(page: Document, query: dict[str, str]) -> list[Document]:
-    """Returns the invocations of a page, after checking that the node applied the label filter.
+    """Returns a page's invocations, after checking that the node applied the label filter.
 
     Raises:
-        click.ClickException: the node has an older release, which ignores that filter.
+        click.ClickException: The node runs an older release, which ignores that filter.
     """
     rows = rows_of(page, "invocations")
     wanted = set(parse_labels(query.get("label", "")))
@@ -143,10 +143,10 @@ def filters(
     status: tuple[str, ...],
     label: tuple[str, ...] = (),
 ) -> dict[str, str]:
-    """Returns the options as filters of the admin API.
+    """Converts the filter options to admin API query parameters.
 
-    An empty text is a filter too: an object's key may be empty, and an unset variable in a script
-    must not select all invocations.
+    An empty string counts as a filter, because an object's key may be empty, and an unset variable
+    in a script must not select all invocations.
     """
     given = {"service": service, "handler": handler, "key": key, "label": ",".join(label) or None}
     query = {name: value for name, value in given.items() if value is not None}
@@ -166,10 +166,10 @@ def make_selection(
     status: tuple[str, ...],
     label: tuple[str, ...] = (),
 ) -> Selection:
-    """Makes a selection from the arguments of ``selection_options``.
+    """Builds a selection from the arguments that ``selection_options`` adds.
 
     Raises:
-        click.UsageError: there are neither ids nor options, or both.
+        click.UsageError: Both IDs and filters were given, or neither.
     """
     query = filters(service, handler, key, status, label)
     if ids and query:
@@ -189,10 +189,10 @@ def act_on_matching(
     yes: bool,
     extra: Document,
 ) -> None:
-    """Applies a command to all matching invocations, after a confirmation.
+    """Asks for confirmation, and then applies an operation to all matching invocations.
 
-    If the node rejects the change for one of them, the command fails at the end. It is not a
-    failure if an invocation has finished or expired since it was selected.
+    If the node rejects any of them, the rest are still processed and the command exits with code 1.
+    Invocations that have finished or expired since they were selected don't count as failures.
     """
     ids = selection.find(context, verb)
     if not ids:

@@ -1,4 +1,4 @@
-"""Formats the statuses, waits and other fields of invocations for people."""
+"""Human-readable formatting of invocations' statuses, waits and other fields."""
 
 from collections.abc import Iterable, Mapping
 from typing import cast
@@ -9,18 +9,18 @@ from perdure.core.durations import format_duration
 from perdure.core.limits import RUN_HOLD_MS
 from perdure.core.status_words import STATUS_WORDS
 
-# A gather may wait for thousands of results.
+# The list is truncated, because `asyncio.gather` may wait for thousands of results.
 _AWAITED_SHOWN = 5
 _CANCEL_SIGNAL = 1
 _CANCELLED_CODE = 409
-# By the numbers of ``engine.tables.futures.Combinator``.
+# Values of `engine.tables.futures.Combinator`.
 _ALL = (2, 4)
 _FIRST_SUCCESS = 3
 _EVENT_WORDS = {"transient_error": "attempt failed"}
 
 
 def status_word(invocation: Document) -> str:
-    """Returns the word for an invocation's status, or for its outcome if it has completed."""
+    """Returns the display name of an invocation's status, or of its outcome once completed."""
     result = invocation.get("result")
     status = str(invocation.get("status"))
     if isinstance(result, dict):
@@ -29,7 +29,7 @@ def status_word(invocation: Document) -> str:
 
 
 def event_word(event: Document) -> str:
-    """Returns the words for the kind of an event."""
+    """Returns the display name of an event's type."""
     kind = str(event.get("event"))
     return _EVENT_WORDS.get(kind, kind.replace("_", " "))
 
@@ -51,7 +51,7 @@ def move_text(move: Document) -> str:
 
 
 def name_completions(journal: Iterable[Document]) -> dict[int, str]:
-    """Returns a description of the command that each completion belongs to."""
+    """Maps each completion ID in a journal to a description of its command."""
     names: dict[int, str] = {}
     for entry in journal:
         if entry.get("is_command"):
@@ -75,7 +75,7 @@ def field_text(name: str, value: object) -> str:
 
 
 def value_text(value: object) -> str:
-    """Formats any value of the admin API as words, including fields of later releases."""
+    """Formats any JSON value as plain text, so that fields from newer releases are shown too."""
     if isinstance(value, dict):
         fields = cast(Document, value).items()
         return ", ".join(field_text(name, item) for name, item in fields)
@@ -87,7 +87,7 @@ def value_text(value: object) -> str:
 
 
 def _describe_node(node: Document, completions: Mapping[int, str], is_nested: bool = False) -> str:
-    """Describes a tree of results without the cancel signal, which every wait includes."""
+    """Describes a tree of awaited futures, omitting the cancel signal that every wait includes."""
     numbers = cast(list[int], node.get("completions", []))
     signals = cast(list[int], node.get("signals", []))
     leaves = [

@@ -1,7 +1,7 @@
-"""Finds the changes of an invocation between two reads, for ``perdure invocations watch``. Pure.
+"""Tracks how an invocation changes between polls, for ``perdure invocations watch``.
 
-Each read returns the invocation's state, the next journal entries, and the latest events. A command
-and its completion are shown as one step.
+Each poll returns the invocation's state, the next journal entries and the latest events. A command
+and its completion are merged into one step.
 """
 
 import json
@@ -12,7 +12,7 @@ import msgspec
 
 from perdure.cli.admin_client import Document, rows_of
 
-# A new value of one of these fields is a change.
+# The fields whose changes are reported.
 _STATE_FIELDS = (
     "status",
     "is_pausing",
@@ -30,16 +30,17 @@ _ENDED = "completed"
 
 
 class Step(msgspec.Struct):
-    """A command or a signal. ``done_at`` is the time of its result, or None while it waits."""
+    """A command or a signal in the journal, together with its result."""
 
     entry: Document
     is_waiting: bool
+    # When the result was recorded, or None if there isn't one yet.
     done_at: str | None = None
     failure: object = None
 
     @property
     def took_ms(self) -> int | None:
-        """Time from the command to its result."""
+        """The time between the command and its result, or None if there is no result."""
         if self.done_at is None:
             return None
         return time_ms(self.done_at) - time_ms(str(self.entry["appended_at"]))
@@ -62,7 +63,7 @@ class Timeline(msgspec.Struct):
         return self.is_gone or self.state.get("status") == _ENDED
 
     def update(self, document: Document) -> list[Document]:
-        """Adds the document that was read from ``next_index`` on, and returns its changes."""
+        """Merges a response whose journal starts at ``next_index``, and returns the changes."""
         changes: list[Document] = []
         for entry in rows_of(document, "journal"):
             if entry.get("index") == self.next_index:
@@ -82,7 +83,8 @@ class Timeline(msgspec.Struct):
         }
         if "attempt_count" in changed and "step_attempts" in document:
             changed["step_attempts"] = document["step_attempts"]
-        # The end is reported only after the last journal entry.
+        # Hold back state changes until the last page, so that completion is never reported before
+        # the final journal entry.
         if changed and "next_from" not in document:
             changes.append({"change": "state", "status": document.get("status"), **changed})
             if self.is_over:
@@ -96,7 +98,7 @@ class Timeline(msgspec.Struct):
         return changes
 
     def mark_gone(self) -> list[Document]:
-        """Called when the node no longer knows the invocation: it has ended without retention."""
+        """Records that the invocation no longer exists, because it completed without retention."""
         self.is_gone = True
         return [{"change": "gone"}]
 
@@ -110,7 +112,7 @@ class Timeline(msgspec.Struct):
                 step.done_at = str(entry["appended_at"])
                 step.failure = entry.get("failure")
             return
-        # The first completion of a call is its invocation id, and the last one its result.
+        # A call has two completions: its invocation ID and then its result. Wait for the last.
         step = Step(entry, bool(ids), failure=entry.get("failure"))
         self.steps.append(step)
         if ids:
@@ -118,7 +120,7 @@ class Timeline(msgspec.Struct):
 
 
 def time_ms(text: str) -> int:
-    """Converts a time of the admin API to milliseconds since the epoch."""
+    """Converts an ISO 8601 timestamp to milliseconds since the epoch."""
     return round(datetime.fromisoformat(text).timestamp() * 1000)
 
 

@@ -32,9 +32,9 @@ _PAGE = "500"
 _INTERVAL_SECONDS = 0.5
 _NOT_FOUND = 404
 _EVENTS_SHOWN = 5
-# Lines of the screen besides the steps.
+# The number of screen lines reserved for everything but the steps and events.
 _FRAME_LINES = 8
-# The result of the invocation is shown whole, and so is each failure in `describe`.
+# Only the latest failure is truncated. The final result and `describe` show failures in full.
 _FAILURE_LENGTH_MAX = 300
 _MARKS = {True: "…", False: "✓"}
 # Fields with their own column or line.
@@ -103,10 +103,11 @@ def _show(context: CliContext, invocation_id: str, timeline: Timeline, interval:
 
 
 def poll(context: CliContext, invocation_id: str, timeline: Timeline) -> list[Document]:
-    """Reads the invocation once, and returns the changes since the last read.
+    """Fetches the invocation, and returns the changes since the previous poll.
 
     Raises:
-        AdminApiError: the node doesn't know the invocation, or has returned another error.
+        AdminApiError: The first poll didn't find the invocation, or the node returned another
+            error.
     """
     path = path_to("/perdure/invocations", invocation_id)
     query = {"from": str(timeline.next_index), "limit": _PAGE}
@@ -119,12 +120,12 @@ def poll(context: CliContext, invocation_id: str, timeline: Timeline) -> list[Do
 
 
 def wait(seconds: float) -> None:
-    """Waits, and can be interrupted."""
+    """Sleeps between polls. Ctrl-C interrupts the sleep."""
     threading.Event().wait(seconds)
 
 
 def describe(change: Document, timeline: Timeline) -> str:
-    """Formats a change of a timeline as one line."""
+    """Formats a timeline change as one line."""
     at = change.get("appended_at") or change.get("at") or change.get("completed_at") or ""
     match change["change"]:
         case "step":
@@ -278,5 +279,5 @@ def _style(timeline: Timeline) -> str:
 
 
 def _since(moment: str, now_ms: int) -> int:
-    # Clocks of two machines may differ.
+    # Clock skew between the node and this machine could make the difference negative.
     return max(now_ms - time_ms(moment), 0)

@@ -1,4 +1,4 @@
-"""``perdure invocations``: shows invocations; cancels, kills, purges, pauses and resumes them."""
+"""``perdure invocations``: inspects and manages invocations."""
 
 from collections.abc import Iterator
 from typing import TypedDict, Unpack, cast
@@ -49,18 +49,18 @@ from perdure.core.errors import NotFound, NotImplementedHere
 from perdure.core.host_names import normalize_host
 
 _ACCEPTED = 202
-# These commands ask for confirmation only if invocations are selected by options.
+# These commands ask for confirmation only if invocations are selected with filters.
 _UNCONFIRMED = ("pause",)
-# An invocation that has started is "inboxed" again while it waits for a limit.
+# A started invocation returns to "inboxed" while it waits for a concurrency or rate limit.
 _STARTED = ("invoked", "suspended", "paused", "inboxed")
 _LIMIT = 50
 _LIMIT_MAX = 100_000
 _PAGE = 500
 _JOURNAL_LIMIT = 200
 _SCREEN_LINES = 20
-# A failure may be a whole HTML page, and a key many thousand characters.
+# A failure message can be an entire HTML page, and a key can be thousands of characters long.
 _CELL_WIDTH_MAX = 120
-# Reasons that say no more than the status.
+# Status reasons that add nothing to the status itself.
 _OBVIOUS = ("working", "succeeded")
 # Fields with their own column. All other fields of an entry go into the last column.
 _ENTRY_COLUMNS = ("index", "type", "name", "size", "appended_at")
@@ -209,7 +209,7 @@ def describe(context: CliContext, invocation_id: str, journal_limit: int) -> Non
 
 
 def _why(context: CliContext, path: str) -> Document:
-    """Returns why the invocation is in its state. Nodes of an older release can't say."""
+    """Fetches the ``why`` field, or returns an empty document if the node is too old to have it."""
     try:
         return {"why": fetch_why(context.client, path)}
     except AdminApiError as error:
@@ -219,7 +219,7 @@ def _why(context: CliContext, path: str) -> Document:
 
 
 def _fetch_awaited(context: CliContext, path: str, document: Document) -> list[Document]:
-    """Returns the awaited journal entries that lie beyond the ones that are shown."""
+    """Fetches the awaited journal entries that aren't among those displayed."""
     reason, shown = cast(Document, document.get("reason", {})), len(rows_of(document, "journal"))
     indexes = (cast(int, each.get("index", -1)) for each in rows_of(reason, "waits_for"))
     queries = ({"from": str(index), "limit": "1"} for index in indexes if index >= shown)
@@ -258,7 +258,7 @@ def _show(document: Document, awaited: list[Document]) -> None:
     show_attempts(document)
     if len(journal) > _SCREEN_LINES and (cause := describe_cause(why)):
         click.echo()
-        emit_facts(cause)  # again, because the top has scrolled away
+        emit_facts(cause)  # repeated, because the summary has scrolled off the screen
 
 
 def _event_cause(event: Document, completions: dict[int, str]) -> object:
@@ -310,7 +310,7 @@ def _status(row: Document) -> str:
 
 
 def _note_with_move(row: Document) -> str:
-    # It comes first, because long notes are truncated.
+    # Mention the move first, because long notes are truncated.
     return "; ".join(filter(None, ("moved to new code" if "moved" in row else "", _note(row))))
 
 
@@ -327,7 +327,7 @@ def _note(row: Document) -> str:
 
 
 def _note_without_reason(row: Document) -> str:
-    """Returns what a row of an older release says: a failure, or when it starts."""
+    """Derives a note from the failure or start time, for older nodes that report no reason."""
     result, failure = row.get("result"), row.get("last_failure")
     if isinstance(result, dict):
         outcome = cast(Document, result)
@@ -558,7 +558,7 @@ def _each(
     query: dict[str, str],
     root: str = "/invocations",
 ) -> None:
-    """Changes each invocation. If the node rejects one of them, the command fails at the end."""
+    """Applies an operation to each invocation, then exits with code 1 if any was rejected."""
     succeeded: list[str] = []
     accepted: set[str] = set()
     failed: list[Document] = []

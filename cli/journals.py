@@ -1,4 +1,4 @@
-"""Reads journals through the admin API, for ``perdure check``."""
+"""Fetches journals through the admin API, for ``perdure check`` and ``perdure debug``."""
 
 from http import HTTPStatus
 
@@ -15,14 +15,14 @@ class _Refusal(msgspec.Struct):
 
 
 class JournalClient(AdminClient):
-    """A client that also gets responses that aren't JSON."""
+    """An admin client that can also fetch binary responses."""
 
     def fetch(self, path: str) -> bytes:
-        """Returns the body of the response at a path.
+        """Sends a GET request, and returns the raw response body.
 
         Raises:
-            TerminalError: the node refuses the request.
-            NodeUnreachable: no node answers.
+            TerminalError: The node rejected the request.
+            NodeUnreachable: The connection failed or timed out.
         """
         status, content = self._exchange("GET", path, None, _TIMEOUT_S)
         if status == HTTPStatus.OK:
@@ -35,7 +35,7 @@ class JournalClient(AdminClient):
 
 
 class JournalSource:
-    """The same client, as ``fetch_journals`` uses it."""
+    """Adapts a ``JournalClient`` to the async interface that ``fetch_journals`` expects."""
 
     def __init__(self, client: JournalClient) -> None:
         self._client = client

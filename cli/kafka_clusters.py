@@ -1,4 +1,4 @@
-"""``perdure kafka-clusters``: the clusters that subscriptions read from."""
+"""``perdure kafka-clusters``: manages the Kafka clusters that subscriptions read from."""
 
 import click
 

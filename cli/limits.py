@@ -1,4 +1,4 @@
-"""``perdure limits``: limits how many invocations run, start and wait, in pools."""
+"""``perdure limits``: manages concurrency limits, rate limits, debouncing and batching."""
 
 import click
 
@@ -299,7 +299,11 @@ def remove(context: CliContext, pattern: str) -> None:
 
 
 def _warn_about_input(template: str, shared: str) -> None:
-    """The server can't tell whether callers encrypt, so this warns about every input template."""
+    """Warns that a template can't read encrypted inputs.
+
+    The warning appears for every input template, because the server can't tell whether callers
+    encrypt their payloads.
+    """
     if "{input:" in template:
         print_message(
             f"Warning: the server can't read encrypted inputs, so with {template} all encrypted "
@@ -341,7 +345,7 @@ def _describe_gathering(row: Document) -> str:
 
 
 def _reason(row: Document) -> str:
-    """Returns why invocations of a pool wait: for a place, a rate, or the end of a hold."""
+    """Describes what a pool's invocations are waiting for: a slot, a rate limit or a hold."""
     if not row.get("waits_for"):
         return "-"
     if row.get("is_held"):

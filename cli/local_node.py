@@ -1,4 +1,4 @@
-"""Finds the node of this machine's data directory. Its Unix socket needs no address and no key."""
+"""Finds the local node's Unix socket, which lets commands connect without a URL or an API key."""
 
 import os
 from pathlib import Path
@@ -10,22 +10,23 @@ from perdure.core.errors import PerdureError
 from perdure.core.unix_sockets import ADMIN_SOCKET
 
 DEFAULT_PLACE = Path("perdure-data"), "node-1"
-"""Data directory and name of a node without settings."""
+"""The default base directory and node name."""
 
 _PREFIXES = ("PERDURE_", "RESTATE_")
 _TIMEOUT_S = 5.0
 
 
 def find_socket() -> Path | None:
-    """Returns the socket of the node that ``perdure server`` would run here, if it does run."""
+    """Returns the socket of the node that the environment configures, if it is running."""
     place = DEFAULT_PLACE
-    if any(name.startswith(_PREFIXES) for name in os.environ):  # the settings take a while to load
+    # Loading the configuration is slow, so skip it unless a variable could change the defaults.
+    if any(name.startswith(_PREFIXES) for name in os.environ):
         from perdure.node.config.loader import load
 
         try:
             config = load().config
         except PerdureError:
-            return None  # the settings are a node's, and this command may be for another one
+            return None  # invalid local settings mustn't block a command meant for another node
         place = config.base_dir, config.node_name
     path = socket_in(*place)
     if path is None and place[0].joinpath(place[1]).is_dir():
@@ -34,7 +35,10 @@ def find_socket() -> Path | None:
 
 
 def socket_in(base_dir: Path, node_name: str) -> Path | None:
-    """Returns the socket of a running node. The first worker does for all, unless one is named."""
+    """Returns a node's admin socket, or None if it doesn't accept connections.
+
+    With several engine processes, the first one is used unless ``node_name`` selects another.
+    """
     path = base_dir / node_name / ADMIN_SOCKET
     if not os.path.lexists(path) and (base_dir / "workers.json").exists():
         from perdure.server.engine_processes.config import engine_name
@@ -45,5 +49,5 @@ def socket_in(base_dir: Path, node_name: str) -> Path | None:
     try:
         connect_unix(path, _TIMEOUT_S).close()
     except OSError:
-        return None  # the node doesn't run, or belongs to another user
+        return None  # the node isn't running, or belongs to another user
     return path

@@ -1,4 +1,4 @@
-"""``perdure log``: shows the logs of partitions, compares their replicas, and ends segments."""
+"""``perdure log``: inspects, verifies and repairs the partitions' logs."""
 
 import getpass
 import os

@@ -1,6 +1,6 @@
-"""Entry point of ``perdure``: finds the command, runs it, and prints failures with advice.
+"""The entry point of the CLI, which dispatches commands and converts errors to exit codes.
 
-Each command is imported only when it is called, because imports take most of its time.
+Commands are imported lazily, because imports dominate their startup time.
 """
 
 import errno
@@ -93,7 +93,7 @@ _ADVICE = {
 
 
 class _Verbs(click.Group):
-    """Finds commands in ``VERBS``, and imports the one that is called."""
+    """A command group that lists the commands in ``VERBS`` and imports them on demand."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(VERBS)
@@ -104,7 +104,7 @@ class _Verbs(click.Group):
         name = cmd_name.replace("-", "_")
         with needing_server(f"perdure {cmd_name}"):
             command = getattr(importlib.import_module(f"perdure.cli.{name}"), name)
-            gc.freeze()  # or the next collection would search all that was loaded
+            gc.freeze()  # so that garbage collection skips the loaded modules
         assert isinstance(command, click.Command)
         return command
 
@@ -130,16 +130,16 @@ def cli() -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Runs a command, and ends the process with one of the listed exit codes."""
+    """Runs a command and exits with its exit code."""
     if os.getpid() == 1:
-        # The kernel sends the first process of a container only signals that it handles. A node
-        # handles SIGTERM after loading for a second. Until then it has the effect of Ctrl-C.
+        # The kernel doesn't deliver signals to PID 1 unless it handles them. A node installs its
+        # SIGTERM handler only once it has loaded, so treat SIGTERM like Ctrl-C until then.
         signal.signal(signal.SIGTERM, signal.default_int_handler)
     if not sys.stdout:  # the parent process has closed it
         sys.stdout = open(os.devnull, "w")  # noqa: SIM115  # stays open until the process ends
     reconfigure: Callable[..., object] | None = getattr(sys.stdout, "reconfigure", None)
     if reconfigure is not None:
-        # Characters that the terminal's encoding lacks are written as escapes.
+        # Escape characters that the terminal's encoding can't represent.
         reconfigure(errors="backslashreplace")
     sys.exit(run(sys.argv[1:] if arguments is None else list(arguments)))
 
@@ -166,7 +166,7 @@ def run(arguments: list[str]) -> int:
         print_error(str(missing))
         return exit_codes.FAILED
     except BrokenPipeError:
-        # The program that reads the output, such as `head`, has ended.
+        # The program that was reading the output, such as `head`, has exited.
         _discard_output()
         return exit_codes.FAILED
     except Exception as error:  # bulkhead: any other failure is printed as a bug
@@ -189,7 +189,7 @@ def run(arguments: list[str]) -> int:
 
 
 def _discard_output() -> None:
-    """Redirects stdout to /dev/null, also for the data that the interpreter flushes at its end."""
+    """Redirects stdout to /dev/null, so that the interpreter's final flush can't fail again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 

@@ -1,7 +1,7 @@
 """Drives ``perdure nodes replace`` and ``perdure nodes remove --drain``, and shows progress.
 
-The node decides on every step. The command only confirms the plan, and asks for steps when they are
-due, so it can be interrupted at any time.
+The node plans every step. The command only confirms the plan and triggers steps when they are due,
+so it can safely be interrupted at any time.
 """
 
 from collections.abc import Callable
@@ -32,7 +32,7 @@ def change_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 class NodeChange:
-    """The replacement or removal at ``path``. It reads the plan when it is created."""
+    """A node replacement or removal. The constructor fetches its plan from ``path``."""
 
     def __init__(self, context: CliContext, path: str) -> None:
         self._context = context
@@ -42,16 +42,16 @@ class NodeChange:
         self._shown: list[str] = []
 
     def show_plan(self, if_done: str) -> None:
-        """Prints the plan as the command's result."""
+        """Prints the plan to stdout, or the message ``if_done`` if nothing remains to be done."""
         lines = [if_done] if self.document.get("is_done") else self._plan()
         self._context.emit(self.document, lambda: click.echo("\n".join(lines)))
         self._warn()
 
     def run(self, question: str, *, accept_data_loss: bool, yes: bool) -> None:
-        """Confirms the plan, and follows it to its end.
+        """Asks for confirmation, and runs the plan to completion.
 
         Raises:
-            MembershipRefused: the plan may lose data, and that wasn't accepted.
+            MembershipRefused: The plan may lose data, and ``accept_data_loss`` is false.
         """
         print_message("\n".join(self._plan()))
         self._warn()
@@ -64,7 +64,8 @@ class NodeChange:
         confirm(question, yes)
         while not self.document.get("is_done"):
             try:
-                # A loss that arises later hasn't been shown, so the node must refuse it.
+                # Accept only the data loss that the operator confirmed. If the risk has changed
+                # since then, the node must reject the step.
                 self._advance(accepts_loss=bool(losses) and self._texts("losses") == losses)
             except AdminApiError as error:
                 if error.status != HTTPStatus.SERVICE_UNAVAILABLE:

@@ -1,4 +1,4 @@
-"""``perdure nodes``: shows the nodes of a cluster; drains, replaces and removes them."""
+"""``perdure nodes``: inspects, drains, replaces and removes cluster nodes."""
 
 from http import HTTPStatus
 from typing import cast
@@ -160,7 +160,7 @@ def _remove_drained(context: CliContext, name: str) -> None:
 
 
 def _collection(context: CliContext, name: str) -> str:
-    """Returns the path for hosts if other nodes have this host, and otherwise that for nodes."""
+    """Returns the API path for hosts or for nodes, depending on what ``name`` refers to."""
     try:
         rows = rows_of(context.client.get(_NODES), "nodes")
     except AdminApiError as error:
@@ -170,6 +170,7 @@ def _collection(context: CliContext, name: str) -> str:
             f"Without the `look` permission, {name} selects a single node rather than a host."
         )
         return _NODES
+    # A host's first node has the same name as the host, so look for a differently named node.
     is_host = any(row.get("host") == name and row.get("name") != name for row in rows)
     return _HOSTS if is_host else _NODES
 

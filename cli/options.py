@@ -1,4 +1,4 @@
-"""Options that several commands share: the node's address, the output format, confirmation."""
+"""Shared options for connecting to a node, choosing the output format and confirming changes."""
 
 import functools
 import os
@@ -39,7 +39,7 @@ _TOKEN_FILE_VARIABLE = "PERDURE_AUTH_TOKEN_FILE"
 
 
 class CommandGroup(click.Group):
-    """A group whose help lists the commands in the order of the source, with full summaries.
+    """A group whose help lists its commands in definition order, with untruncated summaries.
 
     ``aliases`` maps the former names of commands to their current ones. The help omits them.
     """
@@ -62,20 +62,20 @@ class CommandGroup(click.Group):
 
 
 def identifier(text: str) -> str:
-    """Reads an id or a name that is part of a path. It may come with white space around it."""
+    """Parses an ID or name for use in a URL path, stripping whitespace and rejecting blanks."""
     if not (stripped := text.strip()):
         raise click.BadParameter("the value is empty (is a shell variable unset?)")
     return stripped
 
 
 class CliContext(msgspec.Struct, frozen=True):
-    """The node that a command talks to, and the output format."""
+    """A command's admin client and output format."""
 
     client: AdminClient
     as_json: bool
 
     def emit(self, document: object, show: Callable[[], None]) -> None:
-        """Prints ``document`` as JSON, or calls ``show``, which prints it for people."""
+        """Prints ``document`` as JSON, or calls ``show`` for human-readable output."""
         if self.as_json:
             emit_json(document)
         else:
@@ -86,13 +86,13 @@ class CliContext(msgspec.Struct, frozen=True):
         self.emit(document, lambda: emit_rows(rows_of(document, field), columns))
 
     def remove(self, name: str, path: str, query: dict[str, str] | None = None) -> None:
-        """Deletes what the node has at ``path``, and reports that it is gone."""
+        """Deletes the resource at ``path``, and reports its removal."""
         self.client.request("DELETE", path, query=query)
         self.emit({"removed": name}, lambda: print_message(f"Removed {name}."))
 
 
 def ca_file_option(command: Callable[..., T]) -> Callable[..., T]:
-    """Adds ``--ca-file`` to a command, which gets it as ``ca_file``."""
+    """Adds the ``--ca-file`` option to a command."""
     return click.option(
         "--ca-file",
         envvar="PERDURE_CA_FILE",
@@ -133,14 +133,15 @@ def admin_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def open_client(url: str | None, ca_file: Path | None) -> AdminClient:
-    """Returns a client, as ``open_client_of`` does."""
+    """Returns an ``AdminClient``. See ``open_client_of``."""
     return open_client_of(AdminClient, url, ca_file)
 
 
 def open_client_of(kind: type[ClientT], url: str | None, ca_file: Path | None) -> ClientT:
-    """Returns a client of a kind for the node at a URL. ``ca_file``: an authority to trust.
+    """Returns a client of class ``kind`` for the node at a URL.
 
-    Without a URL and a token, the node whose data is in this directory is asked on its Unix socket.
+    ``ca_file`` is an additional CA certificate to trust. If there is neither a URL nor a token, the
+    client uses the local node's Unix socket when it is available.
     """
     token = read_token()
     if url is not None or token is not None:
@@ -149,9 +150,9 @@ def open_client_of(kind: type[ClientT], url: str | None, ca_file: Path | None) -
 
 
 def confirmed(question: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
-    """Adds ``--yes`` to a command with ``admin_options``, which otherwise asks a question first.
+    """Makes a command ask for confirmation unless ``--yes`` is given.
 
-    The question may have arguments of the command in braces.
+    Place it below ``admin_options``. ``question`` is formatted with the command's arguments.
     """
 
     def decorate(command: Callable[..., None]) -> Callable[..., None]:
@@ -172,7 +173,7 @@ def confirm_option(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def confirm(question: str, yes: bool) -> None:
-    """Asks a question on stderr. Any answer but yes ends the command."""
+    """Asks for confirmation on stderr unless ``yes`` is true, and exits if it isn't given."""
     if yes:
         return
     if not sys.stdin:  # the parent process has closed it
@@ -184,7 +185,7 @@ def confirm(question: str, yes: bool) -> None:
     except click.Abort:
         if sys.stdin.isatty():
             raise
-        print_message("")  # ends the line of the question
+        print_message("")  # terminate the prompt's line
         _end_unanswered()
     if not is_confirmed:
         print_message("Nothing was changed.")
@@ -221,10 +222,10 @@ def duration(context: click.Context, parameter: click.Parameter, value: str | No
 
 
 def read_token() -> str | None:
-    """Reads the token for a proxy in front of the node from the environment.
+    """Returns the API key or token that the environment provides, directly or in a file.
 
     Raises:
-        click.UsageError: the token has characters that a header can't have.
+        click.UsageError: The token contains characters that are invalid in an HTTP header.
     """
     for name in _TOKEN_VARIABLES:
         # A token that was read from a file may have a byte order mark and a newline.
@@ -239,10 +240,10 @@ def read_token() -> str | None:
 
 
 def check_token(token: str, name: str) -> str:
-    """Returns a token that a header can have.
+    """Validates a token and returns it. ``name`` identifies its source in the error message.
 
     Raises:
-        click.UsageError: it has characters that a header can't have.
+        click.UsageError: The token contains characters that are invalid in an HTTP header.
     """
     if not (token.isascii() and token.isprintable()):
         raise click.UsageError(

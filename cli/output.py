@@ -1,6 +1,7 @@
-"""Output of commands: data to stdout as a table or JSON, messages to stderr.
+"""Output formatting for commands.
 
-Text from a node is printed without control characters.
+Data goes to stdout, as tables or JSON, and messages go to stderr, so the output can always be
+piped. Control characters in text from a node are escaped.
 """
 
 import json
@@ -15,14 +16,14 @@ from perdure.core.escaping import escape
 
 Row = TypeVar("Row", bound=Mapping[str, object])
 Columns = Mapping[str, str | Callable[[Row], object]]
-"""By title, a field of the objects in a table, or a function that returns the cell."""
+"""Maps each column's title to a field name, or to a function that computes the cell from a row."""
 
 _FACT_LINES_MAX = 6
 _IS_CUT = "Long values were truncated. Use --json to see them in full."
 
 
 def plain(value: object) -> str:
-    """Formats a value as one line without control characters. None becomes an empty text."""
+    """Formats a value as one line, escaping control characters. None becomes an empty string."""
     if value is None:
         return ""
     if isinstance(value, bool):
@@ -34,7 +35,7 @@ def plain(value: object) -> str:
 
 
 def style(text: str, colour: str | None = None, *, bold: bool = False) -> str:
-    """Adds codes for a terminal to a text. ``click.echo`` removes them for other programs."""
+    """Adds ANSI styles to text. ``click.echo`` strips them unless it writes to a terminal."""
     return click.style(text, fg=colour, bold=bold) if are_colours_allowed() else text
 
 
@@ -46,17 +47,17 @@ def emit_json(document: object) -> None:
 def emit_table(
     columns: Sequence[str], rows: Iterable[Sequence[object]], cell_width_max: int | None = None
 ) -> None:
-    """Prints a table to stdout, with a line for each row.
+    """Prints a table to stdout, with one line per row.
 
-    On a terminal, long cells are cut so that rows fit. Other programs get them whole, or cut to
-    ``cell_width_max``.
+    Cells are truncated to ``cell_width_max``, if it is given. On a terminal, they are also
+    truncated to fit the screen.
     """
     from perdure.cli.table_layout import Table, align, cut, fit
 
     table: Table = [list(columns), *([plain(value) for value in row] for row in rows)]
     shown = table if cell_width_max is None else cut(table, cell_width_max)
     if sys.stdout.isatty():
-        import shutil  # a node prints no table
+        import shutil  # imported lazily, because running a node never needs it
 
         line_width = shutil.get_terminal_size().columns
         shown = fit(shown, line_width)
@@ -71,7 +72,7 @@ def emit_table(
 
 
 def emit_rows(rows: Iterable[Row], columns: Columns[Row]) -> None:
-    """Prints a table to stdout, with a line for each JSON object."""
+    """Prints JSON objects to stdout as a table."""
     emit_table(
         list(columns),
         (
@@ -82,9 +83,9 @@ def emit_rows(rows: Iterable[Row], columns: Columns[Row]) -> None:
 
 
 def emit_facts(facts: Iterable[tuple[str, object]]) -> None:
-    """Prints a line for each fact to stdout, and leaves out unknown ones.
+    """Prints aligned name-value pairs to stdout, omitting empty values.
 
-    On a terminal, values of many lines are cut.
+    On a terminal, values that would wrap over many lines are truncated.
     """
     from perdure.cli.table_layout import Table, cut
 
@@ -103,7 +104,7 @@ def emit_facts(facts: Iterable[tuple[str, object]]) -> None:
 
 
 def print_message(message: str) -> None:
-    """Prints a message for people to stderr."""
+    """Prints a message to stderr."""
     click.echo(message, err=True)
 
 
@@ -115,7 +116,7 @@ def print_warning(message: str) -> None:
 def print_error(
     message: str, code: str | None = None, where: str | None = None, advice: str | None = None
 ) -> None:
-    """Prints an error to stderr: its cause, its place, and the next step."""
+    """Prints an error to stderr, optionally with its code, location and a suggested next step."""
     label = style("error:", colour="red", bold=True)
     print_message(f"{label} {f'[{code}] ' if code else ''}{plain(message)}")
     if where:

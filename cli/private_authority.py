@@ -1,4 +1,4 @@
-"""A private authority, and the certificates that it signs for the ports of nodes."""
+"""A private certificate authority (CA) that issues TLS certificates for nodes."""
 
 import datetime
 from collections.abc import Sequence
@@ -12,7 +12,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from perdure.core.http_urls import check_host
 
-# A certificate that is signed on another machine, with a slower clock, has to be valid at once.
+# Certificates are backdated so that they are valid immediately, even on a machine with a slow
+# clock.
 _BACKDATED = datetime.timedelta(days=1)
 _AUTHORITY_DAYS = 3650
 
@@ -25,7 +26,7 @@ class Issued(msgspec.Struct, frozen=True):
 
 
 def make_authority(now: datetime.datetime) -> Issued:
-    """Makes an authority that signs certificates for servers, valid for ten years."""
+    """Creates a self-signed CA certificate that is valid for ten years."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = _name("perdure private authority")
     builder = _begin(name, name, key, now, _AUTHORITY_DAYS).add_extension(
@@ -35,10 +36,10 @@ def make_authority(now: datetime.datetime) -> Issued:
 
 
 def issue(authority: Issued, names: Sequence[str], now: datetime.datetime, days: int) -> Issued:
-    """Makes a certificate with these names, for a server or a client.
+    """Issues a server and client certificate for these host names and IP addresses.
 
     Raises:
-        ValueError: the authority's files can't be used, or a name is none.
+        ValueError: The CA's certificate or key is unusable, or a name is invalid.
     """
     issuer = x509.load_pem_x509_certificate(authority.certificate)
     issuer_key = serialization.load_pem_private_key(authority.key, None)
@@ -49,7 +50,8 @@ def issue(authority: Issued, names: Sequence[str], now: datetime.datetime, days:
         raise ValueError("the private key doesn't match the authority's certificate")
     key = ec.generate_private_key(ec.SECP256R1())
     purposes = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    # Clients go by the names below: a common name may have 64 characters only.
+    # The common name is fixed, because it is limited to 64 characters and clients verify the
+    # subject alternative names instead.
     builder = (
         _begin(_name("perdure node"), issuer.subject, key, now, days)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -60,10 +62,10 @@ def issue(authority: Issued, names: Sequence[str], now: datetime.datetime, days:
 
 
 def parse_name(text: str) -> x509.GeneralName:
-    """Returns the entry of a certificate for a host name or an IP address.
+    """Converts a host name or an IP address to a subject alternative name.
 
     Raises:
-        ValueError: it is neither.
+        ValueError: The text is neither a host name nor an IP address.
     """
     try:
         return x509.IPAddress(ip_address(text.strip("[]")))

@@ -11,10 +11,10 @@ _PRIVATE = 0o600
 
 
 def write_private(file: Path, content: bytes) -> None:
-    """Creates a file that only its owner may read. After a failure there is no file.
+    """Creates a file that only its owner may read. A failed write leaves no file behind.
 
     Raises:
-        click.ClickException: the file exists already, or can't be written.
+        click.ClickException: The file already exists, or can't be written.
     """
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, _PRIVATE)

@@ -1,4 +1,4 @@
-"""The program whose handlers run beside a node: ``perdure up shop.py``."""
+"""Shared options for running a program's workers alongside a node, as in ``perdure up shop.py``."""
 
 import functools
 import os

@@ -114,7 +114,7 @@ def render() -> str:
     """Returns the page as Markdown.
 
     Raises:
-        ValueError: a command or an option has no help text.
+        ValueError: A command or an option has no help text.
     """
     codes = ((str(code), meaning) for code, meaning in exit_codes.MEANINGS.items())
     blocks = [

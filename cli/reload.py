@@ -53,10 +53,11 @@ def reload(
     except AdminApiError as error:
         if error.code == ReloadFailed.code:
             return _fail(error.message, error.code)
-        if not results or error.code not in (NoWorkers.code, NotFound.code):  # 0.5.0 has no route
+        # 0.5.0 nodes don't have the reload route, and respond with NotFound.
+        if not results or error.code not in (NoWorkers.code, NotFound.code):
             raise
     finally:
-        if results:  # even if the node has failed
+        if results:  # even if reloading the node's workers failed
             show_reloads(results, as_json=as_json)
     return 0
 
@@ -75,6 +76,6 @@ def _reload_node(admin_url: str | None, ca_file: Path | None, timeout_s: int) ->
             "POST",
             "/perdure/workers/reload",
             query={"timeout": str(timeout_s)},
-            # engine processes reload one at a time
+            # Engine processes reload one at a time.
             timeout_s=(timeout_s + 1) * ENGINE_PROCESSES_MAX,
         ).document

@@ -1,4 +1,4 @@
-"""Options that describe rights with their limits, for API keys and for rules."""
+"""Shared options for granting and restricting permissions in API keys and access rules."""
 
 from collections.abc import Callable
 
@@ -9,10 +9,11 @@ from perdure.node.access.permissions import Permission, Role, make_grant
 
 
 def names(context: click.Context, parameter: click.Parameter, value: str | None) -> list[str]:
-    """Parses names that are separated by commas. Without a single one, all would be allowed."""
+    """Parses a comma-separated list of names."""
     if value is None:
         return []
     found = [name for part in value.split(",") if (name := part.strip())]
+    # An empty list means no restriction, so a blank value would grant more than was intended.
     if not found:
         raise click.BadParameter("the value is empty (is a shell variable unset?)")
     return found
@@ -64,10 +65,10 @@ def rights_document(
     handlers: list[str],
     keys: list[str],
 ) -> Document:
-    """Returns rights as the admin API takes them.
+    """Validates the permission options, and converts them to an admin API request body.
 
     Raises:
-        click.UsageError: the limits don't fit the rights, or there are none.
+        click.UsageError: No permissions were given, or the restrictions don't apply to them.
     """
     try:
         make_grant(role, rights, services, handlers, keys)

@@ -1,4 +1,4 @@
-"""Runs a node, or several workers, for ``perdure server`` and ``perdure up``."""
+"""Runs a node in one or more engine processes, for ``perdure server`` and ``perdure up``."""
 
 import json
 import os
@@ -38,13 +38,13 @@ from perdure.server.ready_info import ReadyInfo
 from perdure.storage.data_directory import lock_folder
 from perdure.storage.lmdb_build import check_lmdb_build
 
-if TYPE_CHECKING:  # only machines with several engine processes load it
+if TYPE_CHECKING:  # at runtime, this is imported only with several engine processes
     from perdure.server.machine_status import MachineStatus
 
 log = structured_logging.logger("config")
 
-# Default: how long a starting node waits for its data directory. An orderly shutdown of the
-# previous process takes at most this long with default settings.
+# How long a starting node waits for the lock on its data directory by default. With default
+# settings, the previous process shuts down gracefully within this time.
 LOCK_TIMEOUT_MS = 90_000
 
 
@@ -53,13 +53,14 @@ def serve(
     on_ready: Callable[[list[ReadyInfo]], None],
     handlers: HandlerOptions | None = None,
 ) -> int:
-    """Runs the engine processes until a signal or a failure ends them. Returns the exit code.
+    """Runs the engine processes until a signal or failure stops them, and returns the exit code.
 
     Raises:
-        PerdureError: they can't start.
+        PerdureError: The node can't start.
     """
     _log_configuration(loaded)
-    check_lmdb_build()  # a supervisor would keep restarting engine processes that refuse to start
+    # Check this up front, or the supervisor would keep restarting processes that can't start.
+    check_lmdb_build()
     config, mode = loaded.config, server_mode(loaded.config)
     exposure = Risk.DATA if _creates_data(config, mode) else Risk.NONE
     _warn(check_ignored(loaded, mode, exposure, has_program=handlers is not None))
@@ -82,7 +83,7 @@ def serve(
 
 
 def _creates_data(config: Config, mode: Mode) -> bool:
-    """Returns whether this start creates a new node or cluster, as far as it can tell."""
+    """Returns whether starting appears to create a new node or cluster."""
     if mode is Mode.PROCESSES:
         return engine_process_count(config.base_dir) is None
     first = config.cluster.members[0][0] if config.cluster.members else None
@@ -97,7 +98,7 @@ def _warn(notices: Iterable[str]) -> None:
 def _serve_divided(
     config: Config, on_ready: Callable[[list[ReadyInfo]], None], handlers: HandlerOptions | None
 ) -> int:
-    """Runs processes that form a cluster of their own."""
+    """Runs several engine processes that form a self-contained cluster on this machine."""
     from perdure.server.engine_processes.supervisor import SharedPorts, share_ports
 
     if not _wait_for_lock(config, config.base_dir):
@@ -105,7 +106,7 @@ def _serve_divided(
     lock = lock_folder(config.base_dir)
     with closing(SharedPorts()) as shared:
         try:
-            # A refusal must come before the directory is divided, which can't be undone.
+            # This can fail, so do it before dividing the data directory, which is irreversible.
             config = share_ports(config, shared)
             configs = prepare_engine_processes(config, config.engine_processes, SystemEntropy())
             return _supervise(configs, on_ready, handlers, None)
@@ -116,11 +117,11 @@ def _serve_divided(
 def _serve_machine(
     config: Config, on_ready: Callable[[list[ReadyInfo]], None], handlers: HandlerOptions | None
 ) -> int:
-    """Runs processes that are nodes of the configured cluster."""
+    """Runs several engine processes, each as a node of the configured cluster."""
     from perdure.server.engine_processes.supervisor import SharedPorts, share_ports
     from perdure.server.machine_status import MachineStatus
 
-    lock_folder(config.base_dir / config.node_name).release()  # reports a node that still runs
+    lock_folder(config.base_dir / config.node_name).release()  # raises if a node is still running
     with closing(SharedPorts()) as shared:
         configs = process_configs(share_ports(config, shared), config.engine_processes)
         machine = MachineStatus([each.node_name for each in configs], SystemClock())
@@ -133,7 +134,7 @@ def _supervise(
     handlers: HandlerOptions | None,
     machine: "MachineStatus | None",
 ) -> int:
-    """Runs the engine processes. Each has a share of the program's workers, at least one."""
+    """Runs the engine processes, each with an equal share of the workers (at least one)."""
     from perdure.server.engine_processes.supervisor import EngineSupervisor
 
     if handlers is not None:
@@ -155,8 +156,9 @@ def _run_worker(
     handlers: HandlerOptions | None,
     machine: "MachineStatus | None",
 ) -> int:
-    """Runs a worker in its own process, and returns the exit code."""
-    if handlers is not None and config.node_name != names[0]:  # one of them says it for all
+    """Runs one engine process, and returns its exit code."""
+    # Only the first process announces that the services are ready.
+    if handlers is not None and config.node_name != names[0]:
         handlers = msgspec.structs.replace(handlers, on_connected=lambda _: None)
     others = (name for name in names if name != config.node_name)
     siblings = tuple(config.base_dir.absolute() / name / ADMIN_SOCKET for name in others)
@@ -165,7 +167,7 @@ def _run_worker(
     except PerdureError as error:
         print_error(f"{config.node_name}: {error.message}", error.code)
         return exit_codes.exit_code(error)
-    except Exception:  # bulkhead: the worker has to print its own failure
+    except Exception:  # bulkhead: an engine process has to print its own failure
         traceback.print_exc()
         return exit_codes.BUG
 

@@ -1,4 +1,4 @@
-"""``perdure schedules``: shows schedules, and changes, runs and applies them."""
+"""``perdure schedules``: manages cron and interval schedules."""
 
 import json
 import tomllib
@@ -309,6 +309,7 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
     wanted = _read_schedules(file, is_pruning=prune)
     known = [row for row in _read_all(context, "") if not row.get("is_from_code")]
     surplus = [str(row["name"]) for row in known if row["name"] not in wanted] if prune else []
+    # Validate every schedule with a dry run first, so that an error in the file changes nothing.
     changes = {
         name: context.client.request(
             "PUT", path_to(_AT, name), fields, {"dry_run": "true"}
@@ -354,7 +355,7 @@ def _emit_runs(rows: list[Document]) -> None:
 
 
 def _emit_times(document: Document, zone: str) -> None:
-    """Prints times one a line, in a time zone."""
+    """Prints the upcoming run times in the given time zone, one per line."""
     times = document.get("next")
     found = [datetime.fromisoformat(str(each)) for each in times] if isinstance(times, list) else []
     for each in found:
@@ -381,11 +382,7 @@ def _json(text: str) -> object:
 
 
 def _read_schedules(file: Path, *, is_pruning: bool) -> dict[str, Document]:
-    """Returns the fields of each schedule in a TOML or JSON file, by name.
-
-    Raises:
-        click.ClickException: the file can't be read.
-    """
+    """Reads schedule definitions from a TOML or JSON file, and returns them by name."""
     try:
         text = read_text(file)
     except (OSError, ValueError) as error:
@@ -415,7 +412,7 @@ def _file_fields(file: Path, name: str, fields: object) -> Document:
 
 
 def _merge(pairs: Iterable[tuple[str, object]]) -> Document:
-    """Builds an object from its fields, and warns about any that occurs twice."""
+    """Builds a dict from key-value pairs, and warns about duplicate keys."""
     merged: Document = {}
     for name, value in pairs:
         if name in merged:

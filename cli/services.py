@@ -6,7 +6,7 @@ from perdure.cli.admin_client import Document, path_to, rows_of
 from perdure.cli.options import CliContext, CommandGroup, admin_options, identifier
 from perdure.cli.output import emit_facts, emit_rows, print_message
 
-# Settings of a service as the admin API names them, in the order of ``describe``.
+# The admin API's fields for a service's settings, in display order.
 _SETTINGS = (
     "public",
     "idempotency_retention",

@@ -17,9 +17,10 @@ _STATUSES = {
 
 
 def show_keys(store: ObjectStore, as_json: bool) -> None:
-    """Prints each key with what needs it, and exits with code 1 if a needed key is missing."""
+    """Lists the keys and what depends on each. Exits with code 1 if a needed key is missing."""
     assert isinstance(store, SealedStore)
-    if next(store.list(""), None) is None:  # or a mistyped destination would need no key at all
+    # Without this check, a mistyped destination would report the keys as no longer needed.
+    if next(store.list(""), None) is None:
         raise SnapshotNotFound("the destination has no snapshots: is it the right one?")
     needed = find_needed_keys(store)
     statuses = dict.fromkeys(needed, "missing")

@@ -1,4 +1,4 @@
-"""``perdure snapshots pin`` and ``unpin``: exempt a snapshot set from retention, or end that."""
+"""``perdure snapshots pin`` and ``unpin``: control which snapshot sets are exempt from deletion."""
 
 from urllib.parse import quote
 
@@ -10,7 +10,7 @@ from perdure.cli.errors import AdminApiError
 from perdure.cli.options import CliContext, admin_options
 from perdure.cli.output import print_message
 
-# The node reads one manifest per partition before it answers.
+# The node reads one manifest per partition before it responds.
 _TIMEOUT_S = 600.0
 
 
@@ -24,7 +24,7 @@ def pin(context: CliContext, set_name: str | None, dry_run: bool) -> None:
     SET defaults to the newest set. A pinned set needs the key that it was encrypted with, and
     `perdure erase` isn't complete while a pinned set holds the erased data.
     """
-    # Resolved first, so that the audit log has the set's name.
+    # Resolve "newest" first, so that the audit log records the set's actual name.
     name = set_name or str(_request(context, "PUT", "newest", dry_run=True)["name"])
     document = _request(context, "PUT", name, dry_run=dry_run)
     done = "Would pin" if dry_run else "Pinned"
@@ -49,7 +49,7 @@ def unpin(context: CliContext, set_name: str, dry_run: bool) -> None:
 
 
 def describe_pin(row: Document) -> str:
-    """Returns the cell of a set's listing that says whether it is pinned."""
+    """Formats a snapshot set's pin status for display."""
     if until := row.get("pinned_until"):
         return f"until {until} (upgrade)"
     return "yes" if row.get("pin") else "no"

@@ -1,4 +1,4 @@
-"""``perdure snapshots``: takes, lists, shows, checks, splits and restores snapshots.
+"""``perdure snapshots``: backs up and restores data with snapshots.
 
 ``create``, ``pin`` and ``unpin`` need a running node. The others read the destination directly.
 """
@@ -47,7 +47,10 @@ snapshots.add_command(unpin)
 
 
 def destination_options(command: Callable[..., int | None]) -> Callable[..., int | None]:
-    """Adds ``--destination``, ``--json`` and the settings. The command gets the object store."""
+    """Adds ``--destination``, ``--json`` and the configuration options to a command.
+
+    The command receives the object store and the configuration as its first two arguments.
+    """
 
     @click.option(
         "--destination",
@@ -144,7 +147,7 @@ def create(context: CliContext, final: bool) -> None:
     response = context.client.request("POST", "/perdure/snapshots")
     document = response.document if response.status == 200 else _wait_for_new(context, before)
     if final:
-        _check_read_only(context)  # a node may have been restarted meanwhile
+        _check_read_only(context)  # a node may have been restarted in the meantime
 
     def show() -> None:
         facts = [("set", document.get("name")), ("created", document.get("created_at"))]
@@ -302,7 +305,7 @@ def _list_generation(destination: ObjectStore, generation: "Generation") -> list
     try:
         found = list(list_sets(store, generation.fingerprint))
         pins = read_pins(store, generation.fingerprint)
-    except ObjectStoreRefused as error:  # such as a key that is no longer in use
+    except ObjectStoreRefused as error:  # for example, if its encryption key has been retired
         if generation == read_generations(destination)[0]:
             raise
         print_warning(f"generation {generation.number} can't be listed: {error.message}")
@@ -321,7 +324,10 @@ def _cluster_name(destination: ObjectStore, generation: "Generation") -> str | N
 def _plan_takeover(
     source: ObjectStore, loaded: ResolvedConfig, document: SnapshotSet, *, accepts_loss: bool
 ) -> "Takeover":
-    """Returns which of the source and the configured destination the node may take over."""
+    """Decides whether the restored node may take over the source, its own destination or both.
+
+    A location that has a newer snapshot set is taken over only if ``accepts_loss`` is true.
+    """
     from perdure.node.snapshots import takeover
 
     surveys = [takeover.survey(source)]
@@ -387,7 +393,7 @@ def _throttled_progress() -> Callable[[str], None]:
 def _check_read_only(context: CliContext) -> None:
     status = context.client.get("/perdure/snapshots")
     if status.get("destination") is None:
-        return  # the node explains this when it is asked for a set
+        return  # the request to take a snapshot will report this error
     writable = status.get("writable_nodes")
     if not isinstance(writable, list):
         raise click.ClickException(

@@ -45,7 +45,7 @@ def _show(columns: list[str], rows: list[Document]) -> None:
 
 
 def _columns(document: Document, rows: list[Document]) -> list[str]:
-    """Returns the columns of the statement. Nodes of older releases only name those of the rows."""
+    """Returns the result's column names, inferring them from the rows for older nodes."""
     names = document.get("columns")
     if isinstance(names, list):
         return cast(list[str], names)

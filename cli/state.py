@@ -134,7 +134,7 @@ def clear(context: CliContext, service: str, key: str) -> None:
 
 
 def _refuse_constant(name: str) -> None:
-    """Rejects NaN and Infinity, which Python accepts. They aren't JSON, and services would fail."""
+    """Rejects NaN and Infinity, which Python's parser accepts but services can't decode."""
     raise ValueError(f"{name} is not allowed in JSON")
 
 
@@ -172,7 +172,7 @@ def _shown(row: Document) -> object:
 
 
 def _encoded(value: bytes) -> str | list[int]:
-    """Returns text if possible, because a list of bytes takes up to four times the space."""
+    """Encodes a value as a string if possible, since a byte array is up to four times larger."""
     try:
         return value.decode()
     except UnicodeDecodeError:

@@ -66,7 +66,7 @@ streams.add_command(subscriptions)
 
 
 def read_stream(context: CliContext, name: str, *, follow: bool) -> None:
-    """Prints a stream from its beginning, and what is appended if ``follow``."""
+    """Prints a stream from the start. With ``follow``, it continues until the stream closes."""
     events = context.client.events(
         f"{path_to('/perdure/streams', name)}/events?rewind=true", is_live=follow
     )
@@ -87,14 +87,14 @@ def read_stream(context: CliContext, name: str, *, follow: bool) -> None:
 
 
 class _Printer:
-    """Prints what a stream holds to stdout, and what happens to it to stderr."""
+    """Prints a stream's data to stdout, and notices such as rewinds to stderr."""
 
     def __init__(self, *, is_json: bool) -> None:
         self._is_json = is_json
         self._is_in_line = False
 
     def print(self, text: str) -> None:
-        """Prints an array of messages, or any other text as it is."""
+        """Prints the messages in a JSON array, or any other text verbatim."""
         messages: object = None
         if text.startswith("["):
             with contextlib.suppress(ValueError):
@@ -110,7 +110,7 @@ class _Printer:
                 self._write(f"{json.dumps(message, ensure_ascii=False)}\n")
 
     def say(self, remark: str) -> None:
-        """Prints a remark, in a line of its own if people read along."""
+        """Prints a notice to stderr, starting a new line first if stdout is a terminal."""
         if sys.stdout.isatty():
             self._end_line()
         print_message(remark)

@@ -1,4 +1,4 @@
-"""``perdure subscriptions``: records of Kafka topics, and rows of outboxes, call handlers."""
+"""``perdure subscriptions``: manages subscriptions to Kafka topics and PostgreSQL outboxes."""
 
 import click
 
@@ -88,7 +88,8 @@ def describe(context: CliContext, subscription: str) -> None:
         if rows := rows_of(document, "parts"):
             click.echo()
             is_outbox = str(document.get("source")).startswith("postgres://")
-            emit_rows(  # the position of an outbox is a list of rows that are deleted soon
+            # An outbox has no offset to show. Its position is a list of rows awaiting deletion.
+            emit_rows(
                 rows,
                 {
                     "PARTITION": "part",

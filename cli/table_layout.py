@@ -1,4 +1,4 @@
-"""Lays out tables as lines of text, with a line for each row. Pure."""
+"""Plain-text table layout. Cells are truncated rather than wrapped, so each row is one line."""
 
 from collections.abc import Sequence
 
@@ -7,19 +7,19 @@ from rich.cells import cell_len, set_cell_size
 Table = Sequence[Sequence[str]]
 """Rows of cells. All rows have the same length."""
 
-# Cells up to this width are never cut: ids, times and most names.
+# Cells up to this width are never truncated, which covers IDs, timestamps and most names.
 _WHOLE_CELL_WIDTH = 40
-# Sentences are in the last column. They are cut further if the row then fits.
+# If the last column contains prose, it may be truncated to this width to make the rows fit.
 _SENTENCE_WIDTH = 12
-# Without a terminal, a wider cell moves the rest of its own line. It widens no other line.
+# When output isn't a terminal, a wider cell shifts the rest of its row without widening its column.
 _ALIGNED_CELL_WIDTH = 80
 _GAP = "  "
 
 
 def fit(table: Table, line_width: int) -> Table:
-    """Cuts the longest cells, so that each row fits into a line of a terminal.
+    """Truncates the longest cells so that each row fits in ``line_width``.
 
-    Lines are longer if the cells that are never cut don't fit.
+    Rows can still be wider than that, because short cells are never truncated.
     """
     room = line_width - len(_GAP) * (len(table[0]) - 1)
     widths = [max(map(cell_len, column)) for column in zip(*table, strict=True)]
@@ -34,7 +34,7 @@ def fit(table: Table, line_width: int) -> Table:
 
 
 def cut(table: Table, width: int) -> Table:
-    """Replaces the end of cells that are wider than ``width`` by an ellipsis."""
+    """Truncates cells that are wider than ``width``, ending them with an ellipsis."""
     return [[_cut_cell(cell, width) for cell in row] for row in table]
 
 

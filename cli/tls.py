@@ -1,4 +1,4 @@
-"""``perdure tls``: creates certificates for the ports of nodes."""
+"""``perdure tls``: creates TLS certificates for nodes."""
 
 import os
 from collections.abc import Sequence
@@ -108,7 +108,7 @@ def create(names: Sequence[str], out: Path, days: int, as_json: bool) -> None:
 
 
 def _open_authority(folder: Path, now: datetime) -> "tuple[Issued, bool]":
-    """Returns the authority of a folder, or a new one; the flag says which."""
+    """Loads the CA in a folder or creates one, and returns it along with whether it is new."""
     from perdure.cli.private_authority import Issued, make_authority
 
     certificate, key = folder / _AUTHORITY, folder / _AUTHORITY_KEY
@@ -118,7 +118,7 @@ def _open_authority(folder: Path, now: datetime) -> "tuple[Issued, bool]":
 
 
 def _write(file: Path, content: bytes, mode: int | None = None) -> None:
-    """Writes a file that replaces an existing one at once; without ``mode`` it is private."""
+    """Writes a file atomically. Unless ``mode`` is given, only its owner can read it."""
     new = file.with_suffix(".new")
     new.unlink(missing_ok=True)
     write_private(new, content)

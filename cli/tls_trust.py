@@ -1,20 +1,20 @@
-"""The servers that commands trust, and explanations of failed TLS handshakes."""
+"""TLS client contexts for commands, and error messages for failed handshakes."""
 
 import ssl
 from pathlib import Path
 
 from perdure.web.tls_files import load_authority
 
-# Numbers of OpenSSL.
-_WRONG_HOST = (62, 64)  # a name, an IP address
+# OpenSSL's certificate verification error codes.
+_WRONG_HOST = (62, 64)  # host name mismatch, IP address mismatch
 _EXPIRED = 10
 
 
 def trusting(authority: Path | None) -> ssl.SSLContext:
-    """Returns a context that trusts the system's authorities, and another one.
+    """Returns a context that trusts the system's CAs, plus an optional private CA.
 
     Raises:
-        InvalidConfiguration: the file can't be used.
+        InvalidConfiguration: The CA file is unreadable or invalid.
     """
     context = ssl.create_default_context()
     if authority is not None:
@@ -23,20 +23,20 @@ def trusting(authority: Path | None) -> ssl.SSLContext:
 
 
 def trusting_only(certificate: Path) -> ssl.SSLContext:
-    """Returns a context for the one server that has this certificate, whatever its address is.
+    """Returns a context that is pinned to one certificate, and doesn't verify the host name.
 
     Raises:
-        InvalidConfiguration: the file can't be used.
+        InvalidConfiguration: The certificate file is unreadable or invalid.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the certificate needs no authority
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # trust it without its issuer
     load_authority(context, certificate)
     return context
 
 
 def explain_tls(error: ssl.SSLError) -> str:
-    """Returns why a handshake failed, and the next step."""
+    """Explains why a handshake failed and how to fix it."""
     if isinstance(error, ssl.SSLCertVerificationError):
         reason = error.verify_message
         if error.verify_code in _WRONG_HOST:

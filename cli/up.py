@@ -1,4 +1,4 @@
-"""``perdure up``: starts a node, in one or more processes, and prints addresses and next steps."""
+"""``perdure up``: starts a node, and prints its addresses and suggested next steps."""
 
 from collections.abc import Sequence
 
@@ -71,10 +71,11 @@ def welcome(
     *,
     has_pages: bool = True,
 ) -> str:
-    """Returns the text with the node's addresses and the next steps."""
+    """Returns the startup banner, with the node's addresses and suggested next steps."""
     recovered = f", {info.records_replayed} records replayed" if info.records_replayed > 0 else ""
     admin = info.admin_url.rstrip("/")
-    # With TLS, the command would have to trust the certificate. Here it can use the node's socket.
+    # With TLS, --admin-url would require trusting the certificate. Omit it from the suggested
+    # command, which then uses the node's Unix socket.
     is_short = _is_default(admin) or admin.startswith("https:")
     option = "" if is_short else f" --admin-url {admin}"
     title = style(f"perdure {perdure.__version__} is up", "green", bold=True)
@@ -112,6 +113,7 @@ def _log_only_warnings(loaded: ResolvedConfig) -> ResolvedConfig:
 
 
 def _is_default(admin_url: str) -> bool:
-    from perdure.cli.admin_client import DEFAULT_ADMIN_URL  # the node has started meanwhile
+    # Imported lazily, so that it doesn't delay the node's startup.
+    from perdure.cli.admin_client import DEFAULT_ADMIN_URL
 
     return admin_url.replace("127.0.0.1", "localhost") == DEFAULT_ADMIN_URL

@@ -1,4 +1,4 @@
-"""``perdure webhooks``: lets other systems call handlers by signed webhooks."""
+"""``perdure webhooks``: manages the signed webhooks through which other systems call handlers."""
 
 import click
 

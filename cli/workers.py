@@ -1,4 +1,4 @@
-"""``perdure workers``: shows the processes that are connected to run handlers."""
+"""``perdure workers``: lists the connected workers."""
 
 import click
 

@@ -1,4 +1,8 @@
-"""``Embedded``: the engine and its services in one process, with no separate server."""
+"""The embedded engine, which runs in the same process as its services.
+
+``Embedded`` is a ``Client`` whose connections end in this process. The host program owns the
+process, so the engine leaves its signals, logging and garbage collector alone.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -99,7 +103,7 @@ class Embedded(Client):
         self._needs_step_thread = app.has_blocking_requests
         self._step_thread: ThreadRunner | None = None
         self.failure: BaseException | None = None
-        self.ingress_url = self.admin_url = ""  # once started, if these ports are open
+        self.ingress_url = self.admin_url = ""  # set by `start`, if these ports are open
 
     def __enter__(self) -> SyncClient:
         self._thread = ThreadRunner("perdure-engine")
@@ -141,7 +145,8 @@ class Embedded(Client):
         """
         for name, bound in self._shared.items():
             await self._engine.share(name, bound)
-        if self._needs_step_thread:  # before the engine resumes any step
+        # This must come first, because the engine resumes steps as soon as it starts.
+        if self._needs_step_thread:
             self._step_thread = ThreadRunner("perdure-async-steps")
             step_loops[asyncio.get_running_loop()] = self._step_thread.loop
         try:
@@ -196,8 +201,8 @@ class Embedded(Client):
         """Sends a request to the ingress.
 
         Raises:
-            TerminalError: the handler failed, or the engine refused the request.
-            Unreachable: the engine doesn't run.
+            TerminalError: The handler failed, or the engine rejected the request.
+            Unreachable: The engine isn't running.
         """
         self._check_running()
         return await super().fetch(
@@ -217,7 +222,7 @@ class Embedded(Client):
             raise Unreachable(f"the embedded engine {reason}")
 
     async def _watch(self) -> None:
-        """Stops an engine that has failed."""
+        """Waits for the engine to fail, then notifies ``on_failure`` and shuts it down."""
         self.failure = await self.wait_failed()
         self._is_running = False
         if self.on_failure is not None:
@@ -256,5 +261,5 @@ class ConfiguredEngine(Embedded):
         return self._config
 
     async def store_hash_seed(self) -> None:
-        """Stores this process's hash seed in the data directory, unless that already has one."""
+        """Stores this process's hash seed in the data directory, if no seed is stored yet."""
         await self._engine.node.programs.hash_seed.load()

@@ -1,1 +1,1 @@
-"""Checks of ``perdure doctor``."""
+"""The diagnostic checks that ``perdure doctor`` runs."""

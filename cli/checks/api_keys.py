@@ -1,4 +1,4 @@
-"""Checks whether API keys are used. The node itself reports those that expire soon."""
+"""Checks for unused API keys. Keys that expire soon are reported by the node itself."""
 
 from collections.abc import Iterator
 from typing import Any, cast
@@ -18,11 +18,11 @@ _DAY_MS = 86_400_000
 
 
 def check_api_keys(client: AdminClient, clock: Clock) -> Iterator[Finding]:
-    """Checks the keys that the node knows, if it shows them to this caller."""
+    """Reports API keys that haven't been used recently, if the caller may list them."""
     try:
         keys = cast("list[dict[str, Any]]", client.get("/perdure/keys")["keys"])
     except AdminApiError:
-        return  # the node has an older release, or the caller may not see keys
+        return  # the node runs an older release, or the caller lacks permission
     for key in keys:
         name, made_at = key["name"], key["secrets"][0]["made_at"]
         used_at = last_use(key) or made_at

@@ -1,4 +1,4 @@
-"""Checks the certificates in the settings: dates, keys, and the signature of the authority."""
+"""Checks the validity periods, private keys and CA signatures of TLS certificates."""
 
 import ssl
 from collections.abc import Iterator
@@ -24,7 +24,7 @@ _DAY_S = 86_400
 
 
 def check_certificates(config: Config, clock: Clock) -> Iterator[Finding]:
-    """Checks all certificates that the settings name."""
+    """Checks every certificate in the configuration."""
     cluster = config.cluster
     now = datetime.fromtimestamp(clock.now_ms() / 1000, UTC)
     for file in certificate_files(config):
@@ -82,7 +82,7 @@ def _check_pair(where: str, certificate: Path, key_file: Path) -> Iterator[Findi
 
 
 def _check_signed(certificate: Path, authority: Path) -> Iterator[Finding]:
-    """Checks the signature here, because nodes close untrusted connections without a message."""
+    """Checks that the cluster's CA signed a certificate. Nodes drop untrusted peers silently."""
     try:
         is_trusted = is_signed(read_certificates(certificate), read_certificates(authority))
     except (OSError, ValueError):

@@ -11,7 +11,7 @@ from perdure.cli.checks.findings import Finding, Level, ok
 from perdure.cli.disk import read_disk, summarize
 from perdure.core.clock import Clock
 
-# Difference between the clocks of two machines. It makes timers fire early or late.
+# The maximum tolerated clock skew between machines. Skew makes timers fire early or late.
 CLOCK_SKEW_MS = 2_000
 
 
@@ -23,7 +23,7 @@ _SECOND_MS = 1_000
 
 
 def check_cluster(document: Document) -> Iterator[Finding]:
-    """Returns the problems of ``perdure cluster status`` as findings, and compares releases."""
+    """Reports the problems in a cluster's status, and whether its nodes run the same release."""
     where = f"seen by {document.get('seen_by')}"
     problems = _rows(document, "problems")
     for row in problems:
@@ -66,7 +66,7 @@ def check_disk_reserve(client: AdminClient, url: str) -> Iterator[Finding]:
 def check_clocks(
     document: Document, clock: Clock, request_time: Callable[[str], int | None] | None = None
 ) -> Iterator[Finding]:
-    """Compares this machine's clock with those of all nodes whose admin port it can reach."""
+    """Checks for clock skew between this machine and each node whose admin port is reachable."""
     request_time = request_time or _request_time
     for row in _rows(document, "nodes"):
         url = cast(dict[str, str], row.get("addresses") or {}).get("admin")
@@ -77,7 +77,7 @@ def check_clocks(
         if there is None:
             continue
         after = clock.now_ms()
-        # The response has whole seconds, so the node's time was within this second.
+        # The Date header is truncated to seconds, so use the smallest skew consistent with it.
         apart = max(there - after, before - (there + _SECOND_MS), 0)
         where = f"{row.get('name')} {url}"
         if apart > CLOCK_SKEW_MS:
@@ -91,7 +91,7 @@ def check_clocks(
 
 
 def _request_time(url: str) -> int | None:
-    """Returns a node's time in milliseconds, or None if it doesn't answer."""
+    """Returns a node's ``Date`` header in milliseconds, or None if the node doesn't respond."""
     parts = urlsplit(url)
     try:
         make = (

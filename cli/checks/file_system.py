@@ -1,4 +1,4 @@
-"""Checks the file system of the data directory: some are unsafe, or need extra free space."""
+"""Checks whether the data directory's file system is unsafe or needs extra free space."""
 
 import re
 from collections.abc import Iterator
@@ -15,7 +15,7 @@ _NETWORK_KINDS = frozenset(
         *("juicefs", "lustre", "nfs", "nfs4", "rclone", "s3fs", "smb3", "smbfs", "sshfs"),
     ]
 )
-# These depend on the program that serves them. The last two are folders shared with a VM's host.
+# Whether these are safe depends on their implementation. The last two are VM shared folders.
 _FUSE_KINDS = frozenset({"fuse", "fuseblk", "vboxsf", "virtiofs"})
 _LOCAL_KINDS = frozenset({"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "xfs"})
 _TEMPORARY_KINDS = frozenset({"overlay", "ramfs", "tmpfs"})
@@ -24,7 +24,7 @@ _OCTAL = re.compile(r"\\([0-7]{3})")
 
 
 def check_file_system(folder: Path) -> Iterator[Finding]:
-    """Checks an existing folder. Yields nothing if the system doesn't name the file system."""
+    """Checks an existing folder's file system. Yields nothing if its type can't be determined."""
     kind = file_system_of(folder.resolve(), _read_mounts())
     if kind is None:
         return
@@ -70,7 +70,7 @@ def check_file_system(folder: Path) -> Iterator[Finding]:
 
 
 def file_system_of(folder: Path, mounts: str) -> str | None:
-    """Returns the type of the file system that has the folder, from the text of ``mountinfo``."""
+    """Returns the type of a folder's file system, given the contents of ``mountinfo``."""
     found: tuple[int, str] | None = None
     for line in mounts.splitlines():
         place, _, source = line.partition(" - ")
@@ -78,7 +78,7 @@ def file_system_of(folder: Path, mounts: str) -> str | None:
         if len(fields) < 5 or not source:
             continue
         point = Path(_OCTAL.sub(lambda match: chr(int(match[1], 8)), fields[4]))
-        # Of mounts at the same place, the last one is visible.
+        # Prefer the deepest mount point. A later mount hides an earlier one at the same path.
         if folder.is_relative_to(point) and (found is None or len(point.parts) >= found[0]):
             found = len(point.parts), source.split(" ")[0]
     return found[1] if found is not None else None

@@ -1,4 +1,4 @@
-"""Results of the checks of ``perdure doctor``. Pure."""
+"""The results that ``perdure doctor``'s checks produce."""
 
 from collections.abc import Iterable
 from enum import IntEnum
@@ -8,39 +8,36 @@ import msgspec
 
 
 class Level(IntEnum):
-    """Urgency of a finding.
+    """The severity of a finding."""
 
-    CRITICAL: the node doesn't work, or won't start. WARNING: something will fail soon, or the
-    cluster tolerates fewer failures than it should. NOTE: good to know. OK: no problem.
-    """
-
+    # The node doesn't work, or won't start.
     CRITICAL = 0
+    # Something will fail soon, or the cluster tolerates fewer failures than it should.
     WARNING = 1
+    # For information only.
     NOTE = 2
     OK = 3
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """The result of one check.
-
-    ``where`` is a path, an address or a setting. ``advice`` is the next step, empty if there is no
-    problem.
-    """
+    """The result of one check."""
 
     level: Level
     check: str
     what: str
+    # The path, address or setting that the finding refers to.
     where: str = ""
+    # What the operator should do next. Empty if there is no problem.
     advice: str = ""
 
 
 def ok(check: str, what: str, where: str = "") -> Finding:
-    """Returns a finding without a problem."""
+    """Returns the finding for a check that passed."""
     return Finding(Level.OK, check, what, where)
 
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Sorts findings by level, and keeps the order of the checks within a level."""
+    """Sorts findings by severity, preserving their order within each level."""
     return sorted(findings, key=lambda finding: finding.level)
 
 

@@ -1,6 +1,6 @@
-"""Checks this machine: settings and their files, data directory, disk, ports, open files.
+"""Checks the local machine's settings, data directory, disk, ports and open file limit.
 
-The only change is a small temporary file, which measures the speed of the disk.
+The checks are read-only, except for a small temporary file that is used to measure sync latency.
 """
 
 import os
@@ -39,10 +39,10 @@ from perdure.storage.data_directory import (
 )
 from perdure.storage.disk import sync_descriptor
 
-# Median time of a disk sync, and the number of syncs that are measured.
+# A disk is reported as slow if its median sync latency over SYNC_PROBES samples exceeds this.
 SYNC_SLOW_MS = 20
 SYNC_PROBES = 32
-# Files and sockets that the system allows a process. Each connection and each log file is one.
+# The lowest acceptable file descriptor limit. Each connection and log file needs a descriptor.
 OPEN_FILES_MIN = 4_096
 
 
@@ -50,13 +50,14 @@ _PROBE_BYTES = 4096
 _LOCK = "LOCK"
 _OTHER_USER = "run this command as the node's user, or make that user the owner of the directory"
 
-_CONTAINER_MARKS = (".dockerenv", "run/.containerenv")  # of Docker, and of Podman
+_CONTAINER_MARKS = (".dockerenv", "run/.containerenv")  # created by Docker and Podman
 
 
 def check_settings(config: Config, *, has_users: bool = True) -> Iterator[Finding]:
-    """Checks that the settings fit together, and that their files can be read.
+    """Checks that the settings are consistent, and that the files they refer to are readable.
 
-    ``has_users``: there may be other users of the machine, and they must not read secrets.
+    If ``has_users`` is true, the machine may have other users, so secrets mustn't be
+    world-readable.
     """
     cluster = config.cluster
     found = [
@@ -98,13 +99,13 @@ def check_settings(config: Config, *, has_users: bool = True) -> Iterator[Findin
 
 
 def _stream_address(config: Config) -> Iterator[Finding]:
-    """Checks that services on other machines can reach the address that they get for streams."""
+    """Checks that services on other machines can reach the URL advertised for streams."""
     port, ingress = config.ingress.bind_address.port, config.ingress
     url = advertised(ingress.advertised_address, ingress.bind_address, port, has_tls=config.has_tls)
     try:
         node = advertised_cluster_address(config)
     except PerdureError:
-        return  # the node doesn't start, and says why
+        return  # the node reports this error itself at startup
     if _is_here(urlsplit(url).hostname) and not _is_here(urlsplit(f"//{node}").hostname):
         what = (
             f"services on other machines can't reach {url}, the URL that they are given for streams"
@@ -156,7 +157,7 @@ def _http_tls(config: Config) -> Iterator[Finding]:
 
 
 def _identity(config: Config) -> Iterator[Finding]:
-    """Checks the signing key for requests. If it is set and unreadable, the node can't start."""
+    """Checks that the request signing key, if configured, is readable."""
     path = config.invoker.request_identity_private_key_pem_file
     if path is None:
         return
@@ -167,12 +168,13 @@ def _identity(config: Config) -> Iterator[Finding]:
 
 
 def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[Finding]]:
-    """Checks the data directory. The first result is True if a node runs with it."""
+    """Checks the data directory. Returns whether a node is using it, and the findings."""
     folder = config.base_dir / config.node_name
     where = str(folder)
     if not os.path.exists(folder):
         parent = existing_folder(folder)
-        if not os.access(parent, os.X_OK):  # a data directory is private, and so is its parent
+        # The directory may exist but be hidden from this user, because its parent is private.
+        if not os.access(parent, os.X_OK):
             what = f"the current user can't access {parent}"
             return False, [Finding(Level.CRITICAL, "data directory", what, where, _OTHER_USER)]
         if not os.access(parent, os.W_OK):
@@ -185,7 +187,7 @@ def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[
         return False, [Finding(Level.CRITICAL, "data directory", what, where, _OTHER_USER)]
     is_running = False
     try:
-        # A new lock file isn't created: if root ran this check, the node's user couldn't open it.
+        # Never create the lock file. If root ran this check, the node's user couldn't open it.
         if (folder / _LOCK).exists():
             lock_folder(folder).release()
     except DataDirectoryLocked:
@@ -198,7 +200,7 @@ def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[
             check_owner(marker, config.cluster_name, config.node_name)
     except PerdureError as error:
         return is_running, [_failed("data directory", error, where)]
-    except OSError as error:  # after a command that another user has run
+    except OSError as error:  # for example, if another user's command created the files
         refused = no_access(folder, error)
         refused.__cause__ = error
         return is_running, [_inaccessible(refused, where)]
@@ -220,7 +222,7 @@ def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[
 
 
 def _empty(folder: Path) -> Finding:
-    """Returns the finding for a node without data, which may have had another name before."""
+    """Reports an empty data directory, with a warning if the node may have been renamed."""
     what = (
         "the directory is empty"
         if folder.exists()
@@ -235,7 +237,7 @@ def _empty(folder: Path) -> Finding:
 
 
 def _inaccessible(error: PerdureError, where: str) -> Finding:
-    """Returns the finding for a data directory that the system doesn't let this user open."""
+    """Returns the finding for a data directory that the current user can't open."""
     if not isinstance(error.__cause__, PermissionError):
         return _failed("data directory", error, where)
     what = f"the current user can't open {error.__cause__.filename or 'it'}"
@@ -243,10 +245,10 @@ def _inaccessible(error: PerdureError, where: str) -> Finding:
 
 
 def check_disk(config: Config, clock: Clock) -> Iterator[Finding]:
-    """Checks the free space for the data directory, and the duration of a sync."""
+    """Checks the free space and sync latency of the data directory's disk."""
     folder = existing_folder(config.base_dir / config.node_name)
     usage = shutil.disk_usage(folder)
-    # Percentage of the space for ordinary users, like df.
+    # Like df, exclude the blocks that are reserved for root.
     percent = 100 * usage.used // max(usage.used + usage.free, 1)
     what = f"{percent} % used, {usage.free // 1024**2} MiB free"
     if percent >= DISK_USED_WARNING_PERCENT and usage.free < DISK_FREE_AMPLE_BYTES:
@@ -273,7 +275,7 @@ def check_disk(config: Config, clock: Clock) -> Iterator[Finding]:
 
 
 def check_ports(config: Config, *, is_running: bool) -> Iterator[Finding]:
-    """Checks that the node's ports are free, or that they answer if the node runs."""
+    """Checks that the node's ports accept connections if it is running, or are free if not."""
     callers = [
         ("ingress.bind-address", config.ingress.bind_address),
         ("admin.bind-address", config.admin.bind_address),
@@ -328,7 +330,7 @@ def check_ports(config: Config, *, is_running: bool) -> Iterator[Finding]:
 
 
 def check_open_files() -> Iterator[Finding]:
-    """Checks the hard limit of open files, up to which a node raises its own limit."""
+    """Checks the hard limit on open files, since a node raises its own soft limit."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < OPEN_FILES_MIN:
         yield Finding(
@@ -364,6 +366,7 @@ def _time_syncs(folder: Path, clock: Clock) -> list[float]:
 
 
 def _bind(address: Address) -> str | None:
+    """Tries to bind an address. Returns the error message, or None on success."""
     is_ipv6 = socket.has_dualstack_ipv6() if not address.listen_host else ":" in address.host
     family = socket.AF_INET6 if is_ipv6 else socket.AF_INET
     with socket.socket(family) as probe:
@@ -376,6 +379,7 @@ def _bind(address: Address) -> str | None:
 
 
 def _connect(address: Address) -> str | None:
+    """Tries to connect to an address. Returns the error message, or None on success."""
     try:
         socket.create_connection((address.reachable_host, address.port), timeout=2).close()
     except OSError as error:
@@ -386,15 +390,16 @@ def _connect(address: Address) -> str | None:
 def existing_folder(path: Path) -> Path:
     """Returns the path, or its nearest parent that exists."""
     path = path.absolute()
-    while not os.path.exists(path):  # unlike Path.exists, this also works below a private folder
+    while not os.path.exists(path):  # unlike Path.exists, this never raises PermissionError
         path = path.parent
     return path
 
 
 def _failed(check: str, error: PerdureError, where: str) -> Finding:
+    """Converts an error to a finding, using the text after its last colon as the advice."""
     what, _, advice = error.message.rpartition(": ")
     if error.__cause__ is not None and advice in str(error.__cause__):
-        # The last part is the message of the system or a library, not an advice.
+        # The last part is a message from the OS or a library, not advice.
         what = error.message
         if isinstance(error.__cause__, OSError):
             advice = "check that the path is correct and that the node's user can read it"
@@ -406,7 +411,7 @@ def _failed(check: str, error: PerdureError, where: str) -> Finding:
 
 
 def check_secret_files(config: Config) -> Iterator[Finding]:
-    """Checks the files with secrets that the settings name. Missing ones are another check's."""
+    """Warns about secret files that are world-readable. Other checks report missing files."""
     cluster, etcd = config.cluster, config.etcd
     named: dict[str, Path | None] = {
         "cluster.secret-file": cluster.secret_file,
@@ -436,7 +441,7 @@ def _is_world_readable(path: Path) -> bool:
 
 
 def is_container(root: Path = Path("/"), environment: Mapping[str, str] = os.environ) -> bool:
-    """Returns whether this process has a container to itself. There it has no other users."""
+    """Returns whether this process runs in a container, where there are no other users."""
     return "KUBERNETES_SERVICE_HOST" in environment or any(
         (root / each).exists() for each in _CONTAINER_MARKS
     )

@@ -1,7 +1,7 @@
-"""Checks the servers that a node depends on: other members, etcd, the object store.
+"""Checks a node's remote dependencies: other cluster members, etcd and the object store.
 
-Members are contacted with this node's own secret and certificates. So they reject this check if
-they would reject the node.
+Members are contacted with this node's own secret and certificates, so the check fails if they would
+reject the node.
 """
 
 import asyncio
@@ -38,9 +38,10 @@ _ADVICE: dict[type[PerdureError], str] = {
 
 
 async def check_members(config: Config, clock: Clock, entropy: Entropy) -> list[Finding]:
-    """Checks all nodes of ``cluster.members`` except this one.
+    """Checks that the other nodes in ``cluster.members`` respond and accept this node.
 
-    A node that is down is a warning, as in the cluster's status, unless all of them are.
+    An unreachable node is a warning, as in the cluster's status. It is critical if every check
+    fails.
     """
     others = [(name, at) for name, at in config.cluster.members if name != config.node_name]
     if not others:
@@ -112,7 +113,7 @@ async def check_etcd(config: Config, clock: Clock) -> list[Finding]:
 
 
 async def check_store(config: Config, entropy: Entropy) -> list[Finding]:
-    """Checks the object store for snapshots: its access, and the guarantees that perdure needs."""
+    """Checks that the snapshot store is accessible and has the guarantees that perdure needs."""
     where = config.snapshots.destination or ""
     try:
         store = open_store(config.snapshots)

@@ -1,1 +1,1 @@
-"""The parts of ``perdure debug``."""
+"""The implementation of ``perdure debug``."""

@@ -1,4 +1,4 @@
-"""What ``perdure debug`` reports before it stops: the recorded failure, and what the replay did."""
+"""The report that ``perdure debug`` prints about the recorded failure and the replay's outcome."""
 
 import re
 import shlex
@@ -15,31 +15,31 @@ from perdure.sdk.runtime.causes import name_error
 from perdure.sdk.serving.inspection.discrepancies import find_discrepancies
 
 OWN_SDK = "perdure-sdk-python/"
-# A frame of the SDK in a traceback, with the lines of source below it.
+# Matches an SDK frame in a traceback, including its source lines.
 _SDK_FRAME = re.compile(r'^([ |]*)File ".*/perdure/(?:sdk|core)/.*\n(?:\1  .*\n)*', re.MULTILINE)
-_LISTED_MAX = 5  # non-deterministic lines, and stacks
+_LISTED_MAX = 5  # applies to non-determinism warnings and to stacks
 
 
 class Account(msgspec.Struct, kw_only=True):
-    """The findings, which ``--json`` prints as they are.
-
-    ``failure`` and ``traceback`` were recorded. ``error`` and ``stacks`` come from the replay.
-    """
+    """The report on a replay. Its fields are also the ``--json`` output."""
 
     id: str
     target: str
     status: str
+    # The error message and traceback that the server recorded.
     failure: str
     traceback: str
+    # The error that the replay raised, and a summary of each stack in which it stopped.
     error: str
     stacks: list[str]
     failing_step: str | None
     warnings: list[str]
+    # The ID of the invocation that is blocking this one, if any.
     debug_next: str | None
 
 
 def make_account(subject: Subject, replay: Replay, stacks: list[Stack], note: str) -> Account:
-    """Describes a halted replay. ``note`` is an additional warning in case of a mismatch."""
+    """Builds the report for a halted replay, adding ``note`` as a warning after a mismatch."""
     description, step, error = subject.description, replay.failing_step, replay.halted.error
     failure, traceback = description.failure.message, description.failure.stacktrace
     if step is not None:
@@ -63,7 +63,7 @@ def make_account(subject: Subject, replay: Replay, stacks: list[Stack], note: st
 
 
 def show_account(account: Account, program: str) -> None:
-    """Prints an account for people."""
+    """Prints the report in human-readable form."""
     print_message(style(plain(f"{account.target}  {account.id}"), bold=True))
     if account.status:
         _show_lines("Status: ", account.status)

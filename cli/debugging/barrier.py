@@ -35,7 +35,8 @@ _GUARDED: tuple[tuple[type, str, str], ...] = (
     (Journal, "add", _OTHER),
 )
 _DEBUGGERS = ("bdb", "pdb", "_pydevd_bundle")
-# An editor that has launched the command has frames beyond these, which don't count.
+# The replay's entry points. The stack search stops here, because any debugger frames further out
+# belong to an editor that launched the command.
 _REPLAY = (Invocation.drive.__code__, Invocation._unwind.__code__, HandlerThread._main.__code__)
 
 

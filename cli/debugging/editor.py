@@ -1,4 +1,8 @@
-"""Stops in an editor's debugger. VS Code, PyCharm and most others are built on pydevd."""
+"""Integration with editors' debuggers. VS Code, PyCharm and most others are built on pydevd.
+
+This uses pydevd's private post-mortem API, because ``debugpy.breakpoint()`` can only stop in a
+running frame, and the frames of interest have raised or are suspended.
+"""
 
 import sys
 import threading
@@ -10,7 +14,7 @@ from perdure.cli.debugging.stacks import Stack
 
 
 class ReplayStopped(Exception):
-    """What the editor shows as the reason for stopping. It is never raised."""
+    """The exception that the editor displays as the reason for stopping. It is never raised."""
 
 
 def find_editor() -> Any:
@@ -20,7 +24,7 @@ def find_editor() -> Any:
 
 
 def stop_in_editor(debugger: Any, stack: Stack) -> None:
-    """Shows a stack as the editor shows an uncaught exception, until the user continues."""
+    """Presents a stack as an uncaught exception, and blocks until the user continues."""
     trace = stack.to_traceback()
     error = ReplayStopped(stack.title).with_traceback(trace)
     frames = {id(frame): frame for frame, _ in stack.frames}

@@ -1,4 +1,4 @@
-"""``pdb`` for a replay: breakpoints in every thread, and several stacks where the replay ends."""
+"""A ``pdb`` subclass for replays, with breakpoints in all threads and multi-stack post-mortems."""
 
 import linecache
 import os
@@ -25,7 +25,7 @@ class ReplayDebugger(pdb.Pdb):
 
     def __init__(self) -> None:
         super().__init__(skip=["perdure"], nosigint=True)
-        self._stacks: Sequence[Stack] = ()  # only once the replay has ended
+        self._stacks: Sequence[Stack] = ()  # empty until the replay has ended
         self._selected = 0
         self._step_request: str | None = None
 
@@ -49,7 +49,7 @@ class ReplayDebugger(pdb.Pdb):
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Stops at breakpoints and at ``breakpoint()``, also in threads that start meanwhile."""
+        """Enables breakpoints and ``breakpoint()``, including in threads started in the block."""
         hook, trace, thread_trace = sys.breakpointhook, sys.gettrace(), threading.gettrace()
         if not os.environ.get("PYTHONBREAKPOINT"):
             sys.breakpointhook = lambda *_, **__: self.set_trace(sys._getframe(1))
@@ -63,7 +63,7 @@ class ReplayDebugger(pdb.Pdb):
             threading.settrace(thread_trace)
 
     def explore(self, stacks: Sequence[Stack]) -> str | None:
-        """Prompts in the first stack. Returns the argument of ``runstep``, or None to exit."""
+        """Opens a prompt on the first stack. Returns ``runstep``'s argument, or None to exit."""
         self._stacks, self._selected, self._step_request = stacks, 0, None
         self.reset()
         self.interaction(None, stacks[0].to_traceback())
@@ -81,7 +81,8 @@ class ReplayDebugger(pdb.Pdb):
         self.reset()
         self.botframe = sys._getframe()
         self.stopframe, self.stoplineno = self.botframe, -1  # stop only at breakpoints
-        # Even without breakpoints, because one thread's prompt may set some for another.
+        # Trace even if there are no breakpoints yet, because the user may set one for this thread
+        # from another thread's prompt.
         threading.settrace(self.trace_dispatch)
         sys.settrace(self.trace_dispatch)
 
@@ -111,9 +112,9 @@ class ReplayDebugger(pdb.Pdb):
 
     def set_quit(self) -> None:
         if not self._stacks:
-            leave(
-                0
-            )  # an exception would run the handler's `except` blocks, and look like a failure
+            # Exit immediately. Raising BdbQuit would run the handler's `except` blocks and look
+            # like a failure.
+            leave(0)
         super().set_quit()
 
     # --- Commands ---------------------------------------------------------------------------------
@@ -162,17 +163,17 @@ class ReplayDebugger(pdb.Pdb):
 
 
 def leave(code: int) -> NoReturn:
-    """Ends the process, even from a handler's thread or while one is blocked."""
+    """Exits the process, even from a handler's thread or while such a thread is blocked."""
     sys.stdout.flush()
     sys.stderr.flush()
     os._exit(code)
 
 
 def _find_file(name: str) -> str | None:
-    """Looks in the current directory, and then among the imported modules."""
+    """Finds a source file in the current directory, or else among the imported modules."""
     files = [getattr(module, "__file__", None) for module in [*sys.modules.values()]]
     loaded = [file for file in files if isinstance(file, str)]
-    if Path(name).is_file():  # Python may know it under another path, through a symbolic link
+    if Path(name).is_file():  # it may have been imported through a symlink
         real = os.path.realpath(name)
         return next((file for file in loaded if os.path.realpath(file) == real), name)
     return next((file for file in reversed(loaded) if file.endswith(os.sep + name)), None)

@@ -55,12 +55,12 @@ def default_path(subject: Subject) -> Path:
 
 
 def save_test(file: Path, subject: Subject, program: str, replay: Replay, may_run: bool) -> Path:
-    """Writes a test and its journal, and returns the journal's file.
+    """Writes a test and its journal, and returns the journal's path.
 
     ``may_run`` lets the test run the failing step, if there is one.
 
     Raises:
-        CannotDebug: One of them exists, or can't be written.
+        CannotDebug: The test file or the journal's folder already exists, or can't be written.
     """
     folder = file.with_name(f"{file.stem}_journal")
     for path in (file, folder):
@@ -92,7 +92,7 @@ def save_test(file: Path, subject: Subject, program: str, replay: Replay, may_ru
 
 
 def _django_parts(program: str, folder: Path, *, runs_step: bool) -> dict[str, str]:
-    """Returns the lines with which a Django project's test finds its settings and database."""
+    """Returns the template fragments that set up Django's settings and database access."""
     settings = os.environ.get("DJANGO_SETTINGS_MODULE", "")
     file = getattr(sys.modules.get(settings), "__file__", None)
     if program != _DJANGO_PROGRAM or file is None:
@@ -114,7 +114,7 @@ def _name(subject: Subject) -> str:
 
 
 def _locate(program: str, folder: Path) -> str:
-    """Returns an expression for the program that works from any directory, if it is a file."""
+    """Returns a Python expression for the program, with file paths relative to the test."""
     path, colon, app = program.partition(":")
     if not path.endswith(".py"):
         return repr(program)

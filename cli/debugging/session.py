@@ -1,4 +1,4 @@
-"""Replays an invocation, and hands it to ``pdb`` or to an editor's debugger where it ends."""
+"""Replays an invocation, and opens ``pdb`` or an editor's debugger where the replay stops."""
 
 import asyncio
 import re
@@ -28,7 +28,7 @@ from perdure.sdk.serving.inspection.recorder import ReplayedCommand
 
 T = TypeVar("T")
 _EDITOR_STOPS_MAX = 5  # the user has to continue through each of them
-# A protobuf value (field 1 and its length) that starts with the mark of ``AesGcmCodec``.
+# Matches a protobuf value (field 1 and its length) that starts with AesGcmCodec's marker.
 _ENCRYPTED_VALUE = re.compile(rb"\n[\x80-\xff]{0,4}[\x00-\x7f]" + ENCRYPTED)
 _CODEC_ADVICE = "give the program's App the same codec and keys as in production"
 _SHORT = reprlib.Repr()
@@ -36,7 +36,7 @@ _SHORT.maxstring = _SHORT.maxother = 200
 
 
 class Session:
-    """One replay of an invocation with a program."""
+    """A debugging session, which replays one invocation against a program."""
 
     def __init__(self, subject: Subject, app: App, program: str, mismatch_note: str) -> None:
         description = subject.description
@@ -64,7 +64,7 @@ class Session:
 
         def halt() -> T:
             if debugger is not None:
-                debugger.stop_watching()  # or `step` would continue into the report
+                debugger.stop_watching()  # otherwise `step` would enter the reporting code
             return on_halt(self._describe())
 
         # `asyncio.run` would take over Ctrl-C, which the prompt needs.
@@ -119,7 +119,7 @@ class Session:
             raised = self._run_step(choice, debugger)
 
     def _run_step(self, choice: str, debugger: ReplayDebugger | None) -> list[Stack]:
-        """Runs the failing step or the one with this index, and returns where it raises."""
+        """Runs the chosen step, by default the failing one, and returns its exception's stacks."""
         if (step := self._choose_step(choice)) is None:
             return []
         print_message(plain(f"Running {_format_call(step)} on this machine. Nothing is recorded."))
@@ -130,7 +130,7 @@ class Session:
                 result = self.replay.run_step(step)
         except KeyboardInterrupt:
             raise
-        except BaseException as error:  # bulkhead: it is what the user wants to see
+        except BaseException as error:  # bulkhead: the user wants to debug this error
             print_message(plain(f"The step raised {name_error(error)}"))
             return [*find_step_stacks(step.name, error)]
         print_message(plain(f"The step succeeded, and returned {_SHORT.repr(result)}"))

@@ -12,11 +12,11 @@ from perdure.sdk.serving.inspection.frames import Frames
 from perdure.sdk.serving.inspection.recorder import ReplayedCommand
 from perdure.sdk.source_location import is_users
 
-_TITLE_CHARACTERS_MAX = 300  # a title has to fit in a list
+_TITLE_CHARACTERS_MAX = 300  # keeps the list of stacks readable
 
 
 class Stack(NamedTuple):
-    """Frames with their line numbers, innermost last. There is at least one."""
+    """A non-empty sequence of frames with their line numbers, innermost last."""
 
     title: str
     frames: Frames
@@ -33,7 +33,7 @@ class Stack(NamedTuple):
         return f"{self.location}: {self.title[:_TITLE_CHARACTERS_MAX]}{'…' if is_long else ''}"
 
     def to_traceback(self) -> TracebackType:
-        """Returns the stack in the form that debuggers expect after an exception."""
+        """Converts the stack to a traceback for post-mortem debugging."""
         trace = None
         for frame, line in reversed(self.frames):
             trace = TracebackType(trace, frame, max(frame.f_lasti, 0), line)
@@ -42,11 +42,11 @@ class Stack(NamedTuple):
 
 
 def find_replay_stacks(replay: Replay) -> list[Stack]:
-    """Returns where a replay has failed, followed by where its tasks are waiting."""
+    """Returns the stacks of a replay's failures, followed by the stacks of its waiting tasks."""
     stacks, step = [], replay.failing_step
     if step is not None and step.status == "unfinished":
         stacks.append(Stack(_describe_failing(replay, step), step.frames))
-    # A group only says that something inside it has failed.
+    # Sort exception groups after their members, which are more informative.
     for stack in sorted(
         replay.halted.stacks,
         key=lambda each: (each.kind != "failed", isinstance(each.error, BaseExceptionGroup)),
@@ -65,7 +65,7 @@ def _describe_failing(replay: Replay, step: ReplayedCommand) -> str:
 
 
 def find_step_stacks(name: str, error: BaseException) -> Iterator[Stack]:
-    """Yields where a step that ran locally has raised an error, and the errors behind it."""
+    """Yields stacks for a locally run step's exception, its causes and its group members."""
     pending, seen = [(f"Step {name} raised ", error)], set[int]()
     while pending:
         prefix, error = pending.pop()

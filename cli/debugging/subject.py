@@ -1,4 +1,4 @@
-"""Loads the invocation to debug, from a server or a file, and explains why that can fail."""
+"""Loads the invocation to debug from a server, an exported file or a saved journal."""
 
 import asyncio
 import base64
@@ -30,7 +30,7 @@ _EXPECTED_FILE = (
 
 
 class CannotDebug(click.ClickException):
-    """The reason why an invocation can't be debugged, with the next step."""
+    """Raised when an invocation can't be debugged. It includes advice on what to do next."""
 
     def __init__(self, message: str, advice: str) -> None:
         super().__init__(message)
@@ -57,14 +57,14 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """How a completed invocation has ended."""
+    """The outcome of a completed invocation."""
 
     outcome: str = ""
     message: str = ""
 
 
 class Reason(msgspec.Struct, frozen=True):
-    """Why an invocation has its status."""
+    """The server's explanation of an invocation's status."""
 
     code: str = ""
     sentence: str = ""
@@ -87,10 +87,11 @@ class Link(msgspec.Struct, frozen=True):
 
 
 class Why(msgspec.Struct, frozen=True):
-    """The chain of invocations that one is waiting for, starting with itself."""
+    """An invocation's wait chain, starting with the invocation itself."""
 
     sentence: str = ""
     chain: tuple[Link, ...] = ()
+    # The IDs of the invocations that form a deadlock, if there is one.
     circle: tuple[str, ...] = ()
 
     def find_next(self) -> str | None:
@@ -100,7 +101,7 @@ class Why(msgspec.Struct, frozen=True):
 
 
 class Description(msgspec.Struct, frozen=True):
-    """What the server knows about an invocation. A saved journal has only the first two fields."""
+    """An invocation's details. For a saved journal, only ``id`` and ``target`` are known."""
 
     id: str
     target: str
@@ -149,10 +150,10 @@ class _Export(msgspec.Struct):
 
 
 def fetch_subject(admin: JournalClient, invocation: str) -> Subject:
-    """Fetches an invocation and its journal, with read requests only.
+    """Fetches an invocation and its journal, without changing anything on the server.
 
     Raises:
-        CannotDebug: It doesn't exist, has no journal, or the caller lacks a permission.
+        CannotDebug: The invocation or its journal doesn't exist, or the caller lacks a permission.
     """
     path = f"/perdure/invocations/{quote(invocation, safe='')}"
     try:
@@ -182,7 +183,7 @@ def read_subject(file: Path) -> Subject:
     """Reads a file that the UI has exported, or a journal from ``perdure check --save``.
 
     Raises:
-        CannotDebug: It is unreadable, damaged or something else, or has no journal to replay.
+        CannotDebug: The file is unreadable, corrupt or in another format, or contains no journal.
     """
     try:
         saved = journals.load_file(file)
@@ -197,7 +198,7 @@ def read_subject(file: Path) -> Subject:
 
 def _read_export(file: Path, content: bytes) -> Subject:
     try:
-        # Only the text around the journal can be damaged by saving it in another encoding.
+        # Tolerate other encodings. They can't corrupt the journal itself, which is in base64.
         row = msgspec.json.decode(content.decode(errors="replace"))
         description, export = msgspec.convert(row, Description), msgspec.convert(row, _Export)
     except msgspec.DecodeError as error:
@@ -224,7 +225,10 @@ def _read_export(file: Path, content: bytes) -> Subject:
 
 
 def _add_step_failure(admin: JournalClient, path: str, row: dict[str, Any]) -> None:
-    """Adds the last failure of a step that its worker retries, which ends no attempt."""
+    """Sets ``last_failure`` from the attempt history of the failing step.
+
+    When a worker retries a step itself, the invocation's attempt continues and records no failure.
+    """
     completion = admin.get(f"{path}/times").get("failing_completion_id")
     history: Any = admin.get(f"{path}/attempts/{completion}") if completion else {}
     if failures := [each for each in history.get("attempts", ()) if "stacktrace" in each]:

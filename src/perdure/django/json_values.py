@@ -12,7 +12,7 @@ def to_json_value(value: Any, *, allows_nan: bool = False) -> Any:
     """Returns a copy of a value, as it is after Django's normalization and a JSON round trip.
 
     Raises:
-        TypeError: the value contains a type that Django doesn't support.
+        TypeError: The value contains a type that Django doesn't support.
         ValueError: JSON can't represent it.
     """
     try:

@@ -53,7 +53,7 @@ def read_result(id: str, stored: Stored, ingress: SyncClient, backend: str) -> A
     """Returns the result of a task's invocation.
 
     Raises:
-        TaskResultDoesNotExist: the invocation isn't a task, or has just expired.
+        TaskResultDoesNotExist: The invocation isn't a task, or has just expired.
     """
     details = stored.details
     if details["service"].partition(".")[0] != DjangoTask.service_name:
