@@ -1,4 +1,4 @@
-"""/perdure/me and /perdure/access: the rights of the caller, and the doors of the ports."""
+"""Endpoints for the caller's permissions and each port's authentication mode."""
 
 import msgspec
 from msgspec import UNSET

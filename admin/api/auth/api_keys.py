@@ -1,4 +1,7 @@
-"""/perdure/keys: the API keys of the cluster. A key is shown only when it is made."""
+"""Endpoints for managing API keys.
+
+Only a digest of each secret is stored, so the secret is shown once, when it is generated.
+"""
 
 from collections.abc import Iterable
 from typing import Annotated
@@ -129,10 +132,10 @@ async def get_key(context: Context, request: Request) -> KeySummary:
 
 
 def check_role(context: Context, role: str | None, permissions: Iterable[str]) -> None:
-    """Checks that all nodes know a role and rights. During an upgrade they may not.
+    """Checks that all nodes support a role and permissions, which matters during an upgrade.
 
     Raises:
-        NotImplementedHere: some nodes couldn't read the register with them.
+        NotImplementedHere: Older nodes would be unable to read a register containing them.
     """
     permissions = {name.strip().lower() for name in permissions}
     if role == Role.SERVICE or Permission.CONNECT in permissions:
@@ -203,7 +206,7 @@ async def delete_key(context: Context, request: Request) -> None:
 
 
 def _draw(context: Context, lifetime_ms: int | None) -> tuple[str, KeyDigest]:
-    """Returns a new key and what is stored of it."""
+    """Generates a secret, and returns it with the digest to store."""
     limit_ms = context.config.auth.key_lifetime_ms_max
     if limit_ms is not None:
         lifetime_ms = min(lifetime_ms or limit_ms, limit_ms)
@@ -243,7 +246,7 @@ def _with_secret(context: Context, name: str, access: Access, key: str) -> NewKe
 
 
 def permissions_json(grant: Grant) -> GrantedPermissions:
-    """Returns a grant as the API shows it."""
+    """Converts a grant to its API representation."""
     return GrantedPermissions(
         role=given(grant.role),
         rights=list(grant.rights),

@@ -1,4 +1,4 @@
-"""/perdure/audit: the audit logs of the nodes."""
+"""Endpoints for reading and exporting the nodes' audit logs."""
 
 from contextlib import suppress
 from functools import partial
@@ -87,7 +87,7 @@ async def export_audit_log(context: Context, request: Request) -> AuditPage:
 
 
 def _decode(raw_lines: list[bytes]) -> list[Line]:
-    """Decodes lines. Those that were changed are left to the check of the log."""
+    """Decodes audit log lines. Malformed lines are skipped, and left for verification to report."""
     lines = list[Line]()
     for line in raw_lines:
         with suppress(msgspec.DecodeError):

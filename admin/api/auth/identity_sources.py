@@ -1,4 +1,4 @@
-"""/perdure/access/sources: issuers of tokens, client certificates and a proxy, with their rules."""
+"""Endpoints for identity sources (token issuers, client certificates, a proxy) and their rules."""
 
 from typing import Annotated, Any
 
@@ -197,11 +197,7 @@ def _is_in_file(context: Context, name: str) -> bool:
 
 
 def _check_changeable(context: Context, name: str) -> None:
-    """Checks that a source isn't in the access file, which wins over the register.
-
-    Raises:
-        Conflict: it is.
-    """
+    """Rejects changes to a source in the access file, which overrides the register."""
     if _is_in_file(context, name):
         raise Conflict(f"{name} is defined in the access file: change it there")
 

@@ -1,4 +1,4 @@
-"""/perdure/session: the node, the rights of the user, and settings of the web UI."""
+"""Endpoints for web UI sessions: signing in and out, the user's permissions, and UI settings."""
 
 from importlib.util import find_spec
 from typing import Literal
@@ -151,7 +151,8 @@ async def sign_in(context: Context, request: Request) -> Response:
     """
     is_https = is_secure(request)
     key = request.json(SignIn).key.strip()
-    who = _identify(context, request, key)  # before a stranger can change the metadata
+    # Authenticate first, so that an unauthenticated caller can't trigger a metadata write.
+    who = _identify(context, request, key)
     await context.authenticators.store.renew_sessions(context.entropy, context.clock.now_ms())
     value = context.authenticators.admin.sign_in(key)
     note_sign_in(context, request, who, _SIGNED_IN)
@@ -160,7 +161,7 @@ async def sign_in(context: Context, request: Request) -> Response:
 
 
 def note_sign_in(context: Context, request: Request, who: str, status: int) -> None:
-    """Records in the audit log that a browser signs in."""
+    """Records a browser sign-in in the audit log."""
     if context.audit is not None:
         context.audit.note(
             AuditedRequest(caller=who, source=request.address, operation="sign_in"), status
@@ -168,7 +169,7 @@ def note_sign_in(context: Context, request: Request, who: str, status: int) -> N
 
 
 def note_rejection(context: Context, request: Request, error: PerdureError) -> None:
-    """Records that a browser couldn't sign in, unless it has nothing to do with the caller."""
+    """Audits a failed sign-in if the cause was authentication or authorization."""
     if context.audit is not None and isinstance(error, REJECTIONS):
         rejected = AuditedRequest(
             caller="", source=request.address, operation=REJECTED, subject=error.code
@@ -192,17 +193,13 @@ async def sign_out(context: Context, request: Request) -> Response:
 
 
 def _own_cookies(context: Context, request: Request) -> dict[str, str]:
-    """Returns the cookies that this cluster has signed. Other clusters of the host have theirs."""
+    """Returns this cluster's session cookies, ignoring other clusters on the same host."""
     sessions = context.authenticators.store.sessions
     return find_sessions(request.headers, sessions, context.clock.now_ms())
 
 
 def _identify(context: Context, request: Request, key: str) -> str:
-    """Returns the name of the caller that a key belongs to. A refusal is recorded.
-
-    Raises:
-        CredentialsRefused: the key is not valid.
-    """
+    """Returns the name of an API key's caller. An invalid key is audited and rejected."""
     try:
         return context.authenticators.admin.identify_key(key).name
     except CredentialsRefused as error:
@@ -211,10 +208,11 @@ def _identify(context: Context, request: Request, key: str) -> str:
 
 
 def is_secure(request: Request) -> bool:
-    """Returns whether a page came over HTTPS.
+    """Returns whether the requesting page was loaded over HTTPS.
 
     Raises:
-        CrossSiteRequest: it came over plain HTTP through a network, where others can read cookies.
+        CrossSiteRequest: The page uses plain HTTP on a host other than localhost, so cookies
+            could be intercepted.
     """
     fields = dict(reversed(request.headers))
     if fields.get(b"origin", b"").startswith(b"https://"):

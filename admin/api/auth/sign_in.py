@@ -1,7 +1,7 @@
-"""/perdure/sign-in: browsers sign in at an issuer.
+"""Single sign-on for the web UI, using the OpenID Connect authorization code flow.
 
-The page asks for the address of the issuer, and sends the browser there. The issuer sends it back
-with a code, which this node exchanges for a token. The browser itself never has the token.
+The page requests an authorization URL and redirects the browser to it. The issuer redirects back
+with a code, which this node exchanges for a token. The token never reaches the browser.
 """
 
 import asyncio
@@ -56,7 +56,7 @@ ERROR_DESCRIPTION = text("error_description", "A description of the error.")
 _AT = "/perdure/sign-in"
 _SEE_OTHER = 303
 _START = "../../ui/"
-"""The web UI, seen from the address to which the issuer sends browsers."""
+"""The web UI's URL, relative to the callback URL."""
 ROUTES = Routes("node")
 
 
@@ -142,7 +142,7 @@ async def end_sign_in(context: Context, request: Request) -> Response:
 
 
 async def _redeem(context: Context, request: Request, attempt: Attempt) -> Response:
-    """Signs the user in with the code that the issuer has sent along."""
+    """Exchanges the authorization code for an ID token, and signs the user in."""
     if (rejection := request.get(ERROR)) is not None:
         reason = request.get(ERROR_DESCRIPTION) or rejection
         raise CredentialsRefused(f"{attempt.issuer} rejected the sign-in: {reason}")
@@ -192,11 +192,7 @@ def _find(context: Context, name: str) -> Issuer:
 
 
 def _read_attempt(context: Context, request: Request) -> Attempt:
-    """Returns the attempt that this browser has begun.
-
-    Raises:
-        CredentialsRefused: it is another browser's, or took too long.
-    """
+    """Reads the sign-in attempt from its cookie, proving that this browser started it."""
     state = request.get(STATE) or ""
     value = find_cookie(request.headers, sign_in_cookie(state))
     sessions, now_ms = context.authenticators.store.sessions, context.clock.now_ms()
@@ -210,17 +206,13 @@ def _read_attempt(context: Context, request: Request) -> Attempt:
 
 
 def _forget(attempt: Attempt) -> tuple[bytes, bytes]:
-    """Returns the header that removes the cookie of an attempt which has ended."""
+    """Returns a header that clears a finished attempt's cookie."""
     is_https = attempt.page.startswith("https:")
     return sign_in_cookie_header(attempt.state, "", is_secure=is_https)
 
 
 async def _await_issuer(name: str, call: Coroutine[Any, Any, T]) -> T:
-    """Waits for an answer of an issuer.
-
-    Raises:
-        IssuerUnavailable: there is none, or it can't be used.
-    """
+    """Awaits a request to an issuer, converting failures and timeouts to IssuerUnavailable."""
     try:
         async with asyncio.timeout(ISSUER_TIMEOUT_MS / 1000):
             return await call

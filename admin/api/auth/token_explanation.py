@@ -1,4 +1,4 @@
-"""/perdure/access/explain: which rules fit a token, and why the others don't."""
+"""An endpoint for debugging tokens, which shows why each access rule does or doesn't match."""
 
 from typing import Any
 

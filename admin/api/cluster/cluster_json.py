@@ -1,6 +1,6 @@
-"""Status of the cluster, its nodes and partitions as the admin API returns it. Pure.
+"""Response bodies for the status of the cluster, its nodes and its partitions.
 
-Nodes are named as people name them.
+Responses refer to nodes by name rather than by number.
 """
 
 from typing import Annotated
@@ -119,7 +119,7 @@ class Consequence(msgspec.Struct):
 
 
 class Problem(msgspec.Struct):
-    """A cause and its next step. Its severity is that of its worst consequence.
+    """A root cause, with advice for fixing it. It is at least as severe as its consequences.
 
     `node` is set if only that node can detect the problem. `nodes` are the nodes that it takes out
     of service. `caused_by` appears only before grouping, and refers to another problem's `nodes`.
@@ -178,7 +178,7 @@ def cluster_json(status: ClusterStatus) -> Cluster:
 
 
 def problem_json(problem: problem_types.Problem, node: str | None = None) -> Problem:
-    """Returns a problem with its consequences. ``node`` is the node that has detected it."""
+    """Converts a problem and its consequences. ``node`` is the node that detected it."""
     below = [Consequence(each.severity.name.lower(), each.what) for each in problem.consequences]
     return Problem(
         problem.severity.name.lower(),
@@ -192,7 +192,7 @@ def problem_json(problem: problem_types.Problem, node: str | None = None) -> Pro
 
 
 def node_json(node: NodeStatus, status: ClusterStatus) -> Node:
-    """Returns a node as lists show it."""
+    """Returns the summary of a node that is used in lists."""
     value, is_dead = node.value, node.state is NodeState.DEAD
     addresses = {
         "fabric": value.addresses.fabric,
@@ -224,13 +224,12 @@ def node_json(node: NodeStatus, status: ClusterStatus) -> Node:
 
 
 def node_detail(node: NodeStatus, status: ClusterStatus) -> NodeDetail:
-    """Returns a node as its own page shows it."""
+    """Returns a node's summary, plus anything that blocks its removal."""
     row = msgspec.structs.asdict(node_json(node, status))
     return NodeDetail(**row, held_by=removal_blockers(status, node))
 
 
 def partition_json(part: PartitionStatus, status: ClusterStatus) -> Partition:
-    """Returns a partition with each of its replicas."""
     meta, name_of = part.meta, status.name_of
     last = meta.chain[-1] if meta.chain else None
     pinned, waiting = meta.policy.pinned, part.waiting

@@ -1,4 +1,4 @@
-"""/perdure/disk: the disk space of this node, and the compaction of its tables."""
+"""Endpoints for this node's disk usage and table compaction."""
 
 import msgspec
 from msgspec import UNSET

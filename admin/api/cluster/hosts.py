@@ -1,4 +1,4 @@
-"""/perdure/hosts: the operations of /perdure/nodes, for all nodes of a machine at once."""
+"""Endpoints that apply the node operations to all of a machine's nodes together."""
 
 from collections.abc import Callable
 
@@ -56,7 +56,7 @@ async def drain_host(context: Context, request: Request) -> Host:
     for node in active:
         await membership.edit_node(node, edits.begin_drain)
     await membership.refresh()
-    try:  # Of two concurrent drains, the one that was written last sees both.
+    try:  # Check again after writing: of two concurrent drains, the later one sees both.
         host_edits.check_drain(
             cluster, {**membership.nodes, **{n: before[n] for n in active}}, host
         )
@@ -108,6 +108,7 @@ async def remove_host(context: Context, request: Request) -> HostRemoved:
         )
 
     running = [each.node for each in nodes if not plane.detector.state(each.node).is_gone]
+    # Validate every removal before changing any register.
     for node in nodes:
         removal(node.node)(node.value)
     for node in nodes:
@@ -125,7 +126,7 @@ async def _refresh(context: Context, request: Request) -> list[NodeStatus]:
 
 async def _edit_all(context: Context, nodes: list[NodeStatus], edit: Edit) -> None:
     for node in nodes:
-        edit(node.value)  # If one node refuses, none is changed.
+        edit(node.value)  # a dry run, so that nothing changes if any edit is rejected
     for node in nodes:
         await plane_of(context).membership.edit_node(node.node, edit)
 

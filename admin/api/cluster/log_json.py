@@ -1,6 +1,6 @@
-"""Logs of partitions as the admin API returns them: segments, comparisons, closes. Pure.
+"""Response bodies for partition logs: segments, verifications, seals and unsafe closes.
 
-LSNs are those of records: 0 where there is none.
+An LSN identifies a record, and is 0 if there is no such record.
 """
 
 import msgspec
@@ -164,7 +164,7 @@ class LogUnsafeClose(msgspec.Struct, kw_only=True):
 
 
 def log_json(part: PartitionStatus, status: ClusterStatus) -> Log:
-    """Returns a log as lists show it."""
+    """Returns the summary of a log that is used in lists."""
     chain = part.meta.chain
     return Log(
         partition=part.partition,
@@ -180,7 +180,7 @@ def log_json(part: PartitionStatus, status: ClusterStatus) -> Log:
 
 
 def log_detail(part: PartitionStatus, status: ClusterStatus) -> LogDetail:
-    """Returns a log with each of its segments."""
+    """Returns a log's summary, plus its segments and unsafe closes."""
     return LogDetail(
         **msgspec.structs.asdict(log_json(part, status)),
         chain=[_segment(segment, status) for segment in part.meta.chain],
@@ -189,7 +189,7 @@ def log_detail(part: PartitionStatus, status: ClusterStatus) -> LogDetail:
 
 
 def verification_json(verification: Verification, status: ClusterStatus) -> LogVerification:
-    """Returns a comparison of replicas, finished or not."""
+    """Converts a verification, which may still be running."""
     ended_at_ms, tables = verification.ended_at_ms, verification.tables
     return LogVerification(
         partition=verification.partition,
@@ -212,7 +212,6 @@ def verification_json(verification: Verification, status: ClusterStatus) -> LogV
 
 
 def seal_json(part: PartitionStatus, done: SealResult, status: ClusterStatus) -> LogSeal:
-    """Returns the outcome of a seal."""
     return LogSeal(
         partition=part.partition,
         segment=done.segment,
@@ -225,7 +224,7 @@ def seal_json(part: PartitionStatus, done: SealResult, status: ClusterStatus) ->
 def unsafe_close_json(
     part: PartitionStatus, examination: UnsafeCloseAssessment, status: ClusterStatus
 ) -> LogUnsafeClose:
-    """Returns what an examination found, and how the segment was closed if it was."""
+    """Converts an assessment, including how the segment was closed if it has been."""
     segment = examination.segment
     done = unsafe_close_of(part.meta, segment.index)
     return LogUnsafeClose(

@@ -1,7 +1,7 @@
-"""/perdure/logs: segments of the partitions' logs, comparing replicas, ending open segments.
+"""Endpoints for inspecting, verifying, sealing and closing partition logs.
 
-Ending a segment leads to a takeover, which opens the next one. The only register written here
-allows a takeover to do without lost replicas.
+Ending a segment triggers a takeover, which opens the next segment. The only register update made
+here is the authorization for a takeover to proceed without lost replicas.
 """
 
 import asyncio
@@ -99,6 +99,7 @@ async def get_log_verification(context: Context, request: Request) -> LogVerific
 @ROUTES.add("PATCH", "/perdure/logs/{partition}/seal", permission=Permission.RUN, errors=_CHANGED)
 async def seal_log(context: Context, request: Request) -> LogSeal:
     """Seal the open segment, even if its leader is hung. The next leader opens a new segment."""
+    # This raises an error on a single node.
     plane_of(context)
     logs, part = await _refreshed(context, request)
     done = await logs.seal(part.partition, part.meta)
@@ -190,9 +191,10 @@ async def _examine(
 
 
 def _tables(part: PartitionStatus) -> dict[NodeId, int]:
-    """Returns the applied LSNs of live nodes.
+    """Returns the applied LSN of each live replica.
 
-    After an earlier close, replicas that can't continue may have applied what it cut off.
+    After an earlier unsafe close, replicas without usable tables are omitted, because they may have
+    applied records that the close discarded.
     """
     without = ("gone", "unknown", "absent") if part.meta.unsafe else ("gone", "unknown")
     return {item.node: item.applied_lsn for item in part.replicas if item.role not in without}
@@ -204,7 +206,7 @@ def _is_reopened(part: PartitionStatus, before: int) -> bool:
 
 
 async def _refreshed(context: Context, request: Request) -> tuple[LogMaintenance, PartitionStatus]:
-    """Returns the partition as its register is now."""
+    """Rereads the registers, then returns the log maintenance and the partition's status."""
     if context.cluster.control_plane is not None:
         find_partition(context.cluster.status(), request)
         await context.cluster.control_plane.membership.refresh()

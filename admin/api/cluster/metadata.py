@@ -1,4 +1,4 @@
-"""/perdure/metadata: how the cluster's metadata is kept, its registers, and a copy. Read-only."""
+"""Read-only endpoints for the metadata store's status, registers and backups."""
 
 import base64
 

@@ -1,4 +1,4 @@
-"""The cluster's metadata as the admin API returns it. Pure."""
+"""Response bodies for the metadata endpoints."""
 
 from typing import Annotated, Any, Literal
 
@@ -64,7 +64,6 @@ class Voters(msgspec.Struct, kw_only=True):
 
 
 def metadata_json(status: metadata_inspection.MetadataStatus, backend: str) -> Metadata:
-    """Returns the status of the metadata."""
     return Metadata(
         backend=backend,
         places=[
@@ -82,5 +81,4 @@ def metadata_json(status: metadata_inspection.MetadataStatus, backend: str) -> M
 
 
 def register_json(register: metadata_inspection.Register) -> Register:
-    """Returns a register with its value."""
     return Register(register.key, register.version, register.value)

@@ -1,7 +1,7 @@
-"""/perdure/nodes/{node}/replacement and /perdure/nodes/{node}/removal.
+"""Endpoints for replacing a node's disk or removing a node, step by step.
 
-GET returns the plan, and PATCH takes the steps that are due. A client polls the former, so that the
-audit log gets one entry for each step that changed the cluster.
+GET returns the plan, and PATCH performs the steps that are due. Clients poll with GET, so that the
+audit log records only the steps that changed the cluster.
 """
 
 from typing import TYPE_CHECKING
@@ -15,7 +15,7 @@ from perdure.admin.api.http.requests import Request
 from perdure.core.errors import MetadataUnavailable
 from perdure.node.access.permissions import Permission
 
-if TYPE_CHECKING:  # a single node starts sooner without it
+if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.node_changes import Progress
 
 DISKS = parameters.text("disks", "The `disks` of the first response, separated by commas.")

@@ -1,4 +1,4 @@
-"""/health, /version and /cluster-health."""
+"""Health check and version endpoints."""
 
 import msgspec
 
@@ -11,7 +11,7 @@ from perdure.cluster.protocol.membership import MemberState
 from perdure.core.errors import PartitionUnavailable
 from perdure.node.access.permissions import PublicAccess
 
-# Clients choose their requests by this version, that of the API they know, not by perdure's own.
+# The Restate version that is reported to clients, which use it to decide which requests to send.
 COMPATIBLE_VERSION = "1.7.0"
 ROUTES = Routes("node")
 
@@ -62,10 +62,10 @@ async def get_health(context: Context, request: Request) -> Response:
 
 
 def check_health(context: Context) -> None:
-    """Checks that this process serves everything.
+    """Checks that this process is fully operational.
 
     Raises:
-        PerdureError: it doesn't.
+        PerdureError: The process is rejecting work, is isolated, or has a halted partition.
     """
     context.check_accepting()
     context.runtime.disk_space.check_reserve()
@@ -85,7 +85,7 @@ def check_health(context: Context) -> None:
 async def get_version(context: Context, request: Request) -> Version:
     """Get the API and server versions, and the ingress address.
 
-    Known clients send this request first.
+    Restate's clients send this request before any other.
     """
     return Version(
         version=COMPATIBLE_VERSION,

@@ -1,7 +1,7 @@
-"""/perdure/cluster, /perdure/nodes and /perdure/partitions: status and changes of the cluster.
+"""Endpoints for inspecting and managing the cluster, its nodes and its partitions.
 
-A change is an edit of one register, or a message to a leader; controller and leaders carry it out.
-A single node has a status and refuses changes.
+Each change either edits one register or sends a message to a leader, and the controller and leaders
+then carry it out. A single node reports its status, but rejects changes.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ from perdure.core.errors import BadRequest, MembershipRefused, NotFound
 from perdure.core.limits import FD_TICK_MS, HAND_OVER_MS
 from perdure.node.access.permissions import Permission
 
-if TYPE_CHECKING:  # a single node starts sooner without them
+if TYPE_CHECKING:  # a single node starts faster without this import
     from perdure.cluster.control.control_plane import ControlPlane
 
 _DIGITS_MAX = 9
@@ -134,9 +134,9 @@ async def drain_node(context: Context, request: Request) -> NodeDetail:
 
     drained = await _edit_node(context, node, change)
     if status.value.worker is not WorkerState.ACTIVE:
-        return drained  # a repeated request must not end the drain
+        return drained  # a repeated request must not roll back an existing drain
     await plane.membership.refresh()
-    try:  # two drains at once: the one that was written last sees both
+    try:  # Check again after writing: of two concurrent drains, the later one sees both.
         edits.check_remaining(plane.membership.nodes, node, copies if status.value.may_store else 0)
         zone_quorum.check_drain(seen.cluster, {**plane.membership.nodes, node: status.value}, node)
     except MembershipRefused:
@@ -174,7 +174,7 @@ async def mark_lost_node(context: Context, request: Request) -> NodeDetail:
 async def remove_node(context: Context, request: Request) -> NodeRemoved:
     """Permanently remove a drained node."""
     plane = plane_of(context)
-    await plane.membership.refresh()  # what holds it may be newer than what this node has seen
+    await plane.membership.refresh()  # the cached registers may be missing a recent blocker
     node = find_node(context.cluster.status(), request.parameters["node"])
 
     def change(known: NodeMeta) -> NodeMeta:
@@ -191,6 +191,7 @@ async def remove_node(context: Context, request: Request) -> NodeRemoved:
 async def _edit_named(
     context: Context, request: Request, change: Callable[[NodeMeta], NodeMeta]
 ) -> NodeDetail:
+    # This raises an error on a single node.
     plane_of(context)
     node = find_node(context.cluster.status(), request.parameters["node"])
     return await _edit_node(context, node.node, change)
@@ -292,7 +293,7 @@ def plane_of(context: Context) -> "ControlPlane":
     """Returns the control plane.
 
     Raises:
-        MembershipRefused: a single node has none.
+        MembershipRefused: This is a single node, which has no control plane.
     """
     if context.cluster.control_plane is None:
         raise MembershipRefused(
@@ -303,7 +304,7 @@ def plane_of(context: Context) -> "ControlPlane":
 
 
 def find_node(seen: ClusterStatus, text: str) -> NodeStatus:
-    """Returns a node by name, or else by number (``3`` or ``N3``)."""
+    """Looks up a node by name, falling back to its number (``3`` or ``N3``)."""
     for node in seen.nodes:
         if node.value.name == text:
             return node
@@ -316,10 +317,10 @@ def find_node(seen: ClusterStatus, text: str) -> NodeStatus:
 
 
 def find_partition(seen: ClusterStatus, request: Request) -> PartitionStatus:
-    """Returns the partition that the path names.
+    """Returns the partition specified in the request's path.
 
     Raises:
-        NotFound: there is no such partition.
+        NotFound: The partition doesn't exist.
     """
     text = request.parameters["partition"]
     if text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX:

@@ -1,4 +1,4 @@
-"""/perdure/cluster/recover: continues without nodes that are permanently lost."""
+"""Disaster recovery endpoints, which let a cluster continue without permanently lost nodes."""
 
 import asyncio
 
@@ -24,7 +24,7 @@ _RETRY_S = 0.3
 class ClusterRecovery(msgspec.Struct):
     """The nodes to remove, and the partitions that may lose records.
 
-    `replication` is the present number of copies of each new record. `waiting_for` is empty once
+    `replication` is the current number of copies of each new record. `waiting_for` is empty once
     the recovery is complete.
     """
 

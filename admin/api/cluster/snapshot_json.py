@@ -1,4 +1,4 @@
-"""Snapshots as the admin API returns them. Pure."""
+"""Response bodies for the snapshot endpoints."""
 
 from collections.abc import Sequence
 
@@ -62,7 +62,7 @@ class SnapshotStarted(msgspec.Struct):
 
 
 def set_json(document: snapshot_format.SnapshotSet, pins: Sequence[Pin] = ()) -> SnapshotSet:
-    """Returns a set of snapshots. ``pins`` may include those of other sets."""
+    """Converts a snapshot set. Pins that belong to other sets are ignored."""
     pin = pin_of(pins, document.name)
     return SnapshotSet(
         name=document.name,

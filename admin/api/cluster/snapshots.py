@@ -1,4 +1,4 @@
-"""/perdure/snapshots: status of the snapshots, taking a set now, and pinning one."""
+"""Endpoints for listing, creating and pinning snapshot sets."""
 
 import asyncio
 
@@ -18,7 +18,7 @@ from perdure.node.access.permissions import Permission
 from perdure.node.snapshots import snapshot_format
 from perdure.node.snapshots.scheduler import NO_DESTINATION, SnapshotScheduler
 
-# How long the request of an operator for a snapshot stays open. The snapshot is finished anyway.
+# How long a request waits for a snapshot. After that, the snapshot continues in the background.
 SNAPSHOT_RESPONSE_MS = 20_000
 
 
@@ -101,4 +101,5 @@ def _scheduler(context: Context) -> SnapshotScheduler:
 
 def _consume_failure(taking: "asyncio.Future[snapshot_format.SnapshotSet]") -> None:
     if not taking.cancelled():
-        taking.exception()  # the client may be gone; the scheduler logs and counts it
+        # The client may have disconnected. The scheduler already logs and counts the failure.
+        taking.exception()

@@ -1,4 +1,4 @@
-"""/perdure/cluster/split: adding partitions in place."""
+"""Endpoints for splitting partitions, which increases their number in place."""
 
 import msgspec
 
@@ -30,8 +30,8 @@ class Split(msgspec.Struct):
     """The latest split, and the current number of partitions.
 
     `phase` is `none`, `pausing`, `switching`, `committed`, `done` or `cancelled`. Calls are
-    rejected from `pausing` to `committed`. `progress` has the current step, or the reason for a
-    cancellation.
+    rejected from `pausing` to `committed`. `progress` describes the current step, or the reason for
+    a cancellation.
     """
 
     partitions: Count
@@ -54,7 +54,7 @@ async def get_split(context: Context, request: Request) -> Split:
     errors=(400, 409, 501, 503),
 )
 async def start_split(context: Context, request: Request) -> Split:
-    """Start to increase the number of partitions. All nodes restart twice, and calls pause."""
+    """Start increasing the number of partitions. All nodes restart twice, and calls pause."""
     if (target := request.get(PARTITIONS)) is None:
         raise BadRequest("specify the new number with ?partitions=N")
     known = await read_split(context.metadata)

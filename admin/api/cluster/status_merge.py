@@ -1,7 +1,7 @@
-"""Combines what all nodes know into one status, whichever node is asked. Pure.
+"""Merges the nodes' findings, so that every node reports the same cluster status.
 
-Each node derives most problems from the registers and from gossip. The rest only one node knows, so
-the node that is asked collects them before it groups the problems by cause.
+Most problems can be derived from the registers and gossip. The rest are visible to only one node,
+so the node that receives the request collects them before grouping problems by cause.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -51,12 +51,12 @@ def merged_status(
     *,
     is_limited: bool = False,
 ) -> Cluster:
-    """Returns the status with the findings of the other nodes.
+    """Returns the cluster status, including the other nodes' findings.
 
     Args:
-        unanswered: Nodes that seem to be up, but sent no report.
-        is_limited: Whether the caller may see only some services. The problems of single nodes are
-            then omitted, because they mention services.
+        unanswered: Nodes that appear to be up, but sent no report.
+        is_limited: Whether the caller is restricted to some services. If so, node-local
+            problems are omitted, because they mention services.
     """
     status = replace(status, nodes=tuple(_with_silence(node, reports) for node in status.nodes))
     detected = detect_problems(status)
@@ -77,7 +77,7 @@ def merged_status(
 
 
 def _with_silence(node: NodeStatus, reports: Mapping[NodeId, NodeReport]) -> NodeStatus:
-    """Takes the longest silence that any node has measured. The others were restarted since."""
+    """Uses the longest outage that any node measured, as the others may have restarted."""
     measured = [
         Silence(each.silent_ms, each.is_silence_exact)
         for report in reports.values()

@@ -1,4 +1,4 @@
-"""/perdure/cluster/upgrade and /perdure/cluster/finalize: an upgrade that is held, and its end."""
+"""Endpoints for inspecting and finalizing a held upgrade."""
 
 import msgspec
 

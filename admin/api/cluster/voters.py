@@ -1,4 +1,4 @@
-"""/perdure/metadata/voters: the nodes that hold the cluster's metadata, and moving it to others."""
+"""Endpoints for listing and changing the metadata voters."""
 
 import asyncio
 
@@ -29,7 +29,7 @@ from perdure.core.errors import BadRequest, MembershipRefused, MetadataUnavailab
 from perdure.core.limits import FD_TICK_MS
 from perdure.node.access.permissions import Permission
 
-# How long an operator's request to change the members stays open.
+# How long a request waits for a change of voters to complete.
 QUORUM_MOVE_MS = 20_000
 
 
@@ -87,7 +87,7 @@ async def set_voters(context: Context, request: Request) -> Response:
     is_same = (now.disks, now.members) == (target.disks, target.members)
     is_move = set(target.members) != _voting(context) or not is_same
     if is_move:
-        begin_move(known, target)  # a request that is refused must not change the policy
+        begin_move(known, target)  # validate first: a rejected request must not change the policy
         if known.following is None:
             await check_voters(store, [node.value for node in chosen])
     await set_policy(store, VoterPolicy(is_auto, known.number))
@@ -97,7 +97,10 @@ async def set_voters(context: Context, request: Request) -> Response:
 
 
 async def move_voters(context: Context, chosen: list[NodeStatus]) -> bool:
-    """Moves the metadata to these nodes, and keeps the policy. False: the move is under way."""
+    """Moves the metadata to the chosen nodes, without changing the voter policy.
+
+    Returns False if the move is still in progress.
+    """
     store, target = plane_of(context).membership.store, _plan(context, chosen)
     known = await read_quorum_register(store)
     if known.following is None:
@@ -131,14 +134,14 @@ def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
 async def _wait(
     context: Context, store: MetadataStore, names: set[str], *, is_auto: bool
 ) -> Response:
-    """Waits for the move: a second or two in which the metadata does not respond."""
+    """Waits for a move, during which the metadata is unavailable for a second or two."""
     deadline = context.clock.monotonic() + QUORUM_MOVE_MS / 1000
     quorums = Quorums()
     while context.clock.monotonic() < deadline:
         try:
             quorums = await read_quorum_register(store)
         except MetadataUnavailable:
-            continue  # reading it took its time
+            continue  # no need to sleep, because the failed read has already waited
         plane_of(context).membership.notify_nodes_changed()
         if quorums.following is None and _voting(context) == names:
             return json_response(200, _voters(context, quorums, is_auto=is_auto))

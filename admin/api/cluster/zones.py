@@ -1,4 +1,4 @@
-"""/perdure/cluster/zone-quorum and /perdure/cluster/continue-in-zone: commits across zones."""
+"""Endpoints for configuring the zone quorum, and for continuing after the loss of a zone."""
 
 import msgspec
 
@@ -100,7 +100,7 @@ async def give_up_nodes(context: Context, lost: Nodes) -> None:
 
 
 async def _move_metadata(context: Context) -> None:
-    """Moves the metadata to three running nodes on different hosts, or else to one."""
+    """Moves the metadata to three live nodes on different hosts or, failing that, to one."""
     running = [
         node
         for node in context.cluster.status().nodes

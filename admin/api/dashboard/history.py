@@ -1,4 +1,7 @@
-"""/perdure/history: invocations that ended within the last hour or day, by handler."""
+"""Per-handler statistics on the invocations that finished in the last hour or day.
+
+Each node keeps its own history in memory, and the node that receives a request merges them.
+"""
 
 from collections.abc import Iterable, Sequence
 from itertools import zip_longest
@@ -44,7 +47,7 @@ from perdure.node.partition.invocation_phases import (
 )
 
 _HISTORY_AT = "/perdure/history"
-# Open pages share a response, as the journals of slow invocations are read for it.
+# Responses are cached, because building one reads the journals of the slowest invocations.
 _SHARED_SECONDS = 5.0
 SERVICE = parameters.text("service", "Include only this service.")
 HANDLER = parameters.text("handler", "Include only this handler.")
@@ -154,7 +157,7 @@ async def get_history(context: Context, request: Request) -> History:
 
 
 async def _collect(context: Context, request: Request) -> History:
-    """Returns the history of all nodes."""
+    """Collects and merges the histories of all nodes."""
     local, viewer = _read(context, request), limited_viewer(request.caller)
     remote = await query_other_nodes(context, _HISTORY_AT, History, request.query, viewer)
     history = merge([local, *remote.results.values()])
@@ -163,7 +166,7 @@ async def _collect(context: Context, request: Request) -> History:
 
 
 def _read(context: Context, request: Request) -> History:
-    """Returns the history of this node."""
+    """Returns this node's history, limited to the handlers that the caller may see."""
     now_ms, history = context.clock.now_ms(), context.activity.history
     is_day = request.get(RANGE) == "24h"
     step_ms, count = (COARSE_MS, COARSE_COUNT) if is_day else (FINE_MS, FINE_COUNT)
@@ -199,7 +202,8 @@ def _read(context: Context, request: Request) -> History:
 
 
 def _count(totals: HandlerTotals, history: HandlerHistory, start_ms: int) -> None:
-    """Adds up the steps since a time. Only the long ones have classes of durations."""
+    """Adds a handler's history since ``start_ms`` to its totals."""
+    # Only the coarse intervals have duration histograms.
     for _, step in history.coarse.since(start_ms - COARSE_MS):
         totals.ended += step.count
         totals.failed += step.failed
@@ -218,7 +222,7 @@ def _count(totals: HandlerTotals, history: HandlerHistory, start_ms: int) -> Non
 
 
 def _sampled(samples: Iterable[Sample], start_ms: int) -> list[Sampled]:
-    """Adds up samples by the class of their duration."""
+    """Sums samples by duration bucket."""
     by_class: dict[int, Sampled] = {}
     for sample in samples:
         if sample.at_ms >= start_ms:
@@ -229,7 +233,7 @@ def _sampled(samples: Iterable[Sample], start_ms: int) -> list[Sampled]:
 
 
 def _steps(samples: Iterable[StepSample], start_ms: int) -> list[StepTotals]:
-    """Adds up steps by their name."""
+    """Sums step samples by step name."""
     by_name: dict[str, StepTotals] = {}
     for sample in samples:
         if sample.at_ms >= start_ms:
@@ -245,7 +249,7 @@ def _steps(samples: Iterable[StepSample], start_ms: int) -> list[StepTotals]:
 
 
 def _spent_by(context: Context, id: InvocationId) -> Given[TimeSpent]:
-    """Returns how an invocation spent its time, if its journal is still there."""
+    """Returns a breakdown of an invocation's duration, if its journal is still retained."""
     store = context.gateway.store(partition_key_of(id))
     row = store.invocations.get(id)
     if not isinstance(row, Completed) or not row.progress.journal_length:
@@ -256,7 +260,7 @@ def _spent_by(context: Context, id: InvocationId) -> Given[TimeSpent]:
 
 
 def merge(parts: Iterable[History]) -> History:
-    """Merges the histories of several nodes; the handlers with most failures come first."""
+    """Merges several nodes' histories, listing the handlers with the most failures first."""
     handlers: dict[tuple[str, str, str], HandlerTotals] = {}
     points: dict[str, HistoryPoint] = {}
     since, step_ms = "", 0

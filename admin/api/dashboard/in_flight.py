@@ -1,8 +1,8 @@
-"""/perdure/overview/history: invocations in flight by status, each minute of the last hour.
+"""Samples and serves per-minute counts of in-flight invocations by status.
 
-Each node counts all partitions once a minute. For that it reads an index, and the rows only of
-invocations that wait for a limit. A node that has just started learns the earlier minutes from the
-others.
+Every node collects the counts of all partitions once a minute. Counting uses the status index, and
+reads rows only for queued invocations. A node that has just started fetches the earlier samples
+from other nodes.
 """
 
 import asyncio
@@ -63,12 +63,12 @@ async def get_in_flight_history(context: Context, request: Request) -> InFlightH
 
 
 async def poll_forever(context: Context) -> None:
-    """Counts the invocations in flight of all partitions once a minute."""
+    """Records a cluster-wide sample once a minute, until cancelled."""
     while True:
         try:
             await _record_point(context)
         except PerdureError:
-            pass  # a partition has no leader, and this minute no point
+            pass  # a partition has no leader, so skip this minute
         except Exception as error:  # bulkhead: a missing point must not take the node down
             log.error("admin.request.failed", cause=error, target=_AT)
         await asyncio.sleep((MINUTE_MS - context.clock.now_ms() % MINUTE_MS) / 1000)
@@ -95,13 +95,13 @@ async def _record_point(context: Context) -> None:
 
 
 async def _shared_count(context: Context, partition: int) -> dict[PublicStatus, int]:
-    """Counts a partition that this node leads, once for all nodes that ask within a minute."""
+    """Returns a local partition's counts, cached so that all nodes share one scan per minute."""
     name = f"in flight {partition}"
     return await context.shared.get(name, _SHARED_SECONDS, lambda: _count(context, partition))
 
 
 async def _count(context: Context, partition: int) -> dict[PublicStatus, int]:
-    """Counts invocations in flight by status, each up to the limit of the overview."""
+    """Counts in-flight invocations by status, with the same cap as the overview."""
     store = store_of(context, partition)
     count_max = max(
         OVERVIEW_COUNT_MAX // context.gateway.partition_count, INSPECTION_ROWS_PER_ITERATION
@@ -124,7 +124,7 @@ async def _count(context: Context, partition: int) -> dict[PublicStatus, int]:
 def _shown_status(
     context: Context, store: PartitionStore, status: Status, id: InvocationId
 ) -> PublicStatus:
-    """Returns the status that people see for a stored one."""
+    """Returns the user-facing status, reading the row or session only if necessary."""
     if status is Status.QUEUED and (row := store.invocations.get(id)) is not None:
         return status_of(row, None)
     run = context.gateway.session_of(id) if status is Status.INVOKED else None

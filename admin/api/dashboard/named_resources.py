@@ -1,7 +1,8 @@
-"""Resources that the search finds by their names: one list for all kinds.
+"""Name search for resources such as schedules, pools, streams and hooks.
 
-`find` itself looks for services, objects and invocations. A new kind joins `OF_CLUSTER`, or what a
-partition yields, and `PLACES` in `admin/ui/static/lib/places.js`, which names its page.
+Services, objects and invocations are handled in `search.py`. To make a new kind of resource
+searchable, add it to `OF_CLUSTER` or `find_in_partition`, and add its page to `PLACES` in
+`admin/ui/static/lib/places.js`.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -20,9 +21,9 @@ from perdure.node.access.permissions import Permission
 from perdure.node.sources.connectors import KAFKA, POSTGRES
 from perdure.node.streams.subscription_names import SERVICE, subscription_name
 
-# Hits of one kind, so that a thousand schedules hide no hook.
+# Maximum results per kind, so that a thousand matching schedules can't crowd out a hook.
 FIND_KIND_MAX = 10
-# Names of each kind that a search compares in a partition, after those that begin with its word.
+# Maximum names per kind and partition that are checked for a substring, after the prefix matches.
 FIND_NAMES_MAX = 1_000
 
 
@@ -31,7 +32,7 @@ Kind = Literal[
     "database", "hook", "webhook", "node",
 ]  # fmt: skip
 
-_LAST = b"\xff"  # after all keys that are UTF-8
+_LAST = b"\xff"  # sorts after every UTF-8 key
 
 
 def _connections(context: Context, scheme: str) -> Iterator[str]:
@@ -51,18 +52,18 @@ OF_CLUSTER: dict[Kind, Callable[[Context], Iterable[str]]] = {
     "webhook": lambda context: context.rule_store.ruleset.webhooks,
     "node": lambda context: (each.value.name for each in context.cluster.status().nodes),
 }
-"""Names that each node knows."""
+"""Functions that list the names of cluster-wide resources, which every node knows."""
 
 
 def find_in_cluster(context: Context, text: str, caller: Caller) -> Iterator[tuple[Kind, str]]:
-    """Yields names with a text that each node knows. Callers with limits may see none."""
+    """Yields matching cluster-wide resources, which restricted callers may not see."""
     if caller.may(Permission.LOOK):
         for kind, names in OF_CLUSTER.items():
             yield from ((kind, name) for name in _best(names(context), text))
 
 
 async def find_streams(context: Context, text: str, caller: Caller) -> list[tuple[Kind, str]]:
-    """Returns streams that begin with a text: there may be millions."""
+    """Returns matching streams. There may be millions, so only prefixes are matched."""
     if not caller.may(Permission.LOOK):
         return []
     streams = await context.streams.access.list(text, "", FIND_KIND_MAX)
@@ -72,7 +73,7 @@ async def find_streams(context: Context, text: str, caller: Caller) -> list[tupl
 def find_in_partition(
     store: PartitionStore, text: str, caller: Caller
 ) -> Iterator[tuple[Kind, str]]:
-    """Yields names with a text from the tables of a partition."""
+    """Yields a partition's matching schedules, pools and stream subscriptions."""
     small = text.lower()
     schedules = map(split_schedule_key, _near(store.schedules, text))
     fitting = (name for name in schedules if small in name.lower())
@@ -87,16 +88,16 @@ def find_in_partition(
 
 
 def _best(names: Iterable[str], text: str) -> list[str]:
-    """Returns some names with a text: first those that begin with it."""
+    """Returns the best names that contain ``text``, ignoring case, with prefix matches first."""
     small = text.lower()
     lowered = {name: name.lower() for name in names}
     fitting = (name for name, lower in lowered.items() if small in lower)
     begins = sorted(fitting, key=lambda name: (not lowered[name].startswith(small), lowered[name]))
-    return begins[:FIND_KIND_MAX]  # a name sorts before all that it begins
+    return begins[:FIND_KIND_MAX]  # an exact match sorts before longer names, so it is kept
 
 
 def _near(table: Rows[Any], text: str) -> Iterator[bytes]:
-    """Yields keys that begin with a text, then any others, up to a limit."""
+    """Yields a bounded number of candidate keys, starting with the prefix matches."""
     first = text.encode()
     yield from (key for key, _ in table.scan(first, FIND_KIND_MAX) if key.startswith(first))
     yield from islice(table.keys_back(b"", _LAST), FIND_NAMES_MAX)

@@ -1,7 +1,7 @@
-"""/perdure/overview and /perdure/deployments: totals of all unfinished invocations.
+"""Endpoints that summarize in-flight invocations, overall and by deployment.
 
-The leader of each partition counts its invocations. All requests within a few seconds share the
-result, so that open pages cost the same however many they are.
+Each partition's leader counts its own invocations. The result is cached for a few seconds, so the
+cost doesn't depend on the number of open dashboards.
 """
 
 import asyncio
@@ -69,12 +69,12 @@ from perdure.node.access.permissions import Permission
 from perdure.node.invoker.session_statistics import SessionStatistics
 from perdure.node.registry.versions import PROGRAM, VERSION, is_program
 
-# Holders of keys that are checked for a deadlock.
+# The maximum number of lock holders that are checked for deadlocks.
 _HOLDERS_MAX = 200
 _OVERVIEW_AT = "/perdure/overview"
-# Of others, rows or running sessions say what their status is called.
+# Stored statuses that map to a user-facing status without reading the row or the session.
 _CLEAR = (Status.PAUSED, Status.INBOXED, Status.SUSPENDED, Status.SCHEDULED)
-# If there are too many, rows of the last ones are left out.
+# The scan order. If the row budget runs out, the last statuses are counted without details.
 _ORDER = (
     *(Status.PAUSED, Status.INVOKED, Status.QUEUED, Status.INBOXED, Status.SUSPENDED),
     Status.SCHEDULED,
@@ -165,9 +165,9 @@ async def list_deployment_uses(context: Context, request: Request) -> Deployment
 
 
 async def _overview(context: Context, shared_ms: int, viewer: Caller | None) -> Overview:
-    """Returns the totals of all partitions, at most so old.
+    """Returns the totals of all partitions, cached for ``shared_ms``.
 
-    Callers with the same limits share them, too.
+    Callers with the same restrictions share a cache entry.
     """
     name = "overview" if viewer is None else f"overview {viewer.grants}"
     return await context.shared.get(name, shared_ms / 1000, lambda: _collect(context, viewer))
@@ -188,7 +188,7 @@ async def _collect(context: Context, viewer: Caller | None) -> Overview:
 
 
 def _connected_workers(context: Context, viewer: Caller | None) -> list[ConnectedWorker]:
-    """Returns the processes that are connected to this node, and that the caller may see."""
+    """Returns the workers that are connected to this node and visible to the caller."""
     connected_workers = map(show_worker, context.processes())
     if viewer is None:
         return list(connected_workers)
@@ -198,9 +198,10 @@ def _connected_workers(context: Context, viewer: Caller | None) -> list[Connecte
 
 
 async def _count(context: Context, partition: int, viewer: Caller | None) -> Totals:
-    """Counts the unfinished invocations of a partition that this node leads.
+    """Counts the unfinished invocations in a partition that this node leads.
 
-    ``viewer``: only those that this caller may see, which only their rows say.
+    If ``viewer`` is given, only the invocations visible to that caller are counted, which requires
+    reading every row.
     """
     store = store_of(context, partition)
     partitions = context.gateway.partition_count
@@ -211,6 +212,7 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
         left = count_max if viewer is None else rows_left
         async for keys in _keys_back(store, status):
             counted = keys[:left]
+            # Once the row budget is spent, count whole batches from the index where possible.
             if counted and not rows_left and viewer is None and status in _CLEAR:
                 _, created_at_ms, id = split_status_key(counted[-1])  # the oldest
                 tally.count(public_status(status, None), created_at_ms, id, len(counted))
@@ -245,10 +247,10 @@ async def _count(context: Context, partition: int, viewer: Caller | None) -> Tot
 def _inspect_holders(
     context: Context, tally: TotalsAccumulator, viewer: Caller | None
 ) -> list[Deadlock]:
-    """Describes the holders of keys.
+    """Adds details about each queue's lock holder, and returns any deadlocks among holders.
 
-    Returns the deadlocks among them: the holder of an object or of a unique key waits for such a
-    key itself.
+    A deadlock is a cycle of invocations that each hold an object's lock or a unique key, and wait
+    for another.
     """
     deadlocks: dict[tuple[str, ...], Deadlock] = {}
     reader = InvocationReader(context)
@@ -279,7 +281,7 @@ def _inspect_holders(
 
 
 async def _keys_back(store: PartitionStore, status: Status) -> AsyncIterator[list[bytes]]:
-    """Yields the keys of a status in ``statuses``, the newest first, and pauses in between."""
+    """Yields batches of status index keys, newest first, letting other tasks run in between."""
     lower, before = bytes((status,)), bytes((status + 1,))
     while True:
         keys = list(islice(store.statuses.keys_back(lower, before), INSPECTION_ROWS_PER_ITERATION))
@@ -298,13 +300,13 @@ def _inspect(
     status: PublicStatus,
     session: SessionStatistics | None,
 ) -> None:
-    """Counts an invocation by what its row says."""
+    """Adds an invocation's service, deployment, failure and queue to the totals."""
     failure, since_ms, failed_at_ms = None, 0, 0
     if session is not None and (session.is_backing_off or session.is_incompatible):
         failure, failed_at_ms = session.failure, session.last_start_at_ms
     is_delayed = isinstance(row, Queued) and status == "backing-off"
     if isinstance(row, Invoked | Paused | Queued) and row.progress.event_count:
-        # Equal failures are recorded once, so the last event is the first of them.
+        # Repeated failures are recorded only once, so the last event marks when they started.
         event = store.events.get(id, index_suffix(row.progress.event_count - 1))
         since_ms = event.appended_at_ms if event is not None else 0
         if (isinstance(row, Paused) or is_delayed) and event is not None:

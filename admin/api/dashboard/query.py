@@ -1,7 +1,7 @@
-"""POST /query: SQL over the node's tables (docs/sql.md).
+"""The SQL query endpoint. See docs/sql.md.
 
-The response is JSON if the client accepts exactly ``application/json``, else an Arrow stream: known
-clients expect that.
+The response is JSON if the ``Accept`` header is exactly ``application/json``. Otherwise it is an
+Arrow stream, which is what Restate's clients expect.
 """
 
 import msgspec
@@ -61,7 +61,7 @@ async def query(context: Context, request: Request) -> Response:
 
 
 def _for_caller(caller: Caller, text: str, result_format: ResultFormat) -> query_service.Statement:
-    """Returns a statement that sees what the caller may see."""
+    """Returns a statement that is restricted to the rows and payloads visible to the caller."""
     if caller.may(Permission.LOOK):
         return query_service.Statement(text, result_format, caller.may(Permission.READ))
     grants = [each for each in caller.grants if Permission.LOOK in each.all_permissions()]

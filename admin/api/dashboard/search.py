@@ -1,7 +1,7 @@
-"""/perdure/find: looks up a word as an id, as a key of an object or of a call, and in names.
+"""Global search, which looks up a term as an ID, object key, idempotency key or name.
 
-No invocations are scanned: a key is looked up in each keyed service, and the id of an idempotent
-call follows from handler and idempotency key.
+Search never scans invocations. It looks up the term as a key in each keyed service, and computes
+the ID that each handler would derive from it as an idempotency key.
 """
 
 import asyncio
@@ -47,12 +47,13 @@ from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 from perdure.node.registry.model import Registry, Service
 
-# Hits of a search by one word, and services or handlers that are looked at for it.
+# The maximum number of results, and of services or handlers that a search checks.
 FIND_HITS_MAX = 50
 FIND_CANDIDATES_MAX = 5_000
 
 
 _FOUND_AT = "/perdure/find"
+# Results are interleaved by kind, in groups of this size.
 _TOGETHER = 3
 QUERY = parameters.text("q", "The term to search for.")
 ROUTES = Routes("reading")
@@ -125,7 +126,7 @@ async def find(context: Context, request: Request) -> Hits:
 
 
 def _rank(hits: Iterable[Hit], text: str) -> list[Hit]:
-    """Returns the exact hits, then the best ones of each kind, and then further ones."""
+    """Removes duplicates, and ranks exact matches first, then the best of each kind in turn."""
     unique = {(hit.kind, hit.name, hit.service, hit.handler): hit for hit in hits}.values()
     small, counts = text.lower(), Counter[str]()
     ranked: list[tuple[bool, int, Hit]] = []
@@ -139,9 +140,9 @@ def _rank(hits: Iterable[Hit], text: str) -> list[Hit]:
 async def _find_invocations(
     context: Context, registry: Registry, text: str, viewer: Caller | None
 ) -> list[Hit] | None:
-    """Returns invocations by their id, an awakeable's id or an idempotency key.
+    """Finds invocations by ID, awakeable ID or idempotency key.
 
-    Returns None if some could not be read.
+    Returns None if nothing was found and some partitions couldn't be read.
     """
     candidates: dict[str, Hit] = {}
     for id, hit in islice(_candidates(registry, text), FIND_CANDIDATES_MAX):
@@ -159,7 +160,7 @@ async def _find_invocations(
 
 
 def _candidates(registry: Registry, text: str) -> Iterator[tuple[InvocationId, Hit]]:
-    """Yields ids of invocations that a word may stand for."""
+    """Yields the invocation IDs that a search term could refer to."""
     with contextlib.suppress(IdError):
         yield parse_invocation_id(text), Hit(kind="invocation", name=text, is_exact=True)
     try:
@@ -181,7 +182,7 @@ def _candidates(registry: Registry, text: str) -> Iterator[tuple[InvocationId, H
 
 
 async def _find_streams(context: Context, text: str, caller: Caller) -> list[Hit] | None:
-    """Returns streams that begin with a text, or None if a leader doesn't answer."""
+    """Returns streams whose names start with ``text``, or None if a leader doesn't respond."""
     try:
         return _hits(await find_streams(context, text, caller), text)
     except PerdureError:
@@ -195,7 +196,7 @@ def _hits(names: Iterable[tuple[Kind, str]], text: str) -> list[Hit]:
 
 
 def _find_in_partition(context: Context, partition: int, text: str, caller: Caller) -> list[Hit]:
-    """Returns objects by their key, and resources by a part of their name."""
+    """Finds a partition's objects by exact key, and its other resources by substring."""
     hits = _hits(find_in_partition(store_of(context, partition), text, caller), text)
     if partition == partition_of(key_partition_key(text), context.gateway.partition_count):
         hits += _objects(context, context.registry.registry, text, caller)
@@ -214,14 +215,14 @@ def _objects(context: Context, registry: Registry, key: str, caller: Caller) -> 
 
 
 def _is_known(store: PartitionStore, group: bytes) -> bool:
-    """Returns whether an object has state, or invocations that are kept."""
+    """Returns whether an object has a lock, state or retained invocations."""
     if store.locks.get(group) is not None or not store.state.is_empty(group):
         return True
     return next(store.targets.keys_back(group, after_prefix(group)), None) is not None
 
 
 def _find_names(registry: Registry, text: str, caller: Caller) -> Iterator[Hit]:
-    """Yields names that contain a word: services, handlers, deployments and error codes."""
+    """Yields the deployments, error codes, services and handlers that match a search term."""
     small = text.lower()
     if text in registry.deployments and may_see_deployment(caller, registry.deployments[text]):
         yield Hit(kind="deployment", name=text, is_exact=True)

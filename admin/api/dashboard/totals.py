@@ -1,6 +1,6 @@
-"""Totals of unfinished invocations: by status, service and deployment, failures, queues. Pure.
+"""Aggregates unfinished invocations by status, service, deployment, failure and queue.
 
-Each partition counts its own invocations, up to a limit, and the totals of all are merged.
+Each partition counts its own invocations, up to a limit, and the results are then merged.
 """
 
 from collections.abc import Iterable, Mapping
@@ -19,7 +19,7 @@ from perdure.engine.tables.objects import Lock
 from perdure.node.invoker.cancellation import mask_numbers
 
 GROUPS_MAX = 50
-"""Groups of failures that are listed, the largest first."""
+"""The maximum number of failure groups in a response. The largest groups are kept."""
 
 QUEUES_MAX = 10
 _DEPLOYMENTS_MAX = 8
@@ -108,13 +108,14 @@ class Totals(msgspec.Struct, kw_only=True):
 
 
 class CountedInvocation(msgspec.Struct, frozen=True, kw_only=True):
-    """An unfinished invocation as the totals count it. ``failing_since_ms``: of ``failure``."""
+    """The details of an unfinished invocation that contribute to the totals."""
 
     id: InvocationId
     row: Invocation
     status: PublicStatus
     deployment: str | None = None
     failure: AttemptFailure | None = None
+    # When ``failure`` first occurred.
     failing_since_ms: int = 0
     failed_at_ms: int = 0
 
@@ -131,11 +132,11 @@ class TotalsAccumulator:
         self._deployments: dict[str, DeploymentTotal] = {}
         self._failures: dict[tuple[str, ...], FailureGroup] = {}
         self.queues: dict[tuple[str, str], KeyQueue] = {}
-        self.unique_holders: list[tuple[int, InvocationId]] = []  # with the time of their start
+        self.unique_holders: list[tuple[int, InvocationId]] = []  # (start time, ID)
         self.deadlocks: list[Deadlock] = []
 
     def add(self, seen: CountedInvocation) -> None:
-        """Counts an invocation by its service and deployment, and its failure."""
+        """Adds an invocation to the totals for its service, deployment and failure."""
         self.looked_at += 1
         service = seen.row.spec.target.service
         total = self._services.get(service)
@@ -150,24 +151,24 @@ class TotalsAccumulator:
     def count(
         self, status: PublicStatus, created_at_ms: int, id: InvocationId, count: int = 1
     ) -> None:
-        """Counts invocations by their status. ``id``: the oldest of them."""
+        """Adds ``count`` invocations to a status, given the oldest one's creation time and ID."""
         self.statuses[status].count += count
         oldest = self._oldest.get(status)
         if oldest is None or created_at_ms < oldest[0]:
             self._oldest[status] = created_at_ms, id
 
     def end_early(self, statuses: Iterable[PublicStatus]) -> None:
-        """Notes that there are more invocations with some statuses than were counted."""
+        """Marks the counts for these statuses as lower bounds."""
         self.is_complete = False
         for status in statuses:
             self.statuses[status].is_more = True
 
     def has_queue(self, target: Target) -> bool:
-        """Returns whether the queue of an object is known."""
+        """Returns whether an object's queue has already been recorded."""
         return (target.service, target.key) in self.queues
 
     def add_queue(self, target: Target, lock: Lock) -> None:
-        """Adds the queue of an object."""
+        """Records an object's queue length and lock holder."""
         key = target.key or ""
         self.queues[target.service, key] = KeyQueue(
             service=target.service,
@@ -236,14 +237,14 @@ class TotalsAccumulator:
 
 
 def _beginning(message: str) -> str:
-    """Returns the first words of a message in one line."""
+    """Truncates a message at a word boundary, and collapses it to one line."""
     if len(message) > _MESSAGE_CHARACTERS:
         message = message[:_MESSAGE_CHARACTERS].rpartition(" ")[0] or message[:_MESSAGE_CHARACTERS]
     return " ".join(message.split())
 
 
 def merge(parts: Iterable[Totals]) -> Totals:
-    """Returns the totals of several partitions; the largest groups and queues come first."""
+    """Merges several partitions' totals, listing the largest failure groups and queues first."""
     statuses = {status: StatusTotal(status=status) for status in STATUSES[:-1]}
     services: dict[str, ServiceTotal] = {}
     deployments: dict[str, DeploymentTotal] = {}

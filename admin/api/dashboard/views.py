@@ -1,4 +1,4 @@
-"""/perdure/views: filters and queries that users of the web UI share, kept in the metadata."""
+"""Endpoints for shared views: saved web UI filters and queries, stored in a metadata register."""
 
 from typing import Annotated
 
@@ -77,18 +77,13 @@ async def delete_view(context: Context, request: Request) -> None:
 
 
 async def _change(context: Context, name: str, view: View | None) -> None:
-    """Writes or deletes a view, whatever other nodes write meanwhile.
-
-    Raises:
-        NotFound, Unprocessable: there is no such view to delete; there are too many.
-        MetadataConflict: other nodes changed the views again and again.
-    """
+    """Stores a view, or deletes it if ``view`` is None, retrying on concurrent updates."""
     store = context.metadata
     for attempt in range(_ATTEMPTS_MAX):
         version, views = await _read(store)
         if view is not None:
             views[name] = view
-        elif views.pop(name, None) is None and not attempt:  # later, it may be our own change
+        elif views.pop(name, None) is None and not attempt:  # on a retry, we may have deleted it
             raise NotFound(f"there is no view {name!r}")
         if len(views) > SHARED_VIEWS_MAX:
             raise Unprocessable(

@@ -1,4 +1,4 @@
-"""/perdure/watch: a stream of hints, so that open pages know what to read again."""
+"""Change notifications as server-sent events, which tell open pages what to reload."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -28,7 +28,7 @@ WATCH_COMMENT_MS = 15_000
 _TOPICS_MAX = 100
 _ALONE = ("overview", "cluster", "registry")
 _NAMED = ("invocation", "service", "job")
-# They change with each invocation, and pages read them every five seconds then.
+# These topics change with every invocation, so under load they are sent about every five seconds.
 _TOTALS = ("overview", "service")
 _TOTALS_PAUSE_MS_MAX = 4_000
 _HEADERS = [
@@ -75,10 +75,10 @@ async def watch(context: Context, request: Request) -> Response:
 
 
 async def _visible(context: Context, caller: Caller, topics: list[Topic]) -> list[Topic]:
-    """Returns the topics without the invocations that a caller may not see: they never change.
+    """Silently drops topics for invocations that the caller may not see.
 
     Raises:
-        RightMissing: it may not see a service.
+        RightMissing: The caller may not see one of the requested services.
     """
     viewer = limited_viewer(caller)
     if viewer is None:
@@ -94,9 +94,10 @@ async def _visible(context: Context, caller: Caller, topics: list[Topic]) -> lis
 
 
 async def events(change_feed: ChangeFeed, topics: list[Topic]) -> AsyncGenerator[bytes, None]:
-    """Yields hints as events, and comments while nothing changes.
+    """Yields change notifications as server-sent events, with keep-alive comments when idle.
 
-    The pauses grow while totals change all the time. Other hints end them.
+    The delay between batches grows while the totals keep changing. A change to any other topic cuts
+    the delay short.
     """
     changed, is_urgent = asyncio.Event(), asyncio.Event()
 
@@ -128,7 +129,7 @@ async def events(change_feed: ChangeFeed, topics: list[Topic]) -> AsyncGenerator
 
 
 async def _happens(event: asyncio.Event, within_ms: int) -> bool:
-    """Waits for an event. Returns False if it doesn't happen in time."""
+    """Waits for an event, and returns False on timeout."""
     try:
         async with asyncio.timeout(within_ms / 1000):
             await event.wait()

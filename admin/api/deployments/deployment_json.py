@@ -1,6 +1,6 @@
-"""Deployments, services and handlers as the admin API returns them. Pure.
+"""Response bodies for deployments, services and handlers.
 
-What is not set is left out, but for the few keys that clients expect even when null.
+Unset fields are omitted, except for a few that clients expect to be present even when null.
 """
 
 from typing import Any, Literal, cast
@@ -22,7 +22,7 @@ _HANDLER_TYPES: dict[int, HandlerType] = {
     HandlerKind.WORKFLOW_RUN: "Workflow",
     HandlerKind.WORKFLOW_SHARED: "Shared",
 }
-# A handler without settings of its own has those of its service.
+# A placeholder handler with no overrides, used to resolve a service's effective settings.
 _PLAIN = model.Handler(
     name="plain",
     kind=HandlerKind.SERVICE,
@@ -178,7 +178,7 @@ class DeploymentTotal(msgspec.Struct, kw_only=True):
 
 
 def deployment_item(deployment: model.Deployment) -> Deployment:
-    """Returns a deployment as lists show it."""
+    """Returns the summary of a deployment that is used in lists."""
     services = [
         ServiceRevision(service.name, service.revision) for service in deployment.services.values()
     ]
@@ -186,7 +186,7 @@ def deployment_item(deployment: model.Deployment) -> Deployment:
 
 
 def deployment_detail(deployment: model.Deployment, defaults: Defaults) -> DeploymentDetail:
-    """Returns a deployment with its services, in the revisions that it serves."""
+    """Returns a deployment with full details of the service revisions that it serves."""
     return DeploymentDetail(
         **msgspec.structs.asdict(_fields(deployment)), services=_services(deployment, defaults)
     )
@@ -206,7 +206,7 @@ def registration(deployment: model.Deployment, defaults: Defaults) -> Registered
 def service_json(
     service: model.Service, deployment: model.Deployment, defaults: Defaults
 ) -> Service:
-    """Returns a service: what its deployment states, and the defaults for the rest."""
+    """Returns a service's effective settings, using defaults for any that it doesn't declare."""
     settings = effective(defaults, service, _PLAIN)
     inactivity_ms = settings.inactivity_timeout_ms if deployment.is_bidirectional else 0
     is_workflow = service.type is model.ServiceType.WORKFLOW
@@ -238,7 +238,7 @@ def service_json(
 def handler_json(
     handler: model.Handler, service: model.Service, deployment: model.Deployment
 ) -> Handler:
-    """Returns a handler: what its deployment states, not what it inherits."""
+    """Returns a handler's declared settings, without the inherited ones."""
     options = handler.options
     has_timeout = options.inactivity_timeout_ms is not None
     is_ignored = has_timeout and not deployment.is_bidirectional
@@ -266,7 +266,7 @@ def handler_json(
 
 
 def describe_input(handler: model.Handler) -> str:
-    """Returns the input of a handler in a word or two."""
+    """Returns a short description of a handler's input type."""
     rules = handler.input
     if rules.is_open:
         return "*/*"
@@ -276,7 +276,7 @@ def describe_input(handler: model.Handler) -> str:
 
 
 def describe_output(handler: model.Handler) -> str:
-    """Returns the output of a handler in a word or two."""
+    """Returns a short description of a handler's output type."""
     rules = handler.output
     if rules.content_type is None:
         return "none"

@@ -1,4 +1,4 @@
-"""/deployments: registration with discovery, reading, updates."""
+"""Endpoints for registering, listing and updating deployments."""
 
 from collections.abc import Iterable
 from typing import Annotated, Any, TypeVar
@@ -49,7 +49,7 @@ log = logger("admin")
 
 D = TypeVar("D", DeploymentItem, DeploymentDetail)
 
-# In this version of the API, registering overwrote a known deployment by default.
+# In this API version, registration overwrites an existing deployment by default.
 _FORCING_VERSION = 2
 _Text = Annotated[str, msgspec.Meta(max_length=4096)]
 ROUTES = Routes("deployments")
@@ -222,10 +222,10 @@ def may_see_deployment(caller: Caller, deployment: Deployment) -> bool:
 
 
 def check_services(caller: Caller, permission: Permission, services: Iterable[str]) -> None:
-    """Checks the rights for all services of a deployment.
+    """Checks that a caller has a permission for every one of these services.
 
     Raises:
-        RightMissing: the caller lacks the right for one of them.
+        RightMissing: The caller lacks the permission for at least one service.
     """
     for service in services:
         check_permission(caller, permission, service)
@@ -241,7 +241,7 @@ def _detail(context: Context, request: Request, deployment: Deployment) -> Deplo
 
 
 def _without_secrets(caller: Caller, deployment: D) -> D:
-    """Masks the headers of a deployment, which may be credentials, unless the caller owns them."""
+    """Masks header values, which may be credentials, unless the caller has ``own`` permission."""
     if isinstance(deployment.additional_headers, dict) and not caller.may(Permission.OWN):
         deployment.additional_headers = dict.fromkeys(deployment.additional_headers, "***")
     return deployment
@@ -291,7 +291,7 @@ def _changes_nothing(body: DeploymentUpdate) -> bool:
 
 
 def _moved(known: Deployment, body: DeploymentUpdate) -> discovery_protocol.Endpoint:
-    """Returns the deployment's endpoint after the change."""
+    """Returns the endpoint that the deployment will have after an update."""
     if body.uri is not None and body.arn is not None:
         raise BadRequest("specify either `uri` or `arn`, not both")
     headers = known.headers

@@ -1,7 +1,8 @@
-"""Removal of deployments: which services and invocations still need one.
+"""Endpoints for removing deployments, and for checking whether they are still in use.
 
-An invocation stays with the deployment where its first step was recorded until it has completed.
-One whose attempt is under way there may be about to record that step: it counts as well.
+An invocation is pinned to the deployment that recorded its first step until it completes. An
+unpinned invocation with a running attempt also counts as a use, because it may be about to record
+that step.
 """
 
 import asyncio
@@ -81,7 +82,7 @@ class RemovalOutcome(msgspec.Struct):
 
 
 class Uses(msgspec.Struct, frozen=True):
-    """Services whose latest revision a deployment has, and the invocations pinned to it."""
+    """The services for which a deployment is the latest, and its number of pinned invocations."""
 
     services: tuple[str, ...]
     invocations: int
@@ -94,12 +95,12 @@ class _PinnedCount(msgspec.Struct):
 
 
 async def uses_of(context: Context, deployment_id: str, partition: int | None = None) -> Uses:
-    """Counts what needs a deployment, in one partition or in all of them.
+    """Finds the uses of a deployment, in one partition or in all of them.
 
-    Invocations that start in the meantime may be missed.
+    Invocations that start during the scan may be missed.
 
     Raises:
-        DeploymentNotFound: there is no such deployment.
+        DeploymentNotFound: The deployment doesn't exist.
     """
     services = _latest(context.registry.registry, deployment_id)
     # Concurrent scans would each read a batch in the same iteration of the event loop.
@@ -127,7 +128,7 @@ async def count_pinned(context: Context, partition: int) -> Counter[str | None]:
     counts = Counter[str | None]()
     before = START_SORT_KEY
     while True:
-        # An invocation keeps its place when its status changes, so it is counted exactly once.
+        # An invocation's sort key doesn't depend on its status, so it is counted exactly once.
         store = store_of(context, partition)
         sort_keys = [
             *islice(sort_keys_after(store, _UNFINISHED, before, b""), INSPECTION_ROWS_PER_ITERATION)
@@ -192,7 +193,7 @@ async def delete_deployment(context: Context, request: Request) -> None:
             )
 
     def edit(registry: Registry) -> Registry:
-        # Checked again: nothing can change between this and the removal.
+        # Check inside the edit, so that the check and the removal are atomic.
         services = _latest(registry, deployment_id)
         if services and not is_forced:
             raise Conflict(
@@ -261,7 +262,7 @@ def _needed_by(context: Context, invocation: InvocationId, row: Invocation) -> s
         case Completed():
             return None
         case Scheduled() | Inboxed():
-            # Restarted from steps that were recorded there.
+            # A restarted invocation needs the deployment that recorded its copied steps.
             pin = row.spec.prefix.pin if row.spec.prefix is not None else None
         case _:
             pin = row.progress.pin

@@ -1,4 +1,4 @@
-"""/internal/…/serdes: has a service's SDK convert payloads, for tools that show or edit them."""
+"""Endpoints that ask a service's SDK to encode or decode payloads for display and editing."""
 
 from urllib.parse import quote
 
@@ -42,7 +42,7 @@ async def decode_payload(context: Context, request: Request) -> Response:
     )
 
 
-# The SDK for TypeScript names serializers `HANDLER/input` and `HANDLER/output`.
+# The TypeScript SDK names its serializers `HANDLER/input` and `HANDLER/output`.
 for _path, _endpoint, _id in (
     ("encode/{serde}", encode_payload, "encode_payload"),
     ("encode/{handler}/{serde}", encode_payload, "encode_payload_of_handler"),
@@ -97,7 +97,7 @@ async def _convert(context: Context, request: Request, verb: str, headers: Heade
 
 
 def _find(registry: Registry, service: str, deployment_id: str | None) -> Deployment:
-    """Returns the deployment with this id, or else the one that serves new calls."""
+    """Returns the requested deployment, which defaults to the service's latest."""
     chosen = registry.latest.get(service)
     if deployment_id is not None:
         chosen = check_deployment_id(deployment_id)

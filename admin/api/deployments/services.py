@@ -1,4 +1,4 @@
-"""/services: services and their handlers, and changes of their settings."""
+"""Endpoints for inspecting services and handlers, and for changing service settings."""
 
 import msgspec
 

@@ -38,7 +38,7 @@ class DeploymentUsage(msgspec.Struct, kw_only=True):
 
 
 async def count_uses(context: Context, partition: int) -> DeploymentUsage:
-    """Returns the uses in a partition that this node leads, and the processes of this node."""
+    """Counts deployment usage by a local partition's invocations and this node's workers."""
     uses = {
         id: DeploymentUse(id=id, unfinished=count, latest_of=[])
         for id, count in (await count_pinned(context, partition)).items()

@@ -1,4 +1,4 @@
-"""Removes versions of programs that nothing needs any longer, on the leader of partition 0."""
+"""Garbage collection of unused program versions, which runs on the leader of partition 0."""
 
 import asyncio
 from functools import partial
@@ -19,22 +19,22 @@ VERSION_CHECK_MS = 1_800_000
 
 
 async def poll_forever(context: Context) -> None:
-    """Looks for such versions every half an hour."""
+    """Removes unused versions every half hour, until cancelled."""
     while True:
         await asyncio.sleep(VERSION_CHECK_MS / 1000)
         if not context.forwarder.is_local(PartitionId(0)):
             continue
         try:
             await retire(context)
-        except PerdureError as error:  # a node doesn't answer: nothing goes meanwhile
+        except PerdureError as error:  # keep all versions while a node isn't responding
             log.debug("admin.versions.kept", reason=error)
 
 
 async def retire(context: Context) -> None:
-    """Removes the versions that nothing has needed for a day.
+    """Removes the versions that have been unused for a day.
 
     Raises:
-        PerdureError: it is unknown what some partition needs, or the registry can't be written.
+        PerdureError: A partition's usage is unknown, or the registry can't be written.
     """
     store = context.registry
     if not find_unserving(store.registry):
@@ -42,7 +42,8 @@ async def retire(context: Context) -> None:
     needed = await _deployments_in_use(context)
 
     def edit(registry: Registry) -> Registry:
-        present = {each.deployment for each in context.processes()}  # some came meanwhile
+        # Workers may have connected while the partitions were being queried.
+        present = {each.deployment for each in context.processes()}
         return retire_versions(registry, needed | present, context.clock.now_ms())
 
     known = store.registry

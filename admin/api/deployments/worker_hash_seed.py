@@ -1,4 +1,4 @@
-"""/perdure/workers/hash-seed: lets ``perdure check`` replay a journal as a worker would."""
+"""Exposes the workers' hash seed, so that ``perdure check`` can replay as a worker would."""
 
 import msgspec
 

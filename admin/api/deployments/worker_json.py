@@ -1,4 +1,4 @@
-"""Processes that connect by themselves, as the admin API shows them. Pure."""
+"""Response bodies for connected workers."""
 
 from collections.abc import Iterable
 
@@ -19,7 +19,7 @@ class ConnectedWorker(msgspec.Struct, kw_only=True):
 
 
 def show_worker(worker: WorkerInfo) -> ConnectedWorker:
-    """Returns a process as the admin API shows it."""
+    """Converts a worker to its API representation."""
     return ConnectedWorker(
         id=worker.id,
         deployment=worker.deployment,
@@ -30,7 +30,7 @@ def show_worker(worker: WorkerInfo) -> ConnectedWorker:
 
 
 def merge_workers(connected_workers: Iterable[ConnectedWorker]) -> list[ConnectedWorker]:
-    """Returns each process once, the oldest first: it may be connected to several nodes."""
+    """Deduplicates workers that are connected to several nodes, and sorts them oldest first."""
     known: dict[str, ConnectedWorker] = {}
     for worker in sorted(connected_workers, key=lambda each: each.since):
         known.setdefault(worker.id, worker)

@@ -1,4 +1,4 @@
-"""/perdure/workers/reload: switches the workers that this node supervises to new code."""
+"""An endpoint that switches this node's supervised workers to new code."""
 
 import json
 from pathlib import Path
@@ -70,5 +70,5 @@ async def _reload_sibling(socket: Path, timeout_s: int) -> ReloadedWorkers:
 
 
 def _url_of(socket: Path) -> str:
-    """A socket whose path would be too long is a link to a shorter one."""
+    """Returns a socket's URL, following the symlink that is used when its path is too long."""
     return f"{UNIX}:{socket.readlink() if socket.is_symlink() else socket}"

@@ -1,4 +1,4 @@
-"""/perdure/workers: the connected workers, and what each of them is doing."""
+"""An endpoint that lists the connected workers and their current activity."""
 
 import asyncio
 from itertools import chain
@@ -89,7 +89,7 @@ async def list_workers(context: Context, request: Request) -> WorkerList:
         for worker in context.workers.workers()
         if may_see_deployment(request.caller, deployment := deployments[worker.deployment])
     ]
-    # A worker may not have reached every node, and some nodes take no workers.
+    # A worker may not be connected to every node, and some nodes don't accept workers.
     nodes = context.forwarder.other_nodes() if request.get(ONE_PARTITION) is None else []
     local, remote = await asyncio.gather(
         asyncio.gather(*requests),

@@ -1,9 +1,9 @@
-"""/perdure/erasure: erases everything with a label value or an object key.
+"""Endpoints that erase all data associated with a label value or an object key.
 
-``inventory.py`` lists what holds users' data, and ``traversal.py`` visits it.
+``inventory.py`` lists where user data is stored, and ``traversal.py`` visits those locations.
 
-An erasure keeps no state of its own, which would contain the erased value. It repeats idempotent
-steps until they find nothing, so a request that was interrupted can simply be sent again.
+An erasure stores no state, because that state would contain the erased value. It repeats idempotent
+steps until they find nothing, so an interrupted request can simply be sent again.
 """
 
 from collections.abc import Iterator
@@ -33,7 +33,7 @@ from perdure.node.access.audit import ERASED_TEXT
 from perdure.node.access.permissions import Permission
 from perdure.node.runtime.scrubber import schedule_scrub
 
-# Objects in a request, and entries in each list of a report.
+# The maximum number of objects in a request, and of entries in each list of a report.
 ERASURE_LISTED_MAX = 1_000
 
 _REDACT_AT = f"{ERASURE_AT}/redact"
@@ -156,7 +156,7 @@ def _parse_selection(body: ErasureRequest) -> tuple[str, str] | None:
 async def _redact_everywhere(
     context: Context, values: set[str], scrub: Redaction | None = None
 ) -> list[str]:
-    """Redacts on all nodes, and returns what has failed."""
+    """Redacts values on all nodes, and returns a message for each node that failed."""
     if not values:
         return []
     scrub = scrub or Redaction([])
@@ -177,7 +177,7 @@ async def _redact_everywhere(
 
 
 def _split(values: set[str]) -> Iterator[Redaction]:
-    """Yields the values in parts that fit into a request."""
+    """Splits the values into chunks that each fit in a request."""
     part, size = list[str](), 0
     for value in sorted(values):
         if size > ADMIN_BODY_BYTES_MAX // 2:

@@ -6,8 +6,8 @@ from perdure.admin.api.erasure.pages import ErasedCall, ErasedObject, ErasureLin
 from perdure.admin.api.erasure.searches import hash_object, partition_key_of_object
 from perdure.core.ids import parse_invocation_id, partition_key_of
 
-# Links that may still turn out to matter take about 100 MB at this limit. Further ones are dropped,
-# and the search is repeated until it finds nothing new.
+# At this limit, unresolved links use about 100 MB. Further links are dropped, and the search is
+# repeated until it finds nothing new.
 LINKS_MAX = 200_000
 
 
@@ -15,7 +15,7 @@ class Lineage:
     """The invocations and objects that an erasure covers.
 
     Attributes:
-        erased: Their ids and hashes, including those of invocations that have expired.
+        erased: The IDs of covered invocations, even expired ones, and the hashes of objects.
         shared: Shared invocations that may hold the data of an erased call.
         cleaned: Batches that haven't started, so the erased inputs can be removed.
         has_dropped_links: Whether the current search has exceeded ``LINKS_MAX``.
@@ -107,7 +107,7 @@ class Lineage:
             self._plan(ErasedCall(link.id, is_shared=True), link)
         if link.is_open_batch and (callers or link.has_input) and not link.is_spared:
             self.cleaned.add(link.id)
-        # A batch that hasn't started gives up its inputs, but keeps the headers of its first call.
+        # Inputs can be removed from an unstarted batch, but it retains its first call's headers.
         if origins or link.is_first_input or (not link.is_open_batch and self._may_hold(link)):
             self.shared.add(link.id)
         if link.is_spared or link.is_open_batch:  # the labels of a batch's inputs may differ

@@ -28,10 +28,10 @@ class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ErasureStep(msgspec.Struct, kw_only=True):
-    """One page of work in a partition.
+    """One page of erasure work in a partition.
 
-    The step searches `table` if that is set. Otherwise, it erases the `calls`, or else the
-    invocations of `object`, or else those with `label`. `values` are the erased label value and
+    If `table` is set, the step searches it. Otherwise, it erases the invocations selected by the
+    first of `calls`, `object` and `label` that is set. `values` are the erased label value and
     keys, and `pools` are the pools that were named after them.
     """
 
@@ -49,11 +49,11 @@ class ErasureStep(msgspec.Struct, kw_only=True):
 class ErasureLink(msgspec.Struct, frozen=True, omit_defaults=True):
     """How an invocation is related to other invocations and to objects.
 
-    `origins` are the invocations that caused it, and `callers` are those that share it.
-    `owners` gives the hash of the object that one of these belongs to. `workflow` is set for a call
-    to one of a workflow's other handlers. `has_input` means that it is a batch with an input that
-    has the label, and `is_first_input` that its first input does. `is_spared` means that it has
-    another value of the label.
+    `origins` are the invocations that caused it, and `callers` are the invocations that share it.
+    `owners` pairs an origin or caller with the hash of its object. `workflow` is set for a call to
+    one of a workflow's shared handlers. For a batch, `has_input` is true if any input has the
+    erased label, and `is_first_input` if the first input does. `is_spared` is true if the
+    invocation has a different value for the label.
     """
 
     id: str
@@ -71,11 +71,11 @@ class ErasureLink(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ErasedPage(msgspec.Struct, kw_only=True):
-    """What a step has found.
+    """The findings of an erasure step.
 
-    `ids` are the invocations that it erases. `callers`, `callees`, `object_calls`, `shared`,
-    `objects`, `workflows` and `pools` are what these have dealt with. `links` and `warnings` come
-    from searching a table.
+    `ids` are the invocations that the step erases. `callers`, `callees`, `object_calls`, `shared`,
+    `objects`, `workflows` and `pools` list what those invocations interacted with. `links` and
+    `warnings` come from searching a table.
     """
 
     count: Count = 0

@@ -1,4 +1,4 @@
-"""GET /perdure/erasure: whether erased data has left the files of all nodes, or when it will."""
+"""Reports whether erased data has been removed from every node's files, or when it will be."""
 
 import asyncio
 from contextlib import suppress
@@ -80,7 +80,7 @@ async def _read_pinned(context: Context, nodes: list[NodeErasure]) -> list[str]:
 
 
 async def read_last_erasures(context: Context) -> dict[str, int]:
-    """Returns the record of the last erasure in each partition."""
+    """Returns the LSN of the last erasure in each partition."""
     return _last_erasures(await _read_nodes(context, wait_s=0))
 
 
@@ -117,7 +117,7 @@ async def _read_nodes(context: Context, wait_s: float = _FOLLOWER_WAIT_S) -> lis
 
 
 def _is_behind(node: NodeErasure, nodes: list[NodeErasure]) -> bool:
-    if not node.lsns:  # it may have a log
+    if not node.lsns:  # a node without tables may still store log records
         return any(lsn for other in nodes for lsn in other.lsns.values())
     return any(other.lsns.get(p, 0) > lsn for other in nodes for p, lsn in node.lsns.items())
 

@@ -1,4 +1,4 @@
-"""Searches one page of a table for data that the indexes and journals don't lead to.
+"""Paginated table scans that find user data that indexes and journals don't lead to.
 
 No index is maintained for these searches, so that ordinary calls don't pay for erasures.
 """
@@ -44,15 +44,14 @@ V = TypeVar("V")
 
 
 class SearchContext(msgspec.Struct):
-    """A search adds its findings to ``page``, and its deletions to ``commands``.
-
-    Each command comes with its partition key.
-    """
+    """The inputs and results of a search."""
 
     store: PartitionStore
     catalogue: Catalogue
     step: ErasureStep
+    # The search's findings.
     page: ErasedPage = msgspec.field(default_factory=ErasedPage)
+    # The deletions to propose, each with its partition key.
     commands: list[tuple[Command, int]] = []
 
 
@@ -60,7 +59,7 @@ Search = Callable[[SearchContext], None]
 
 
 def find_links(search: SearchContext) -> None:
-    """Lists the invocations that others have caused, except for those with the erased label."""
+    """Collects the links to other invocations for each invocation without the erased label."""
     label = search.step.label
     for key, row in _read_page(search, search.store.invocations):
         if label is None or label not in row.spec.labels:
@@ -86,7 +85,8 @@ def find_pools(search: SearchContext) -> None:
 
 
 def find_rules(search: SearchContext) -> None:
-    """Reports the rules that mention an erased value. Each partition has all of them."""
+    """Reports the rules that mention an erased value."""
+    # Every partition has a copy of all rules, so one partition is enough.
     if search.step.partition == 0:
         for key in search.store.ruleset.rows:
             kind, _, name = key.partition(":")
@@ -107,7 +107,7 @@ def find_schedules(search: SearchContext) -> None:
 
 
 def find_streams(search: SearchContext) -> None:
-    """Reports streams that don't belong to an invocation, so nobody knows whose data they hold."""
+    """Reports streams whose data can't be attributed, because no invocation owns them."""
     for _, stream in _read_page(search, search.store.streams):
         owner = split_stream_name(stream.spec.name)
         if owner is None and mentions(stream.spec.name, search.step.values):
@@ -173,7 +173,7 @@ def _link(search: SearchContext, id: InvocationId, row: Invocation) -> ErasureLi
     is_workflow_call = spec.target.kind == HandlerKind.WORKFLOW_SHARED
     use = search.store.workflow_uses.get(id) if is_workflow_call else None
     rerun = row.rerun_as if isinstance(row, Completed) else None
-    # In a workflow's rerun, only the lineage still says who started the workflow.
+    # For a workflow's rerun, only the lineage records who originally started the workflow.
     origins = (sender, rerun, use and use.id, spec.source.lineage and spec.source.lineage.origin)
     sinks = [] if is_completed else [sink for _, sink in search.store.attachers.scan(id)]
     link = ErasureLink(
@@ -188,7 +188,7 @@ def _link(search: SearchContext, id: InvocationId, row: Invocation) -> ErasureLi
     )
     if spec.sink is not None:
         return link
-    # A completed invocation no longer knows its callers, so only its handler can tell.
+    # A completed invocation no longer records its callers, so infer sharing from its handler.
     rule = search.catalogue.coalescing_rule(spec.target.service, spec.target.handler)
     is_coalesced = rule is not None and not spec.unique
     is_open = isinstance(row, Scheduled) and bool(row.group)
@@ -210,7 +210,7 @@ def _add_callers(
     if not calls:
         return link
     if is_rerun and all(sink.caller == id for sink in calls.values()):
-        return link  # it has this row from the start, and the input of the original
+        return link  # a rerun always starts with this row, and has the original's input
     inputs = dict(search.store.coalesced_inputs.scan(id))
     owners = [
         owner
@@ -232,7 +232,7 @@ def _add_callers(
 
 
 def _as_invocation(caller: InvocationId, shared: InvocationId) -> InvocationId:
-    """Represents a schedule or a subscription like a client: by the shared invocation's own id."""
+    """Maps a schedule or subscription caller to the shared invocation's ID, as for clients."""
     return caller if len(caller) == len(shared) else shared
 
 

@@ -53,10 +53,10 @@ from perdure.proto.frames import MessageType
 
 # An erasure proposes this many deletions at a time, so other calls wait only milliseconds.
 ERASURE_PAGE_ROWS = 200
-# It retries a page for long enough to outlast a failover.
+# A page is retried for long enough to outlast a failover.
 ERASURE_RETRY_MS = 30_000
 _POLL_S = 0.05
-# What these handlers write can outlast their invocations.
+# Handler kinds that can write data that outlives the invocation.
 _WRITERS = (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_SHARED)
 
 
@@ -91,7 +91,7 @@ async def run_step(context: Context, step: ErasureStep) -> ErasedPage:
 
 
 def _read_matches(search: SearchContext) -> None:
-    """Reads the newest matches first, so that erasing a lock's holder starts none of them."""
+    """Reads a page of matches, newest first, so that erasing a lock holder starts no others."""
     store, step = search.store, search.step
     if (named := step.object) is not None:
         index, prefix = store.targets, object_group(named.service, named.key)
@@ -155,7 +155,7 @@ def _has_data(store: PartitionStore, named: ErasedObject) -> bool:
 
 
 def _describe(search: SearchContext, id: InvocationId, row: Invocation) -> None:
-    """Adds everything that an erased invocation has dealt with to the page."""
+    """Adds an erased invocation, and everything that it interacted with, to the page."""
     page, spec = search.page, row.spec
     page.ids.add(format_invocation_id(id))
     if (caller := caller_of(spec)) is not None:
@@ -217,7 +217,7 @@ def _describe_calls(search: SearchContext, id: InvocationId) -> None:
                 if not call.coalescing.on_conflict:
                     coalesced.add(message.invocation_id_notification_idx)
             elif not _has_other_value(search.step, call):
-                # Someone else may have started an invocation whose id follows from a key.
+                # If the ID is derived from a key, another caller may have started the invocation.
                 has_key = call.kind == HandlerKind.WORKFLOW_RUN or message.idempotency_key
                 callees = search.page.shared if has_key else search.page.callees
                 callees.add(format_invocation_id(call.child))
@@ -234,7 +234,7 @@ def _has_other_value(step: ErasureStep, call: CallInfo) -> bool:
 
 
 async def _wait_until_delivered(store: PartitionStore, partition_count: int) -> None:
-    """Waits until the messages that are now in the outbox have left it."""
+    """Waits until all messages that are currently in the outbox have been delivered."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + ERASURE_RETRY_MS / 1000 / 6
     last = {each: store.sequences.get(outbox_counter(each)) or 0 for each in range(partition_count)}

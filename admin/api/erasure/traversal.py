@@ -1,4 +1,4 @@
-"""Takes an erasure through all partitions, one page at a time."""
+"""Coordinates an erasure across all partitions, one page at a time."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
@@ -29,7 +29,7 @@ from perdure.engine.tables.table_rows import TableId
 
 # An erasure gives up after this many passes if matching invocations keep arriving.
 ERASURE_ROUNDS_MAX = 6
-# Even this many of the longest pool names fit into a request.
+# This many pool names fit in a request, even at their maximum length.
 _POOLS_PER_STEP = 5_000
 _RETRY_DELAY_S = 0.5
 
@@ -39,11 +39,11 @@ T = TypeVar("T")
 
 
 class Traversal:
-    """One erasure of a label value and some objects.
+    """A single erasure of a label value and a set of objects.
 
     Attributes:
         values: The label value and the keys of the objects.
-        found: What the erased invocations have dealt with, and the warnings for the report.
+        found: What the erased invocations interacted with, and the warnings for the report.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class Traversal:
         self._partitions = range(context.gateway.partition_count)
         self._lineage = Lineage(objects)
         self._callees = set[str]()
-        self._link_warnings = set[str]()  # only those of the latest search still apply
+        self._link_warnings = set[str]()  # reset by each search, which supersedes the last
         self._can_search = True
         try:
             context.gateway.check_version(COMPLETE_ERASURE, "complete erasures")
@@ -77,7 +77,7 @@ class Traversal:
 
     async def erase(self) -> bool:
         """Erases what ``preview`` has found. Returns False if new matches keep arriving."""
-        # Calls may be on their way between partitions, so only an empty round proves the end.
+        # Calls may be in transit between partitions, so repeat until a round finds nothing.
         for number in range(ERASURE_ROUNDS_MAX):
             if number:
                 await self._find_descendants()
@@ -104,7 +104,7 @@ class Traversal:
                         merge_page(self.found, page)
 
     async def find_kept(self, *, dry_run: bool) -> tuple[list[str], list[str]]:
-        """Returns the callers of erased invocations that stay, and the shared invocations."""
+        """Returns the callers and shared invocations that remain after the erasure."""
         shared = (self.found.shared - self._lineage.cleaned) | self._lineage.shared
         callers = self.found.callers
         if dry_run:
@@ -188,7 +188,7 @@ class Traversal:
         return partition_of(partition_key_of(parse_invocation_id(id)), len(self._partitions))
 
     async def _read_pages(self, step: ErasureStep) -> AsyncIterator[ErasedPage]:
-        """Runs all pages of a step, one at a time, so that other calls get their turn."""
+        """Runs a step one page at a time, so that it doesn't starve other requests."""
         while True:
             page = await self._query_leader(step)
             yield page
@@ -212,7 +212,7 @@ class Traversal:
 
 
 def make_request(partition: int, path: str, body: msgspec.Struct) -> ForwardRequest:
-    """Returns a request to another node."""
+    """Builds a JSON POST request to forward to another node."""
     content = msgspec.json.encode(body)
     return ForwardRequest(partition, "POST", path, "application/json", None, content)
 

@@ -1,4 +1,4 @@
-"""/perdure/gatherings: handlers whose calls are debounced or batched into one invocation."""
+"""Endpoints for debouncing and batching, which combine several calls into one invocation."""
 
 import msgspec
 from msgspec import UNSET

@@ -1,4 +1,4 @@
-"""Rules of pools, and members of shared pools, as the admin API has them. Pure."""
+"""Request and response bodies for limit rules and shared pool memberships."""
 
 from typing import Annotated
 
@@ -66,10 +66,10 @@ class PoolMember(msgspec.Struct, kw_only=True):
 
 
 def rule_from(body: LimitRule) -> Rule:
-    """Returns the rule that a request describes. ``put_rules`` checks its numbers.
+    """Converts a request body to a rule. Its numbers are validated later, by ``put_rules``.
 
     Raises:
-        Unprocessable: the rate or the time can't be read.
+        Unprocessable: ``rate`` or ``idle`` can't be parsed.
     """
     return Rule(
         concurrency=_number(body.concurrency),
@@ -85,7 +85,10 @@ def rule_from(body: LimitRule) -> Rule:
 
 
 def listed_rule(pattern: str, rule: Rule, declared: Rule | None = None) -> ListedRule:
-    """Returns a rule without the fields that have no effect. ``declared``: the code's default."""
+    """Converts a rule to its API representation, omitting fields that have no effect.
+
+    ``declared`` is the default rule that code declares for the same pattern, if any.
+    """
     is_override = declared is not None and not rule.declared_by
     return ListedRule(
         pattern=pattern,
@@ -106,7 +109,7 @@ def listed_rule(pattern: str, rule: Rule, declared: Rule | None = None) -> Liste
 
 
 def member_from(member: PoolMember) -> Membership:
-    """Returns the membership that a request describes. ``put_membership`` checks it."""
+    """Converts a request body to a membership, which ``put_membership`` validates later."""
     return Membership(
         handlers=member.handlers,
         pool=member.pool,
@@ -117,7 +120,7 @@ def member_from(member: PoolMember) -> Membership:
 
 
 def pool_member(membership: Membership) -> PoolMember:
-    """Returns a membership as the API has it."""
+    """Converts a membership to its API representation."""
     return PoolMember(
         handlers=membership.handlers,
         pool=membership.pool,

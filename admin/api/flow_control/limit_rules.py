@@ -1,6 +1,6 @@
-"""/limits/rules: rules for scopes and limit keys, as compatible clients write them.
+"""Restate-compatible endpoints for changing the rules for scopes and limit keys.
 
-They read the rules by SQL, from ``sys_rules``.
+There is no endpoint for listing rules here, because Restate's clients query ``sys_rules``.
 """
 
 from typing import Annotated
@@ -129,7 +129,7 @@ async def delete_rules(context: Context, request: Request) -> list[str]:
 
 
 def _change(pattern: str, update: RuleToPut, known: dict[str, Rule]) -> RuleChange:
-    """Returns the change. Fields that these clients don't know stay as they are."""
+    """Builds a rule change, preserving the fields that Restate's clients don't know about."""
     rule = msgspec.structs.replace(
         known.get(pattern, Rule()),
         concurrency=update.limits.concurrency,

@@ -1,6 +1,6 @@
-"""/perdure/limits: rules for pools, and how many invocations run and wait there.
+"""Endpoints for concurrency and rate limit rules, and for the current usage of each pool.
 
-Pools are scopes, limit keys in them, and shared pools.
+A pool is a scope, a limit key within a scope, or a shared pool.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ from perdure.node.ruleset.rules import (
     version_of_rule,
 )
 
-# Scopes and limit keys that the admin API lists, those with the most waiting invocations first.
+# The maximum number of pools in a response. The pools with the longest queues are kept.
 POOLS_SHOWN_MAX = 1_000
 
 
@@ -153,14 +153,14 @@ async def remove_limit(context: Context, request: Request) -> None:
 async def _read_uses(
     store: PartitionStore, rules: Mapping[str, Rule], scope: str | None, now_ms: int
 ) -> list[PoolUse]:
-    """Returns the pools of a partition, or those of one scope, read in short turns."""
+    """Returns a partition's busiest pools, optionally in one scope, reading them in batches."""
     uses: list[PoolUse] = []
     scope_key = scope.encode() if scope is not None else None
     lower = scope_key or b""
     while rows := store.pools.scan(lower, _ROWS_PER_ITERATION):
         for key, row in rows:
             if scope_key is not None and root_of(key) != scope_key:
-                if key > scope_key + b"0":  # keys of the scope continue with a slash
+                if key > scope_key + b"0":  # past all "scope/…" keys, since "0" follows "/"
                     return uses
                 continue
             # Skip idle pools: their rows only hold rate-limiter state.

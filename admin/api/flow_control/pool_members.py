@@ -1,4 +1,4 @@
-"""/perdure/limits/members: handlers whose calls count in shared pools."""
+"""Endpoints for adding handlers to shared pools and removing them."""
 
 from perdure.admin.api.flow_control.limit_json import PoolMember, member_from, pool_member
 from perdure.admin.api.http import parameters

@@ -1,4 +1,7 @@
-"""/invocations: cancel, kill, purge, pause, resume and restart single invocations."""
+"""Operations on a single invocation, such as cancel, kill, purge, pause, resume and restart.
+
+The operations are separate from their endpoints, so that batches and jobs can reuse them.
+"""
 
 import msgspec
 
@@ -120,13 +123,14 @@ class Restarted(msgspec.Struct):
 
 
 async def act(context: Context, target: InvocationId, verb: str, is_bulk: bool = False) -> int:
-    """Applies one of ``VERBS``; returns 200 if it is done, 202 if it will be.
+    """Applies one of ``VERBS``, and returns 200 if it took effect or 202 if it is pending.
 
     A bulk cancellation may also reach an invocation through its caller, so it never interrupts
     cleanup.
 
     Raises:
-        NotFound, Conflict: there is no such invocation; its state doesn't allow the verb.
+        NotFound: The invocation doesn't exist.
+        Conflict: The invocation's status doesn't allow the operation.
     """
     command = VERBS[verb](target)
     if is_bulk and isinstance(command, Cancel):
@@ -140,11 +144,14 @@ async def act(context: Context, target: InvocationId, verb: str, is_bulk: bool =
 
 
 async def resume(context: Context, target: InvocationId, deployment: str) -> int:
-    """Resumes an invocation; one that backs off, or waits for code that fits, is retried at once.
+    """Resumes an invocation.
+
+    An invocation that is backing off or waiting for compatible code is retried immediately.
 
     Raises:
-        NotFound, Conflict, TooEarly: there is no such invocation; its state doesn't allow it.
-        BadRequest: the deployment doesn't fit its journal.
+        NotFound: The invocation doesn't exist.
+        Conflict, TooEarly: The invocation's status doesn't allow it to be resumed.
+        BadRequest: The deployment is incompatible with the journal.
     """
     pin = _pin_to_resume_with(context, target, deployment) if deployment != KEEP else None
     verdict = await _propose(context, target, Resume(target, pin))
@@ -159,10 +166,11 @@ async def resume(context: Context, target: InvocationId, deployment: str) -> int
 
 
 async def start(context: Context, target: InvocationId) -> int:
-    """Starts a scheduled invocation now.
+    """Starts a scheduled invocation immediately.
 
     Raises:
-        NotFound, Conflict: there is no such invocation; it isn't scheduled.
+        NotFound: The invocation doesn't exist.
+        Conflict: The invocation isn't scheduled.
     """
     text = format_invocation_id(target)
     store = context.gateway.store(partition_key_of(target))
@@ -180,11 +188,11 @@ async def start(context: Context, target: InvocationId) -> int:
 async def restart(
     context: Context, target: InvocationId, from_index: int, deployment: str
 ) -> InvocationId:
-    """Runs a completed invocation again from a journal index; returns the new one's id.
+    """Restarts a completed invocation from a journal index, and returns the new ID.
 
     Raises:
-        NotFound, TooEarly, Conflict, Unprocessable, Gone: it can't be restarted.
-        BadRequest: the index or the deployment doesn't fit its journal.
+        NotFound, TooEarly, Conflict, Unprocessable, Gone: The invocation can't be restarted.
+        BadRequest: The index is out of range, or the deployment is incompatible.
     """
     text = format_invocation_id(target)
     store = context.gateway.store(partition_key_of(target))
@@ -241,15 +249,18 @@ async def rerun(
     input: bytes | None = None,
     may_interrupt: bool = False,
 ) -> InvocationId | None:
-    """Reruns an invocation from a step's name or a journal index. Returns the run's id.
+    """Reruns an invocation, and returns the ID of the new run.
 
-    With ``is_retry``, it returns None if the invocation has been rerun before. Without
-    ``may_interrupt``, the invocation must have completed. ``input`` replaces the original one.
+    Args:
+        point: The step name or journal index to rerun from.
+        is_retry: If true, return None when the invocation has already been rerun.
+        input: A replacement for the original input.
+        may_interrupt: Whether to allow an invocation that hasn't completed.
 
     Raises:
-        NotFound, TooEarly, Conflict, Unprocessable, Gone: it can't be rerun.
-        BadRequest: the point or the deployment doesn't fit its journal.
-        NotImplementedHere: some nodes have not been upgraded yet.
+        NotFound, TooEarly, Conflict, Unprocessable, Gone: The invocation can't be rerun.
+        BadRequest: The point isn't in the journal, or the deployment is incompatible.
+        NotImplementedHere: Some nodes haven't been upgraded yet.
     """
     context.gateway.check_version(RUNS, "reruns and retries")
     text, key = format_invocation_id(target), partition_key_of(target)
@@ -267,7 +278,7 @@ async def rerun(
     outcome = await context.propose(command, key)
     is_outdated = outcome in (OperatorResult.COMPLETED, OperatorResult.NOT_COMPLETED)
     if is_retry and (is_outdated or outcome is OperatorResult.SUPERSEDED):
-        return None  # another request was first, or the workflow has been started again
+        return None  # another request won the race, or the workflow has been started again
     if command.interrupts and is_outdated:
         raise Conflict(f"the run of {text} has just ended: look at it again before you rerun it")
     if outcome is OperatorResult.JOURNAL_TOO_SHORT:
@@ -451,7 +462,7 @@ async def restart_invocation(context: Context, request: Request) -> Restarted:
     if request.get(INTERRUPT):
         raise BadRequest("interrupt needs from_step, or from_entry=0 to rerun from the start")
     from_index = request.get(FROM)
-    # Steps are replayed by the code that recorded them; the input alone fits any revision.
+    # Replaying steps needs the code that recorded them, but any revision can take the input.
     usual = KEEP if from_index > 0 else LATEST
     deployment = choose(request.get(DEPLOYMENT), usual)
     fresh = await restart(context, target, from_index, deployment)
@@ -537,7 +548,7 @@ def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str)
         case Invoked() | Suspended() | Paused():
             pin = row.progress.pin
             if pin is None and deployment == LATEST:
-                return None  # each attempt chooses the latest one
+                return None  # an unpinned invocation already uses the latest deployment
             if isinstance(row, Invoked):
                 raise Conflict(
                     f"{text} is running or retrying: pause it first to change its deployment"
@@ -546,13 +557,16 @@ def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str)
                 raise Conflict(f"{text} is not pinned: it will run on the latest deployment")
             return _repin(context, row.spec.target, pin.protocol_version, deployment)
         case _:
-            return None  # not started: refused when it is resumed
+            return None  # if the invocation hasn't started, the command is rejected later
 
 
 def _pin_to_restart_with(
     context: Context, row: Started | Completed, from_index: int, deployment: str
 ) -> Pin | None:
-    """Returns the deployment to restart with; None: the old one from a step on, else the latest."""
+    """Returns the pin for a restart, or None to use the default.
+
+    The default is the original deployment if steps are replayed, and the latest one otherwise.
+    """
     pin = row.progress.pin
     if from_index > 0:
         if deployment == KEEP or pin is None:
@@ -566,7 +580,10 @@ def _pin_to_restart_with(
 
 
 def _repin(context: Context, target: Target, version: int | None, choice: str) -> Pin:
-    """Returns a pin to the chosen deployment, for a journal of a protocol version or a new one."""
+    """Returns a pin to the chosen deployment, after checking that it is compatible.
+
+    ``version`` is the protocol version of the existing journal, or None for a new journal.
+    """
     catalogue = context.registry.catalogue
     route = (
         catalogue.latest(target.service, target.handler)
@@ -586,10 +603,10 @@ def _repin(context: Context, target: Target, version: int | None, choice: str) -
 
 
 def choose(text: str | None, default: str) -> str:
-    """Returns a choice of deployment: ``keep``, ``latest`` or an id.
+    """Parses a deployment choice, which is ``keep``, ``latest`` or a deployment ID.
 
     Raises:
-        BadRequest: the text is none of them.
+        BadRequest: The choice is invalid.
     """
     if text is None:
         return default

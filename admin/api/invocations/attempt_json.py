@@ -1,4 +1,4 @@
-"""The recorded attempts of steps and handlers, as the admin API returns them. Pure."""
+"""Response bodies for the recorded attempts of steps and handlers."""
 
 from typing import Literal
 
@@ -54,7 +54,10 @@ class RecordedAttempts(msgspec.Struct, kw_only=True):
 def history_json(
     completion: int, history: AttemptHistory, *, has_details: bool = False, shows_logs: bool = False
 ) -> RecordedAttempts:
-    """Returns a history. ``has_details``: with stack traces and log lines."""
+    """Converts an attempt history to its API representation.
+
+    Stack traces are included only with ``has_details``. Log lines also require ``shows_logs``.
+    """
     attempts = [_attempt_json(attempt) for attempt in history.attempts]
     for position, (document, attempt) in enumerate(zip(attempts, history.attempts, strict=True)):
         if has_details:

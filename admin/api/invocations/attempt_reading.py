@@ -35,7 +35,7 @@ _CIPHERTEXT = re.compile(r": [A-Za-z0-9+/=]*\]")
 def count_attempts(
     store: PartitionStore, id: InvocationId, row: Invocation, session: SessionStatistics | None
 ) -> int:
-    """Returns how many attempts an invocation has had, even in earlier sessions. 0 if unknown."""
+    """Returns an invocation's number of attempts across all sessions, or 0 if it is unknown."""
     known = session.attempts if session is not None else 0
     if isinstance(row, Scheduled | Inboxed) or not row.progress.has_attempt_history:
         return known
@@ -52,7 +52,10 @@ def count_attempts(
 def read_histories(
     store: PartitionStore, id: InvocationId, course: InvocationTimeline
 ) -> dict[int, AttemptHistory]:
-    """Returns the histories of the handler and the failing and latest steps, by completion id."""
+    """Returns attempt histories by completion ID, up to the limits for one response.
+
+    The handler's history is read first, then the failing steps, and then the most recent steps.
+    """
     histories: dict[int, AttemptHistory] = {}
     if isinstance(course.row, Scheduled | Inboxed) or not course.row.progress.has_attempt_history:
         return histories
@@ -103,12 +106,12 @@ def find_failing(
 
 
 def _steps_failed_with(course: InvocationTimeline, result: Failure) -> Iterator[int]:
-    """Yields the steps whose failure the handler has passed on as its result."""
+    """Yields the steps whose error the handler propagated as its own result."""
     for entry in course.entries:
         is_result = entry.type == MessageType.RUN_COMPLETION
         message: Any = decode_entry(entry.type, entry.payload) if is_result else None
         if message is not None and message.HasField("failure"):
-            # Two encryptions of a message differ, except for their readable labels.
+            # Encrypting the same message twice gives different ciphertexts, so ignore them.
             texts = (_CIPHERTEXT.sub("", each.message) for each in (message.failure, result))
             if len(set(texts)) == 1:
                 yield message.completion_id

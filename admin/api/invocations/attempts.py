@@ -1,4 +1,4 @@
-"""/perdure/invocations/{id}/attempts: the attempts of a step or handler, with their errors."""
+"""An endpoint that returns the attempts of a step or handler, with their errors."""
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_invocation
@@ -9,7 +9,7 @@ from perdure.core.ids import partition_key_of
 from perdure.engine.tables.keys import index_suffix
 from perdure.node.access.permissions import Permission
 
-_COMPLETION_DIGITS_MAX = 9  # so that it fits 32 bits
+_COMPLETION_DIGITS_MAX = 9  # so that the ID fits in 32 bits
 ROUTES = Routes("reading")
 
 

@@ -1,7 +1,7 @@
-"""Traces the completions and signals that an invocation awaits to their steps. Pure.
+"""Maps the completions and signals that an invocation awaits to its journal commands.
 
-A future names completions by number. The command that a number belongs to is usually among the last
-entries of the journal, so they are read from the end. The few that remain are found by bisection.
+A future refers to completions only by ID. The corresponding commands are usually near the end of
+the journal, so it is scanned backwards. If a few IDs remain, they are found by binary search.
 """
 
 from collections.abc import Callable, Iterator
@@ -24,17 +24,17 @@ from perdure.proto.journal_commands import COMMANDS, decode_entry, type_name
 AwaitedKind = Literal["key", "pool", "call", "timer", "awakeable", "promise", "signal", "step"]
 
 AWAITED_MAX = 16
-"""The number of things that are named. A handler may await thousands."""
+"""The maximum number of awaited items that are listed. A handler may await thousands."""
 
 _ALTERNATIVES_MAX = 2
-# A bisection typically reads this many entries, and gives up after the maximum.
+# The typical and the maximum number of entries that a binary search reads.
 _PROBES, _PROBES_MAX = 16, 128
 _ALL = (Combinator.ALL_COMPLETED, Combinator.ALL_SUCCEEDED_OR_FIRST_FAILED)
 # Signals below this index are built in.
 _FIRST_AWAKEABLE = 17
 
 ReadEntry = Callable[[int], Entry | None]
-"""Returns the journal entry with an index."""
+"""Returns the journal entry at an index."""
 
 
 class AwaitedStep(msgspec.Struct, kw_only=True):
@@ -59,33 +59,30 @@ class AwaitedStep(msgspec.Struct, kw_only=True):
 
 
 class Waiting(msgspec.Struct, frozen=True):
-    """All that an invocation waits for. ``count`` includes what isn't named.
-
-    ``is_all``: it continues when all of them have ended, rather than one. None if the SDK doesn't
-    say. ``is_sample``: ``count`` is a lower bound, because only some results are being watched.
-    """
+    """Everything that an invocation is waiting for."""
 
     awaited: tuple[AwaitedStep, ...] = ()
+    # The total number of awaited items, including any that aren't listed in ``awaited``.
     count: int = 0
+    # True if all items must finish, False if one is enough, and None if the SDK doesn't say.
     is_all: bool | None = False
+    # True if ``count`` is a lower bound, because only some results are being watched.
     is_sample: bool = False
 
 
 class Journal(msgspec.Struct, frozen=True):
-    """The journal of an invocation, to be read from its end.
-
-    ``callee_of`` returns the invocation id that a completion has reported, if it has arrived.
-    """
+    """A read-only view of an invocation's journal."""
 
     id: InvocationId
     target: Target
     length: int
     read: ReadEntry
     is_complete: Callable[[int], bool]
+    # Returns the invocation ID that a completion reported, or None if it hasn't arrived.
     callee_of: Callable[[int], InvocationId | None]
 
     def commands_back(self, entries_max: int) -> Iterator[tuple[int, Entry, Any]]:
-        """Yields index, entry and message of the last commands, the last one first."""
+        """Yields ``(index, entry, message)`` for the most recent commands, newest first."""
         for index in range(self.length - 1, max(self.length - 1 - entries_max, 0), -1):
             entry = self.read(index)
             if entry is None:
@@ -96,10 +93,10 @@ class Journal(msgspec.Struct, frozen=True):
                     yield index, entry, message
 
     def find_command(self, completion: int) -> tuple[int, Entry, Any] | None:
-        """Finds the command of a completion by bisection, since ids grow with the journal index.
+        """Finds a completion's command by binary search, as IDs increase along the journal.
 
-        Some entries, such as the result of an earlier command, rule out neither side. The search
-        then keeps both, and takes turns between the first, the last and the longest span.
+        Some entries, such as the result of an earlier command, rule out neither half. The search
+        then keeps both, and probes the first, the last and the longest remaining span in turn.
         """
         spans = [range(1, self.length)]
         for probe in range(_PROBES_MAX):
@@ -125,10 +122,14 @@ class Journal(msgspec.Struct, frozen=True):
 
 
 def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
-    """Returns what a future stands for. Older entries are only named if there are few of them."""
+    """Resolves a future to the items that it awaits.
+
+    Commands before the last ``entries_max`` entries are looked up only if few are needed.
+    """
     awaited, count = _name_leaves(journal, future, entries_max)
     future = _unwrap(future)
     is_all = _is_all(future)
+    # Recognize "all of these, or one of a few alternatives", such as a gather with a timeout.
     if is_all is False and len(future.nested) == 1 and _is_all(future.nested[0]):
         loose = msgspec.structs.replace(future, nested=())
         others, other_count = _name_leaves(journal, loose, entries_max)
@@ -142,7 +143,7 @@ def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
 def _name_leaves(
     journal: Journal, future: Future, entries_max: int
 ) -> tuple[list[AwaitedStep], int]:
-    """Returns the leaves of a future that can be named, and the number of all leaves."""
+    """Returns the leaves of a future that can be identified, and the total number of leaves."""
     completions, signals, names = _leaves(future)
     awaited = [_awakeable(journal.id, index) for index in sorted(signals)[:AWAITED_MAX]]
     awaited += [AwaitedStep(kind="signal", name=name) for name in sorted(names)[:AWAITED_MAX]]
@@ -174,7 +175,7 @@ def has_output(journal: Journal, entries_max: int) -> bool:
 
 
 def last_steps(journal: Journal, entries_max: int) -> Waiting:
-    """Returns the last steps without a result, for an attempt that doesn't say what it awaits."""
+    """Returns the last unfinished steps, for an attempt that doesn't report what it awaits."""
     steps: list[AwaitedStep] = []
     for index, entry, message in journal.commands_back(entries_max):
         command = COMMANDS[entry.type]
@@ -189,7 +190,7 @@ def last_steps(journal: Journal, entries_max: int) -> Waiting:
 
 
 def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> AwaitedStep:
-    """Returns what a command began."""
+    """Describes the wait that a command started."""
     match message:
         case pb.SleepCommandMessage():
             until = format_time(message.wake_up_time)
@@ -209,7 +210,7 @@ def _begun_by(journal: Journal, index: int, entry: Entry, message: Any) -> Await
 def _call(
     journal: Journal, index: int, call: CallInfo | None, message: pb.CallCommandMessage
 ) -> AwaitedStep:
-    """Returns an awaited call. ``call`` is None if a rerun has kept it from an earlier run."""
+    """Describes an awaited call. ``call`` is None if a rerun copied it from an earlier run."""
     awaited = AwaitedStep(kind="call", index=index, target=target_of(message))
     callee = call.own_child if call is not None else None
     callee = callee or journal.callee_of(message.invocation_id_notification_idx)
@@ -268,9 +269,9 @@ def _only_child(future: Future) -> Future | None:
 
 
 def _is_marked(future: Future) -> bool:
-    """Returns whether the Python SDK needs all results of a future, but is resumed for each.
+    """Returns whether the Python SDK needs all of a future's results, but wakes for each one.
 
-    ``mark_needed`` in ``sdk/runtime/waiting.py`` makes this shape.
+    ``mark_needed`` in ``sdk/runtime/waiting.py`` produces this shape.
     """
     inner = _only_child(future)
     if inner is None or _only_child(inner) is None:
@@ -279,7 +280,7 @@ def _is_marked(future: Future) -> bool:
 
 
 def _unwrap(future: Future) -> Future:
-    """Removes nodes without effect. SDKs wrap each wait in "this or a cancellation"."""
+    """Strips redundant outer nodes. SDKs wrap each wait in "this or a cancellation"."""
     while not _is_marked(future) and (child := _only_child(future)) is not None:
         future = child
     return future

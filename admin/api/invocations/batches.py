@@ -1,4 +1,7 @@
-"""/internal/invocations_batch_operations: one verb for many invocations, each by itself."""
+"""Batch endpoints, which apply one operation to a list of invocations.
+
+A batch isn't atomic: each invocation succeeds or fails independently.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -135,7 +138,7 @@ for _verb in (*VERBS, _RESUME, _RESTART, _RETRY, _START):
 
 
 def warn_about_deployment(request: Request, verb: str, deployment: str | None) -> None:
-    """Warns if a deployment is given for a verb that doesn't choose one."""
+    """Warns if a request specifies a deployment for an operation that ignores it."""
     if verb not in (_RESUME, _RESTART, _RETRY):
         request.ignore(
             f"it applies only to {_RESUME}, {_RETRY} and {_RESTART}", deployment=deployment
@@ -143,9 +146,10 @@ def warn_about_deployment(request: Request, verb: str, deployment: str | None) -
 
 
 def acting_viewer(caller: Caller, *also: Permission) -> Caller | None:
-    """Returns a caller that sees only what this one may change. None: that is everything.
+    """Returns a viewer that can see only the invocations that ``caller`` may change.
 
-    ``also``: rights that the change needs in addition to ``act``.
+    Returns None if the caller is unrestricted. ``also`` lists permissions that the operation
+    requires in addition to ``act``.
     """
     limited = {permission for permission in (Permission.ACT, *also) if not caller.may(permission)}
     if not limited:
@@ -167,12 +171,13 @@ async def apply_verb(
     targets: Sequence[InvocationId],
     viewer: Caller | None,
 ) -> BatchOutcome:
-    """Applies a verb to invocations, each by itself.
+    """Applies an operation to each invocation independently.
 
-    ``viewer``: as ``acting_viewer`` returns it. Other invocations are unknown.
+    ``viewer`` comes from ``acting_viewer``. Invocations that it can't see are reported as not
+    found.
 
     Raises:
-        BadRequest: the deployment can't be read.
+        BadRequest: ``deployment`` is invalid.
     """
     chosen = choose(deployment, LATEST if verb in _OUTCOMES else KEEP)
     if verb == _RETRY:
@@ -203,9 +208,9 @@ async def apply_verb(
             await act(context, target, verb, is_bulk=True)
         return text
 
-    if verb in VERBS:  # a command, which is proposed to the partition's leader
+    if verb in VERBS:  # these are plain commands, which any node can propose
         return await _apply_each(targets, apply)
-    # The leader decides by its tables.
+    # The other operations read the partition's tables, so they must run on its leader.
     outcomes: list[Outcome] = []
     for group in await order_retries(context, targets) if verb == _RETRY else (targets,):
         local, remote = _divide(context, group)
@@ -246,7 +251,7 @@ def _parse_targets(body: InvocationBatch) -> list[InvocationId]:
 def _divide(
     context: Context, targets: Sequence[InvocationId]
 ) -> tuple[list[InvocationId], dict[PartitionId, list[InvocationId]]]:
-    """Divides invocations into those whose partition this node leads, and the rest by partition."""
+    """Separates local invocations from remote ones, which are grouped by partition."""
     local: list[InvocationId] = []
     remote: dict[PartitionId, list[InvocationId]] = {}
     for target in targets:
@@ -263,7 +268,7 @@ async def send_signal(
 ) -> BatchOutcome:
     """Sends a signal to invocations. Any that have completed in the meantime ignore it.
 
-    So do those that have received it with the idempotency key ``key``, once all nodes support that.
+    Once all nodes support it, signals with the same name and idempotency ``key`` are deduplicated.
     """
     digest = None
     with suppress(NotImplementedHere):
@@ -303,7 +308,7 @@ async def _forward(
     targets: list[InvocationId],
     deployment: str | None,
 ) -> Outcome:
-    """Has the leader of a partition apply the verb to its invocations."""
+    """Forwards a partition's share of a batch to its leader."""
     ids = [format_invocation_id(target) for target in targets]
     body = msgspec.json.encode(InvocationBatch(ids, deployment))
     request = ForwardRequest(partition, "POST", f"{_PATH}/{verb}", "application/json", None, body)
@@ -312,6 +317,6 @@ async def _forward(
         return msgspec.json.decode(response.body, type=_OUTCOMES.get(verb, BatchOutcome))
     except PerdureError as error:
         reason = str(error)
-    except msgspec.MsgspecError:  # an error, or the response of another release
+    except msgspec.MsgspecError:  # an error response, or another release's format
         reason = f"the leader of partition {partition} rejected the batch"
     return BatchOutcome([], [FailedInvocation(id, reason) for id in ids])

@@ -26,7 +26,7 @@ _ENTRY_OVERHEAD_BYTES = 2048  # so that small entries are read a few hundred at 
 
 
 async def result_finder(context: Context, id: InvocationId) -> FindResult:
-    """Returns a function for a local invocation. Use it before the next ``await``."""
+    """Returns a result lookup for a local invocation, valid until the next ``await``."""
     store = context.gateway.store(partition_key_of(id))
     row = store.invocations.get(id)
     if isinstance(row, Completed):

@@ -1,4 +1,4 @@
-"""Why invocations are cancelled, as the admin API reports it. Pure."""
+"""User-facing names and descriptions of cancellation reasons."""
 
 from typing import Literal
 

@@ -1,4 +1,4 @@
-"""Counts an invocation's children by status, and groups those that need attention. Pure."""
+"""Counts an invocation's children by status, and groups their problems by error."""
 
 import re
 from collections import Counter
@@ -25,7 +25,7 @@ ChildStatus = Literal[
     "scheduled",
     "succeeded",
 ]
-"""The statuses in the order in which they are reported, with outcomes for "completed"."""
+"""Child statuses in reporting order. Completed children are reported by their outcome."""
 
 _ORDER: tuple[ChildStatus, ...] = get_args(ChildStatus)
 _GROUPS_MAX = 8  # for each status

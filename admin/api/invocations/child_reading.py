@@ -73,7 +73,7 @@ class Child(msgspec.Struct, kw_only=True):
     unknown: Given[str] = UNSET
 
     def to_link(self) -> Link:
-        """Returns the child as a link of a chain."""
+        """Converts the child to a link in a wait chain."""
         return Link(
             id=self.id or "",
             target=self.target,
@@ -108,7 +108,7 @@ class ChildReader:
         self._unavailable: set[int] = set()
 
     async def read(self, parent: InvocationId, indexes: Sequence[int]) -> Children:
-        """Returns the children at some entries of a local journal. ``indexes`` must be sorted."""
+        """Returns the children at the given indexes of a local journal, which must be sorted."""
         page, position = Children(children=[]), 0
         while position < len(indexes):
             find_result = await result_finder(self._context, parent)
@@ -133,7 +133,7 @@ class ChildReader:
         return page
 
     async def read_pages(self, parent: str) -> AsyncIterator[Children]:
-        """Yields all pages of any invocation, or fewer if its leader can't provide them."""
+        """Yields a local or remote invocation's pages, stopping early if its leader fails."""
         id = parse_invocation_id(parent)
         partition = self._partition_of(id)
         start: Given[int] = 0
@@ -148,9 +148,9 @@ class ChildReader:
             start = page.next_from
 
     async def read_links(self, ids: Iterable[str]) -> dict[str, Link]:
-        """Returns invocations by id, with one request for each partition that another node leads.
+        """Looks up invocations by ID, with one request per remote partition.
 
-        Those that don't exist are omitted, and those that can't be read are ``unknown``.
+        Invocations that don't exist are omitted, and unreadable ones are marked ``unknown``.
         """
         reader, links = InvocationReader(self._context), dict[str, Link]()
         remote: dict[InvocationId, str] = {}
@@ -178,7 +178,9 @@ class ChildReader:
         request = ForwardRequest(partition, "GET", target, None, None, b"")
         try:
             return msgspec.convert(await self._context.forwarder.query_leader(request), Children)
-        except PerdureError:  # such as a leader of release 0.6.0, which can still look up ids
+        # Don't mark the partition unavailable: a 0.6.0 leader lacks this route, but can still look
+        # up IDs.
+        except PerdureError:
             return None
 
     def _partition_of(self, id: InvocationId) -> PartitionId:
@@ -197,9 +199,9 @@ def _read_calls(
     indexes: Sequence[int],
     find_result: FindResult,
 ) -> int:
-    """Adds what the parent's journal says about its children to a page.
+    """Adds the children recorded at the given journal indexes to a page.
 
-    Returns the number of indexes that were read, which is less than all if entries are large.
+    Returns the number of indexes that were read, stopping early if the entries are large.
     """
     read_bytes = 0
 
@@ -248,7 +250,7 @@ def _child_of(
 
 
 def _add_state(child: Child, link: Link | None) -> None:
-    """Adds what the child's own partition says."""
+    """Updates a child with the state from its own partition."""
     if link is None:
         if child.id:
             child.is_retained = False
@@ -256,7 +258,7 @@ def _add_state(child: Child, link: Link | None) -> None:
             child.unknown = _NOT_FOUND if child.id else "it has not been delivered yet"
         return
     child.target = child.target or link.target
-    # A child's own record is more precise, unless it has been rerun, or the caller has left it.
+    # The child's record is more precise, unless it was rerun or its caller abandoned it.
     has_same_end = link.status == "completed" and _has_succeeded(link) == _has_succeeded(child)
     if child.status is UNSET or has_same_end:
         child.status, child.reason, child.unknown = link.status, link.reason, link.unknown

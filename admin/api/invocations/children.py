@@ -1,4 +1,4 @@
-"""/perdure/invocations/{id}/children: the status of an invocation's calls and sends."""
+"""Endpoints for the status of an invocation's children: its calls and sends."""
 
 from collections.abc import AsyncGenerator
 

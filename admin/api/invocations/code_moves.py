@@ -1,4 +1,4 @@
-"""An invocation's move to other code, as the admin API shows it. Pure."""
+"""Reports an invocation's move from one deployment to another."""
 
 from typing import Literal
 

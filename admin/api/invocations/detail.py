@@ -1,4 +1,4 @@
-"""/perdure/invocations/{id}: an invocation, its journal, and why it is in its state."""
+"""Endpoints for a single invocation's details and journal entries."""
 
 import asyncio
 from typing import cast
@@ -98,7 +98,7 @@ async def get_invocation(context: Context, request: Request) -> InvocationDetail
     while index < length and not journal.is_full:
         entry = store.journal.get(target, index_suffix(index))
         if entry is None:
-            break  # purged meanwhile
+            break  # purged in the meantime
         journal.add(invocation_json.entry_json(index, entry))
         index += 1
         read_bytes += len(entry.payload) + _ENTRY_OVERHEAD_BYTES
@@ -146,10 +146,10 @@ async def get_journal_entry(context: Context, request: Request) -> Response:
 
 
 def find_invocation(context: Context, request: Request) -> tuple[InvocationId, Invocation]:
-    """Returns the invocation that a request names.
+    """Returns the ID and row of the invocation in the request's path.
 
     Raises:
-        NotFound: there is none.
+        NotFound: The invocation doesn't exist.
     """
     target = parse_invocation(request.parameters["id"])
     row = context.gateway.store(partition_key_of(target)).invocations.get(target)

@@ -1,4 +1,4 @@
-"""Journal entries with their payloads as the admin API returns them. Pure."""
+"""Response bodies for journal entries and their payloads."""
 
 import base64
 from typing import Any
@@ -12,7 +12,7 @@ from perdure.engine.tables.journal import Entry
 from perdure.proto import service_pb2 as pb
 from perdure.proto.journal_commands import decode_entry
 
-# Fields of messages with the value of an entry. Each message has at most one of them.
+# The protobuf fields that can hold an entry's value. A message has at most one of them.
 _VALUE_FIELDS = ("value", "parameter", "completion_value")
 _CHARACTER_BYTES_MAX = 4
 
@@ -50,7 +50,7 @@ def entry_detail(
 ) -> EntryDetail:
     """Returns a journal entry with up to ``bytes_max`` bytes of its value.
 
-    ``has_payload`` False: without value and headers, but with the size of the value.
+    If ``has_payload`` is false, the headers are omitted and only the value's size is reported.
     """
     detail = EntryDetail(**msgspec.structs.asdict(entry_json(index, entry)))
     message = decode_entry(entry.type, entry.payload)
@@ -63,12 +63,12 @@ def entry_detail(
 
 
 def payload_of(entry: Entry) -> bytes:
-    """Returns the value of a journal entry, or nothing if it has none."""
+    """Returns a journal entry's value, or empty bytes if it has none."""
     return _value(decode_entry(entry.type, entry.payload)) or b""
 
 
 def payload_json(value: bytes, bytes_max: int) -> Payload:
-    """Returns the beginning of a value."""
+    """Returns up to ``bytes_max`` bytes of a value, as text if possible or else in base64."""
     shown = value[:bytes_max]
     payload = Payload(size=len(value), is_cut=len(shown) < len(value))
     text = _text(shown, payload.is_cut)
@@ -98,7 +98,7 @@ def _value(message: Any) -> bytes | None:
 
 
 def _text(shown: bytes, is_cut: bool) -> str | None:
-    """Decodes UTF-8, whose last character may be cut; returns None for other bytes."""
+    """Decodes UTF-8 that may be truncated mid-character. Returns None for binary data."""
     for end in range(len(shown), max(len(shown) - _CHARACTER_BYTES_MAX, -1), -1):
         try:
             return shown[:end].decode()

@@ -1,4 +1,4 @@
-"""/perdure/invocations/{id}/why: the reason for a state, and the chain of waiting invocations."""
+"""An endpoint that explains an invocation's status by following its chain of waits."""
 
 import asyncio
 from urllib.parse import quote
@@ -51,8 +51,9 @@ class Why(msgspec.Struct, kw_only=True):
     describes the whole chain, and `is_cut` is true if it was truncated. In a deadlock, `circle`
     lists the invocations involved and `objects` the objects, or handlers with unique keys, that
     they are waiting for. `actions` lists what an operator can do with this invocation.
-    The chain ends at the invocation that most needs a person, and for a failed invocation, at the
-    call whose failure caused it. `is_partial` is true while its calls are still being searched.
+
+    The chain ends at the invocation that most needs attention or, for a failed invocation, at the
+    call that caused the failure. `is_partial` is true while its calls are still being searched.
     """
 
     id: str
@@ -118,7 +119,7 @@ async def _find_chain(
     if isinstance(row, Completed):
         causes = await context.scans.read(key, [start], trace_failure(context, start))
         return Chain(causes.value, [], len(causes.value) == LINKS_MAX), causes.is_partial
-    # The search may be some seconds old, so it only chooses the way. Each link is read again.
+    # The search result may be seconds old, so it only selects the path. Each link is reread.
     leads = await context.scans.read(key, dict[str, str](), find_leads(context, start))
     chain = await _walk_chain(context, reader, start, leads.value)
     return chain, leads.is_partial or leads.is_stale
@@ -127,7 +128,7 @@ async def _find_chain(
 async def _walk_chain(
     context: Context, reader: InvocationReader, start: Link, leads: dict[str, str] | None = None
 ) -> Chain:
-    """Follows the chain, also through partitions of other nodes."""
+    """Follows the wait chain, querying other nodes for invocations in remote partitions."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + WHY_MS_MAX / 1000
     search = traverse(start, leads)

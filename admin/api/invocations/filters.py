@@ -1,8 +1,8 @@
-"""Which invocations a list shows: the filters of a query, and how rows are checked. Pure.
+"""Filters for invocation lists: their query parameters, and how they are evaluated.
 
-Each row is checked twice: as the table has it, which is quick, and as the list shows it. The second
-check also holds for rows of other nodes, because an older release ignores filters that it doesn't
-know.
+Filtering has two stages. A cheap check on the stored row comes first, followed by a check on the
+summary that the list returns. The second check is also applied to rows from other nodes, because an
+older release ignores filters that it doesn't support.
 """
 
 from collections.abc import Mapping
@@ -43,14 +43,12 @@ _STATUS_CHOICES = ", ".join((*STATUSES, *SYNONYMS, *ALIASES))
 
 
 class Filter(msgspec.Struct, frozen=True, kw_only=True):
-    """Which invocations are listed. None: any; created in ``[created_after, created_before)``.
+    """The criteria for listing invocations. A field that is None matches everything.
 
-    ``not_services`` and ``not_handlers`` are left out. ``error``: part of the message of a failure,
-    in small letters. ``attention_before_ms``: only those that need attention; they may wait since
-    this time. ``viewer``: a caller that may see only some services.
+    Time ranges include their start and exclude their end.
 
-    Timers of subscriptions are admitted only if ``service`` names theirs. Calls by which handlers
-    have published need ``service`` or ``caller``.
+    Internal invocations are hidden by default. Stream subscription timers match only if ``service``
+    is set, and successful calls that publish to a stream only if ``service`` or ``caller`` is set.
     """
 
     statuses: frozenset[str] | None = None
@@ -59,17 +57,22 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
     handler: str | None = None
     key: str | None = None
     labels: frozenset[tuple[str, str]] = frozenset()
+    # Services and handlers to exclude.
     not_services: frozenset[str] = frozenset()
     not_handlers: frozenset[str] = frozenset()
     deployment: str | None = None
     caller: InvocationId | None = None
     hides_children: bool = False
+    # A lowercase substring of the failure message.
     error: str | None = None
     created_after_ms: int | None = None
     created_before_ms: int | None = None
     completed_after_ms: int | None = None
     completed_before_ms: int | None = None
+    # If set, only invocations that need attention match. A ready or pending invocation needs
+    # attention if it has been waiting since before this time.
     attention_before_ms: int | None = None
+    # Set if the caller is restricted to some services.
     viewer: Caller | None = None
 
     @property
@@ -78,7 +81,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         return self.error is not None or self.outcomes is not None
 
     def admits(self, row: invocations.Invocation) -> bool:
-        """Returns whether the filter admits a row, as far as the row alone says."""
+        """Returns whether a stored row passes the checks that need only the row."""
         target, created_at_ms = row.spec.target, row.spec.created_at_ms
         return (
             (self.service is None or target.service == self.service)
@@ -115,10 +118,10 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
             return False
         if row.outcome or row.is_success:
             return OUTCOME_NAMES[outcome_of(row, None)] in self.outcomes
-        return self.outcomes != {"succeeded"}  # for an older record, only its result can tell
+        return self.outcomes != {"succeeded"}  # older records don't store their outcome
 
     def admits_shown(self, invocation: Invocation) -> bool:
-        """Returns whether the filter admits an invocation as lists show it."""
+        """Returns whether an invocation's summary passes the second stage of filtering."""
         return (
             (self.statuses is None or invocation.status in self.statuses)
             and (self.outcomes is None or outcome_shown(invocation) in self.outcomes)
@@ -154,12 +157,12 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def _needs_attention(self, invocation: Invocation) -> bool:
-        """Returns whether an invocation is paused, fails again and again, or waits for long."""
+        """Returns whether an invocation is paused, keeps failing, or has waited a long time."""
         match invocation.status:
             case "paused":
                 return True
             case "backing-off":
-                # A step with retries of its own doesn't count in ``retry_count``.
+                # ``retry_count`` doesn't include retries under a step's own retry policy.
                 failures = max(invocation.retry_count or 0, invocation.failures_in_a_row or 0)
                 return failures >= _FAILURES_MIN
             case "ready" | "pending":
@@ -168,10 +171,10 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
                 return False
 
     def admits_document(self, document: Mapping[str, object]) -> bool:
-        """Returns whether the filter admits a row of another node's list.
+        """Returns whether a row from another node matches the filter.
 
-        A row that can't be decoded comes from a later release, which knows all filters but not the
-        viewer.
+        A row that can't be decoded comes from a later release, which has already applied every
+        filter. Its visibility can't be checked here, so only unrestricted callers receive it.
         """
         try:
             return self.admits_shown(msgspec.convert(document, Invocation))
@@ -180,7 +183,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _may_have_failed(row: invocations.Invocation) -> bool:
-    """Returns whether an invocation can have the message of a failure."""
+    """Returns whether an invocation could have a failure message."""
     match row:
         case Scheduled() | Inboxed():
             return False
@@ -193,14 +196,14 @@ def _may_have_failed(row: invocations.Invocation) -> bool:
 
 
 def _contains(message: str, needle: str) -> bool:
-    """Returns whether a message contains a text, in which `#` may stand for a number or an id."""
+    """Returns whether a message contains ``needle``, in which `#` matches a number or ID."""
     if needle in message.lower():
         return True
     return "#" in needle and needle in mask_numbers(" ".join(message.split())).lower()
 
 
 def _deployment_of(invocation: Invocation) -> str | None:
-    """Returns the pinned deployment, or else that of the last attempt, as the totals count it."""
+    """Returns the pinned deployment, falling back to the last attempt's, as the totals do."""
     return invocation.deployment or invocation.last_attempt_deployment or None
 
 
@@ -214,14 +217,14 @@ def outcome_shown(invocation: Invocation) -> str | None:
         return None
     if isinstance(invocation.result.outcome, str):
         return invocation.result.outcome
-    if invocation.result.kind == "success":  # the row is from a node of an earlier release
+    if invocation.result.kind == "success":  # the row is from an older node, which sends no outcome
         return "succeeded"
     failure = Failure(invocation.result.code or 0, invocation.result.message or "")
     return OUTCOME_NAMES[guess_outcome(failure)]
 
 
 def _error_text(invocation: Invocation) -> str:
-    """Returns the message of the last failure, or of the one that an invocation ended with."""
+    """Returns the message of an invocation's terminal error, or of its last failed attempt."""
     if isinstance(invocation.result, Outcome):
         return invocation.result.message or ""
     return (
@@ -337,10 +340,10 @@ FILTERS = (
 
 
 def filter_of(request: Request, now_ms: int) -> Filter:
-    """Returns the filter in the query of a request.
+    """Builds a filter from a request's query parameters.
 
     Raises:
-        BadRequest: a filter can't be parsed.
+        BadRequest: A parameter is invalid.
     """
     error, statuses = request.get(ERROR), request.get(STATUS)
     needs_attention = request.get(ATTENTION)
@@ -369,7 +372,7 @@ def filter_of(request: Request, now_ms: int) -> Filter:
 
 
 def forwarded_query(request: Request) -> dict[str, str]:
-    """Returns the query of a request with statuses that leaders of older releases accept."""
+    """Returns the query to forward, with status synonyms resolved for older leaders."""
     query = dict(request.query)
     if statuses := request.get(STATUS):
         query[STATUS.name] = ",".join(sorted(statuses))
@@ -377,17 +380,17 @@ def forwarded_query(request: Request) -> dict[str, str]:
 
 
 def is_timer(row: invocations.Invocation) -> bool:
-    """Returns whether an invocation is a timer of a stream's subscription. Each one has its own."""
+    """Returns whether an invocation is the internal timer of a stream subscription."""
     return isinstance(row, Scheduled) and row.spec.target.service == SUBSCRIPTIONS
 
 
 def has_published(row: invocations.Invocation) -> bool:
-    """Returns whether a handler has published by this call, as ``perdure.stream`` does."""
+    """Returns whether this is a successful call that published to a stream for a handler."""
     return isinstance(row, Completed) and row.is_success and row.spec.target.service == STREAMS
 
 
 def is_visible(viewer: Caller | None, target: invocations.Target) -> bool:
-    """Returns whether a caller may see an invocation with this target. None: it may see all."""
+    """Returns whether a viewer may see a target. A viewer of None is unrestricted."""
     return _may_see(viewer, target.service, target.handler, target.key)
 
 

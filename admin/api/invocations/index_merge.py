@@ -1,6 +1,7 @@
-"""Invocations from the newest to the oldest, merged from several partitions.
+"""A k-way merge of invocation indexes, which lists invocations newest first.
 
-A place in this order is the time of creation and the id, as at the end of the keys in ``statuses``.
+The sort key is an invocation's creation time followed by its ID. The keys of every index used here
+end with the sort key, so results from different indexes and partitions can be merged in order.
 """
 
 import asyncio
@@ -17,34 +18,39 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.engine.tables.timers import UNINDEXED_OUTCOMES
 
 START_SORT_KEY = b"\xff" * TIME_AND_ID_BYTES
-"""The place before the newest invocation."""
+"""A sort key that is greater than any invocation's, from which a listing starts."""
 
 _TIME_BYTES = 8
 _TIME_MS_MAX = (1 << 63) - 1
-# Invocations are spread unevenly, so a partition has more of a page than its share.
+# Invocations are spread unevenly, so each partition is asked for more than its share of a page.
 _EXTRA_ROWS = 16
 
 
 class SortedPage(NamedTuple):
-    """Rows with their places, newest first. ``reached``: the last place read; None: the end."""
+    """Rows paired with their sort keys, newest first."""
 
     rows: list[tuple[bytes, object]]
+    # The last sort key that was examined, or None if the scan reached the end.
     reached: bytes | None
 
 
 Index = Callable[[bytes], Iterator[bytes]]
-"""Yields the places of an index that follow a place."""
+"""Yields an index's sort keys below the given key, newest first."""
 
 ReadRun = Callable[[int, bytes, int], Awaitable[SortedPage | None]]
-"""Reads up to a number of rows of a partition that follow a place. None: they have no order."""
+"""Reads a page, given a partition, an exclusive upper sort key and a row limit.
+
+Returns None if the partition's leader doesn't support ordering.
+"""
 
 
 async def read_newest(
     read: ReadRun, partitions: Sequence[int], before: bytes, limit: int
 ) -> SortedPage | None:
-    """Reads up to ``limit`` rows of several partitions, or returns None if one has no order.
+    """Reads up to ``limit`` of the newest rows across several partitions.
 
-    There are fewer rows if a partition had to be read for long, or if they are large.
+    The page is shorter if a partition reaches its time or size limit. Returns None if any
+    partition's leader doesn't support ordering.
     """
     count = limit if len(partitions) == 1 else limit // len(partitions) + _EXTRA_ROWS
     merged: list[tuple[bytes, object]] = []
@@ -67,16 +73,17 @@ async def read_newest(
 def sort_keys_after(
     store: PartitionStore, statuses: Iterable[Status], before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
-    """Yields the places of invocations between two places, for some statuses."""
+    """Yields the sort keys in ``[oldest, before)`` of invocations with the given statuses."""
     return _sort_keys_under(store.statuses.keys_back, statuses, before, oldest)
 
 
 def sort_keys_of_outcomes(
     store: PartitionStore, outcomes: Iterable[InvocationOutcome], before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
-    """Yields the sort keys in a range that may have one of some outcomes, other than success.
+    """Yields the sort keys in ``[oldest, before)`` that may have the given outcomes.
 
-    Records from before apply version 7 aren't indexed, so any invocation that old is a candidate.
+    Successes aren't indexed, so they can't be requested. Neither are records from before apply
+    version 7, so every completed invocation that old is a candidate.
     """
     indexed_from = START_SORT_KEY
     if store.apply_version >= LIFECYCLE:
@@ -91,7 +98,7 @@ def sort_keys_of_outcomes(
 def sort_keys_of_target(
     store: PartitionStore, group: bytes, before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
-    """Yields the places of invocations between two places, for an object or a plain service."""
+    """Yields the sort keys in ``[oldest, before)`` for an object or a plain service."""
     return (
         key[-TIME_AND_ID_BYTES:] for key in store.targets.keys_back(group + oldest, group + before)
     )
@@ -100,7 +107,7 @@ def sort_keys_of_target(
 def sort_keys_of_label(
     store: PartitionStore, label: tuple[str, str], before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
-    """Yields the places of invocations between two places, for a label."""
+    """Yields the sort keys in ``[oldest, before)`` of invocations with a label."""
     prefix = label_prefix(*label)
     return (
         key[-TIME_AND_ID_BYTES:] for key in store.labels.keys_back(prefix + oldest, prefix + before)
@@ -108,9 +115,9 @@ def sort_keys_of_label(
 
 
 def sort_keys_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
-    """Yields a superset of the places that are in every index, no larger than the smallest index.
+    """Yields a superset of the indexes' intersection, no larger than the smallest index.
 
-    Each place costs one seek per index. Yielding the misses too lets the caller limit its work,
+    Each candidate costs one seek per index. Yielding the misses too lets the caller limit its work,
     even if two large indexes have nothing in common.
     """
     if len(indexes) == 1:
@@ -121,36 +128,37 @@ def sort_keys_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]
             sort_key = next(index(before), None)
             if sort_key is None:
                 return
+            # The bound is exclusive, so extend it to let the next index return the same key.
             before = sort_key + b"\x00"
         before = before[:-1]
         yield before
 
 
 def invocation_at(sort_key: bytes) -> InvocationId:
-    """Returns the id of the invocation at a place."""
+    """Extracts the invocation ID from a sort key."""
     return InvocationId(sort_key[_TIME_BYTES:])
 
 
 def time_of_sort_key(sort_key: bytes) -> int:
-    """Returns the time of creation at a place, in milliseconds."""
+    """Extracts the creation time from a sort key, in milliseconds."""
     return int.from_bytes(sort_key[:_TIME_BYTES])
 
 
 def sort_key_of_time(created_at_ms: int) -> bytes:
-    """Returns the place between the invocations created before a time, and the others."""
+    """Returns the lower bound for the sort keys of invocations created at or after a time."""
     return min(max(created_at_ms, 0), _TIME_MS_MAX).to_bytes(_TIME_BYTES)
 
 
 def sort_key_of(created_at: str, invocation: str) -> bytes:
-    """Returns the place of an invocation, from the fields of its row in the admin API."""
+    """Builds a sort key from the ``created_at`` and ``id`` fields of an API response."""
     return sort_key_of_time(parse_time(created_at)) + parse_invocation_id(invocation)
 
 
 def parse_sort_key(text: str) -> bytes:
-    """Parses a place in hexadecimal form.
+    """Parses a hexadecimal sort key.
 
     Raises:
-        ValueError: the text is not a place.
+        ValueError: The text isn't a valid sort key.
     """
     sort_key = bytes.fromhex(text)
     if len(sort_key) != TIME_AND_ID_BYTES:
@@ -159,10 +167,10 @@ def parse_sort_key(text: str) -> bytes:
 
 
 def _merge_runs(runs: Sequence[SortedPage]) -> SortedPage:
-    """Merges the runs of several partitions.
+    """Merges sorted pages from several partitions.
 
-    A run that wasn't read to its end lacks the rows after its last place. So the result ends at the
-    newest one of these places.
+    A partition that wasn't read to the end may hold more rows below its ``reached`` key. The result
+    therefore stops at the highest such key, so that it has no gaps.
     """
     reached = max((run.reached for run in runs if run.reached is not None), default=None)
     rows = [row for run in runs for row in run.rows if reached is None or row[0] >= reached]

@@ -1,7 +1,7 @@
-"""/perdure/call: calls a handler through the node's own ingress.
+"""A proxy that lets the web UI call handlers through the node's own ingress.
 
-A page may only send requests to its own origin. So the admin port passes such calls on, with their
-headers, and returns the response as data that a browser doesn't run.
+A page may send requests only to its own origin, so the admin port forwards these calls with their
+headers. Responses are sandboxed, so that a browser won't execute their content.
 """
 
 from functools import partial
@@ -17,7 +17,7 @@ from perdure.web.in_process import InProcessServer
 from perdure.web.request_stream import StreamFailure
 
 _CALLED_AT = "/perdure/call"
-# Cookies and the page's origin are for the admin port alone.
+# These headers are meant for the admin port, and aren't forwarded.
 _KEPT_BACK = (b"cookie", b"origin", b"referer")
 _SANDBOX = [
     (b"content-security-policy", b"sandbox; default-src 'none'"),

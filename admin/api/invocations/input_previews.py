@@ -1,6 +1,6 @@
-"""/perdure/input-previews: the first characters of the inputs of several invocations.
+"""An endpoint that returns the first few bytes of several invocations' inputs.
 
-Previews aren't part of a list, because pages poll their lists but need each preview only once.
+Previews aren't included in lists, because pages poll their lists but need each preview only once.
 """
 
 import asyncio
@@ -30,13 +30,13 @@ from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 from perdure.proto.input_values import ENCODED_PREFIXES
 
-# More than fits into a row of a list.
+# This is more than a row in the list can display.
 PREVIEW_BYTES_MAX = 200
 # This many IDs fit into a URL that proxies accept.
 PREVIEWS_MAX = 100
 
 _PATH = "/perdure/input-previews"
-# The numbers of ``InputCommandMessage.value`` and ``Value.content``.
+# The protobuf field numbers of ``InputCommandMessage.value`` and ``Value.content``.
 _VALUE_FIELD, _CONTENT_FIELD = 14, 1
 _VARINT, _LENGTH_PREFIXED = 0, 2
 ROUTES = Routes("reading")
@@ -170,7 +170,7 @@ def _find_field(message: memoryview, number: int) -> memoryview:
 
 
 def _read_varint(message: memoryview, position: int) -> tuple[int, int]:
-    """Returns a number and the position after it."""
+    """Decodes a varint, and returns its value and the position after it."""
     value = shift = 0
     for byte in message[position:]:
         value |= (byte & 0x7F) << shift

@@ -1,4 +1,4 @@
-"""/perdure/invocations/{id}/inspect: has a worker replay a journal, and returns its report."""
+"""Inspection by replay: sends a journal to a worker, and returns the worker's report."""
 
 import msgspec
 from msgspec import UNSET
@@ -93,7 +93,8 @@ async def inspect_invocation(context: Context, request: Request) -> Inspection:
         return Inspection(unavailable=_NOT_STARTED)
     if not row.progress.journal_length:
         return Inspection(unavailable=_JOURNAL_GONE)
-    # Only its response shows a worker's release, since both releases may serve one deployment.
+    # Old and new workers may serve the same deployment, and only a worker's response reveals
+    # whether it supports inspection.
     outdated: dict[str, Inspection] = {}
     while True:
         choice = choose_worker(context, text, row.spec.target, row.progress.pin, outdated)

@@ -1,4 +1,4 @@
-"""The result of inspecting an invocation by replay, as the admin API returns it. Pure."""
+"""Response bodies for inspection by replay."""
 
 import msgspec
 from msgspec import UNSET

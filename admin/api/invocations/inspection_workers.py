@@ -14,27 +14,26 @@ _CHOICE_BITS = 32
 
 
 class Choice(NamedTuple):
-    """Where to send a journal. ``worker`` is None for an endpoint at an address.
-
-    ``warning`` is set if this isn't the version that recorded the journal.
-    """
+    """The deployment and worker that will replay a journal."""
 
     deployment: Deployment
+    # None if the deployment is an endpoint that the node calls by its address.
     worker: WorkerInfo | None
+    # Set if this isn't the version that recorded the journal.
     warning: str
 
     @property
     def id(self) -> str:
-        """Identifies the worker, or else the endpoint."""
+        """The worker's ID, or the deployment's ID if there is no separate worker."""
         return (self.worker.id if self.worker else "") or self.deployment.id
 
 
 def choose_worker(
     context: Context, invocation: str, target: Target, pin: Pin | None, outdated: Container[str]
 ) -> Choice | NoReport:
-    """Prefers the version that recorded the journal, and otherwise takes the newest one.
+    """Chooses a worker, preferring the version that recorded the journal, then the newest.
 
-    ``outdated`` has the ids of earlier choices whose release can't inspect. One of them is chosen
+    ``outdated`` contains the IDs of earlier choices that don't support inspection. They are chosen
     again only if there is no alternative.
     """
     catalogue = context.registry.catalogue
@@ -127,7 +126,7 @@ def explain_silence(worker: WorkerInfo | str, problem: str) -> NoReport:
 
 
 def _code_of(deployment: Deployment) -> str:
-    """Names a deployment's code. Workers with ``--only`` have a version such as ``1a2b+Gpu``."""
+    """Describes a deployment's code, ignoring the ``--only`` suffix, as in ``1a2b+Gpu``."""
     if not is_program(deployment):
         return f"deployment {deployment.id}"
     version = deployment.metadata.get(VERSION, "")

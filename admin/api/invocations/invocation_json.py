@@ -1,4 +1,4 @@
-"""Invocations and their journals as the admin API returns them. Pure."""
+"""Response bodies for invocations and their journals."""
 
 from typing import Any, Literal
 
@@ -82,8 +82,8 @@ class TerminalFailure(msgspec.Struct):
 class Outcome(msgspec.Struct, kw_only=True):
     """The result of a completed invocation.
 
-    `outcome` says how it ended. Use it instead of `code` and `message`, which are also those of a
-    cancellation if the handler failed because one of its calls was cancelled.
+    Use `outcome` to find out how it ended. `code` and `message` are ambiguous: a handler that
+    failed because one of its calls was cancelled reports the same values as a cancelled handler.
     """
 
     kind: Literal["success", "failure"]
@@ -215,7 +215,7 @@ def summary(
     result: invocations.Result | None,
     last_event: Event | None,
 ) -> Invocation:
-    """Returns an invocation as lists show it."""
+    """Returns the summary of an invocation that is used in lists."""
     spec = row.spec
     caller, scheduled_at_ms = spec.source.invocation, spec.execute_at_ms
     invocation = Invocation(
@@ -266,7 +266,7 @@ def detail(
     *,
     shows_progress: bool = False,
 ) -> InvocationDetail:
-    """Returns an invocation as its own page shows it, still without journal and events."""
+    """Returns an invocation's details. The caller fills in the journal and events."""
     invocation = InvocationDetail(
         **msgspec.structs.asdict(listed),
         completion_retention_ms=row.spec.completion_retention_ms,
@@ -317,7 +317,6 @@ def entry_json(index: int, entry: Entry) -> JournalEntry:
 
 
 def event_json(event: Event) -> InvocationEvent:
-    """Returns an event of an invocation."""
     return InvocationEvent(
         event=_EVENTS[event.kind],
         after_index=event.after_index,
@@ -328,7 +327,6 @@ def event_json(event: Event) -> InvocationEvent:
 
 
 def failure_json(failure: AttemptFailure) -> FailedAttempt:
-    """Returns the failure of an attempt."""
     kind = failure.command_type
     return FailedAttempt(
         code=failure.code,
@@ -368,7 +366,7 @@ def _outcome(row: Completed, result: invocations.Result | None) -> Outcome:
         return Outcome(kind="success", outcome=outcome)
     if isinstance(result, invocations.Failure):
         return Outcome(kind="failure", code=result.code, message=result.message, outcome=outcome)
-    # Without its result, an older record doesn't tell a failure from a cancellation.
+    # Without its result, an older record can't distinguish a failure from a cancellation.
     return Outcome(kind="failure", outcome=outcome if row.outcome else UNSET)
 
 
@@ -409,7 +407,7 @@ def _add_notification(document: JournalEntry, message: pb.NotificationMessage) -
 
 
 def _add_subject(document: JournalEntry, message: Any) -> None:
-    """Adds what a command is about: a recipient, a time, a key or a failure."""
+    """Adds a command's target, key, wake-up time or failure, depending on its type."""
     fields = message.DESCRIPTOR.fields_by_name
     if "service_name" in fields:
         key = f"/{message.key}" if message.key else ""

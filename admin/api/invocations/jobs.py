@@ -1,4 +1,4 @@
-"""/perdure/jobs: one verb for all invocations that match a filter, in the background."""
+"""Endpoints for bulk jobs, which apply an operation to many invocations in the background."""
 
 import asyncio
 import re
@@ -57,7 +57,7 @@ from perdure.node.partition.change_feed import Topic
 
 # Number of invocations that a job reads at a time.
 JOB_PAGE_ROWS = 1_000
-# A preview of a job counts matches for this time. Rows that don't fit are counted up to a number.
+# How long a preview counts matches, and how many rows it checks for ineligible invocations.
 JOB_PREVIEW_MS_MAX = 2_000
 JOB_PREVIEW_ROWS_MAX = 1_000
 
@@ -132,7 +132,7 @@ class _Row(msgspec.Struct):
 
 
 class _Page(msgspec.Struct):
-    """A page of a list, as far as jobs need it."""
+    """The fields of an invocation list response that jobs use."""
 
     invocations: list[msgspec.Raw]
     cursor: str | None = None
@@ -168,7 +168,8 @@ async def create_job(context: Context, request: Request) -> Response:
     """Start a job, or preview its effect with `dry_run`."""
     body = request.json(JobRequest)
     partition = _own_partition(context)
-    if partition is None:  # jobs are found by a partition, so its leader runs them
+    # A job's ID contains a partition that its node leads, so this node can't run the job.
+    if partition is None:
         caller = to_message(request.caller)
         return await context.forwarder.forward(
             ForwardRequest(0, "POST", _JOBS_AT, request.content_type, None, request.body, caller)
@@ -262,7 +263,7 @@ async def stop_job(context: Context, request: Request) -> JobStatus:
 
 
 def _is_visible(caller: Caller, permission: Permission, job: JobStatus) -> bool:
-    """Returns whether a caller has a right for a job: it is its own, or for one of its services."""
+    """Returns whether a caller started a job, or has the permission for the job's service."""
     service = job.filter.get(SERVICE.name)
     return caller.may(permission, service) or job.started_by == caller.name
 
@@ -286,12 +287,10 @@ def _own_partition(context: Context) -> PartitionId | None:
 
 
 def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
-    """Returns the list's query for a job's invocations, or None if none can match.
+    """Validates a job's selection, and returns the list query for its invocations.
 
-    Only invocations match that exist now.
-
-    Raises:
-        BadRequest: the filter can't be read, or there is none.
+    The query matches only invocations that already exist. Returns None if the job selects by ID, or
+    if nothing can match.
     """
     if bool(body.filter) == bool(body.ids):
         raise BadRequest("select invocations by `filter` or by `ids`")
@@ -319,7 +318,7 @@ def _query(context: Context, body: JobRequest) -> dict[str, str] | None:
 async def _preview(
     context: Context, body: JobRequest, query: dict[str, str] | None, viewer: Caller | None
 ) -> JobPreview:
-    """Counts what a job would change, for a limited time."""
+    """Counts the invocations that a job would affect, within a time limit."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + JOB_PREVIEW_MS_MAX / 1000
     invocations: list[msgspec.Raw] = []
@@ -357,10 +356,10 @@ async def _preview(
 async def _apply(
     context: Context, body: JobRequest, viewer: Caller | None, ids: Sequence[str]
 ) -> Sequence[tuple[str, str | None]]:
-    """Applies a job's verb to some invocations; returns the refused ones with the reason."""
+    """Applies a job's operation, and returns the rejected and skipped invocations."""
     context.check_accepting()
     targets = [parse_invocation(id) for id in ids]
-    if (signal := body.signal) is not None:  # the ids come from a list of the viewer's own
+    if (signal := body.signal) is not None:  # the IDs were already filtered for the viewer
         key = signal.idempotency_key
         outcome = await send_signal(context, signal.name, signal.value, key, targets)
     else:
@@ -375,7 +374,7 @@ async def _apply(
 async def _find_unselected_callers(
     context: Context, body: JobRequest, viewer: Caller | None, pending: Sequence[PendingCaller]
 ) -> dict[str, str]:
-    """Returns what to do about each invocation that depends on a caller outside the job."""
+    """Returns advice for each invocation whose retry depends on a caller outside the job."""
     if not pending:
         return {}
     criteria = filter_of(_list_request({RESULT.name: "failed", **body.filter}), 0)

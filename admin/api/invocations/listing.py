@@ -1,13 +1,14 @@
-"""/perdure/invocations: lists of invocations, page by page.
+"""Endpoints for listing invocations, with cursor-based pagination.
 
-Tables are read in short turns on the event loop: rows may change between turns, so a page shows no
-single moment. By default, partitions are read one after the other, each in the order of its table,
-and the cursor is the last id read. With ``order=newest``, or a filter by status, result or label,
-their indexes are merged, and the cursor is a place in that order. In both cases, an invocation that
-stays is neither missed nor repeated.
+By default, partitions are read one after another in table order, and the cursor is the last ID
+read. With ``order=newest``, or a filter on status, result or label, the partitions' indexes are
+merged, and the cursor is a sort key.
 
-A page is short if few of the rows that were read match. Then ``looked_until`` says how far back the
-newest ones were searched.
+Tables are read on the event loop in small batches, so a page isn't a consistent snapshot. However,
+an invocation that exists throughout a listing is never missed or repeated.
+
+The work per page is bounded, so a page may be short if few rows match. For a merged list,
+``looked_until`` then reports how far back the search got.
 """
 
 import asyncio
@@ -89,7 +90,7 @@ from perdure.node.access.caller import Caller
 from perdure.node.access.caller_message import to_message
 from perdure.node.access.permissions import Permission
 
-# A list of the newest invocations ends after this time, as a shorter page.
+# The time budget for a page with ``order=newest``. When it runs out, a short page is returned.
 INSPECTION_MS_MAX = 60
 
 
@@ -98,7 +99,7 @@ _LOOKED_UP_AT = "/perdure/invocations/lookup"
 _PAGE_COUNT = 50
 _NEWEST = "newest"
 _SERVICES_MAX = 500
-_LAST = b"\xff" * 8  # behind all objects
+_LAST = b"\xff" * 8  # sorts after every object's key
 _ID_PREFIX = "inv_"
 _NO_LEADER = (PartitionUnavailable, Unreachable, OutcomeUnknown)
 
@@ -142,7 +143,7 @@ async def list_invocations(context: Context, request: Request) -> Response:
     criteria = filter_of(request, context.clock.now_ms())
     has_id_cursor = (request.get(CURSOR) or "").startswith(_ID_PREFIX)
     has_status = criteria.statuses is not None or criteria.outcomes is not None
-    # A node of an older release that asks for one partition expects an id as the cursor.
+    # An older node that requests a single partition expects the cursor to be an ID.
     prefers_index = (has_status or bool(criteria.labels)) and request.get(ONE_PARTITION) is None
     if (request.get(ORDER) == _NEWEST or prefers_index) and not has_id_cursor:
         page = await _list_newest(context, request, criteria)
@@ -152,16 +153,16 @@ async def list_invocations(context: Context, request: Request) -> Response:
 
 
 async def _list_newest(context: Context, request: Request, criteria: Filter) -> Response | None:
-    """Makes a page of the newest invocations.
+    """Returns a page of invocations, newest first.
 
-    Returns None if the leader of a partition has an older release, which ignores the order.
+    Returns None if a partition's leader runs an older release that doesn't support ordering.
     """
     cursor, limit = request.get(CURSOR), request.get(LIMIT)
     before = START_SORT_KEY if cursor is None else _parse_cursor(cursor)
     partitions = _partitions(context, request)
     is_one, is_partial = request.get(ONE_PARTITION) is not None, request.get(PARTIAL)
     local = [each for each in partitions if is_one or context.forwarder.is_local(PartitionId(each))]
-    # All partitions of this node are read as one.
+    # All local partitions are read together, as a single source.
     sources = [*([local] if local else []), *([each] for each in partitions if each not in local)]
     is_brief = request.get(BRIEF)
     missing: set[int] = set()
@@ -211,7 +212,10 @@ async def _read_run(
     deadline: float,
     is_brief: bool,
 ) -> SortedPage:
-    """Reads the invocations of partitions that follow a place, until ``page`` is full."""
+    """Reads matching local invocations, newest first, until ``page`` is full or a limit is hit.
+
+    ``start`` contains the partitions to read, and the sort key to continue from.
+    """
     partitions, before = start
     if criteria.created_before_ms is not None:
         before = min(before, sort_key_of_time(criteria.created_before_ms))
@@ -248,7 +252,7 @@ async def _read_run(
 def _sort_keys(
     context: Context, criteria: Filter, partition: int, before: bytes
 ) -> Iterator[bytes]:
-    """Yields the places of a partition that can match, from an index that has them in order."""
+    """Yields a partition's candidate sort keys, using the indexes that suit the filter."""
     store = store_of(context, partition)
     oldest = sort_key_of_time(criteria.created_after_ms or 0)
     names = STATUSES if criteria.statuses is None else criteria.statuses
@@ -266,7 +270,7 @@ def _sort_keys(
     if criteria.outcomes is not None and "succeeded" not in criteria.outcomes:
         outcomes = [each for each, name in OUTCOME_NAMES.items() if name in criteria.outcomes]
         indexes.append(partial(sort_keys_of_outcomes, store, outcomes, oldest=oldest))
-    # Few invocations are unfinished, so their statuses are the shorter index.
+    # Few invocations are unfinished, so for them the status index is the more selective one.
     if "completed" in names and (groups := _groups(store, criteria)):
         indexes.append(of_targets)
     elif "completed" not in names or not indexes:
@@ -275,19 +279,19 @@ def _sort_keys(
 
 
 def _groups(store: PartitionStore, criteria: Filter) -> list[bytes]:
-    """Returns the objects whose invocations can match, or none if there may be too many."""
+    """Returns the target index groups to scan, or an empty list if there may be too many."""
     if criteria.key is not None:
         services = [criteria.service] if criteria.service is not None else _services(store)
         return [object_group(service, criteria.key) for service in services]
     if criteria.service is None:
         return []
-    alone = object_group(criteria.service, "")  # that of a service without keys
+    alone = object_group(criteria.service, "")  # the only group of a service without keys
     _, upper = key_range(criteria.service, "")
     return [] if store.next_object(after_prefix(alone), upper) is not None else [alone]
 
 
 def _services(store: PartitionStore) -> list[str]:
-    """Returns the names of all services in a partition, or none if there are too many."""
+    """Returns a partition's service names, or an empty list if there are too many."""
     services: list[str] = []
     lower = b""
     while (group := store.next_object(lower, _LAST)) is not None:
@@ -301,10 +305,7 @@ def _services(store: PartitionStore) -> list[str]:
 
 
 def _run_of(page: dict[str, object], criteria: Filter) -> SortedPage | None:
-    """Returns the matching rows of another node's page with their places.
-
-    Returns None if they have no order.
-    """
+    """Filters another node's page and adds sort keys. Returns None if the page is unordered."""
     cursor = page.get("cursor")
     if cursor is not None and str(cursor).startswith(_ID_PREFIX):
         return None
@@ -325,16 +326,16 @@ def _parse_cursor(cursor: str) -> bytes:
 
 
 def _partitions(context: Context, request: Request) -> range:
-    """Returns the partitions that can have matching invocations.
+    """Returns the partitions that may contain matching invocations.
 
-    Those of one key may be in several: calls in a scope are in the partition of the scope.
+    A key filter doesn't narrow them down, because scoped calls are stored in the scope's partition.
     """
     only = request.get(ONE_PARTITION)
     return range(context.gateway.partition_count) if only is None else range(only, only + 1)
 
 
 async def _list_unordered(context: Context, request: Request, criteria: Filter) -> Response:
-    """Makes a page of invocations in the order of the tables."""
+    """Returns a page of invocations in table order."""
     limit = request.get(LIMIT)
     cursor = request.get(CURSOR)
     partitions = _partitions(context, request)
@@ -369,7 +370,7 @@ async def _list_unordered(context: Context, request: Request, criteria: Filter) 
 
 
 def _page(rows: Sequence[object], cursor: str | None = None) -> Response:
-    """Makes a page of rows that were encoded by this node, or decoded from another one's."""
+    """Builds a response from rows that were encoded locally or decoded from another node."""
     invocations = cast("list[invocation_json.Invocation]", rows)
     return json_response(200, Invocations(invocations=invocations, cursor=given(cursor)))
 
@@ -377,7 +378,7 @@ def _page(rows: Sequence[object], cursor: str | None = None) -> Response:
 async def _list_parts(
     context: Context, request: Request, criteria: Filter, partitions: range
 ) -> Response:
-    """Makes a page of partitions that several nodes lead, one after the other."""
+    """Returns an unordered page by querying each partition's leader in turn."""
     limit = request.get(LIMIT)
     matches: list[object] = []
     query = forwarded_query(request)
@@ -415,9 +416,9 @@ async def look_up_invocations(context: Context, request: Request) -> Invocations
 async def read_by_id(
     context: Context, ids: Sequence[InvocationId], viewer: Caller | None
 ) -> tuple[dict[str, object], list[int]]:
-    """Returns the known ones of some invocations, and the partitions that could not be read.
+    """Looks up invocations, and returns their summaries by ID and any unreadable partitions.
 
-    ``viewer``: a caller that may see only some services. The others are unknown to it.
+    Invocations that don't exist, or that ``viewer`` may not see, are omitted.
     """
     by_partition: dict[PartitionId, list[InvocationId]] = {}
     for id in ids:

@@ -1,4 +1,4 @@
-"""Points out the signals that an invocation has received while it waits for another name."""
+"""Reports signals that an invocation has received while waiting for a differently named one."""
 
 from perdure.admin.api.invocations.invocation_json import entry_json
 from perdure.admin.api.invocations.status_reason import Reason

@@ -1,4 +1,4 @@
-"""Finds out why an invocation waits for a pool: the one without room, and its rule."""
+"""Determines which pool and rule are blocking an invocation, and its position in the queue."""
 
 from collections.abc import Callable
 
@@ -21,33 +21,33 @@ from perdure.engine.tables.pools import (
 )
 from perdure.engine.tables.ruleset import Rule
 
-# Positions of a queue that are looked at to say how many are before an invocation.
+# How many queue slots are checked for removed entries when computing an invocation's position.
 _POSITIONS_MAX = 64
 _END_OF_TIME_MS = 1 << 62
 
 StoreOfPool = Callable[[str], PartitionStore | None]
-"""Returns the tables of a shared pool's home, or None if another node has them."""
+"""Returns the tables of a shared pool's home partition, or None if another node leads it."""
 
 
 class PoolWait(msgspec.Struct, frozen=True):
-    """The wait of an invocation for a pool. ``place``: in the queue, from 1; 0 if unknown.
+    """Why an invocation is waiting in a pool's queue."""
 
-    ``pool``: the first one without room, from the outermost on, with usage, limit and pattern of
-    its rule. It is empty if something else is missing. ``lock``: that of the object, if it is held.
-    ``next_at_ms``: when the rate of the pool lets the next one start, 0 if a place is missing.
-    ``is_held``: that time is the end of a hold instead.
-    ``since_ms``: since when it has waited, if that isn't the time of the invocation's last change.
-    """
-
+    # The position in the queue, starting at 1, or 0 if it is unknown.
     place: int
     length: int
+    # The outermost pool without capacity, which ``pattern``, ``usage`` and ``limit`` describe.
+    # Empty if something else is blocking the invocation.
     pool: str = ""
     pattern: str = ""
     usage: int = 0
     limit: int = 0
+    # The object's lock, if it is held.
     lock: Lock | None = None
+    # When the rate limit allows the next start, or 0 if the invocation is waiting for a slot.
     next_at_ms: int = 0
+    # When the wait started, or 0 to use the time of the invocation's last change.
     since_ms: int = 0
+    # True if ``next_at_ms`` is the end of a hold instead.
     is_held: bool = False
 
 
@@ -59,9 +59,9 @@ def pool_wait_of(
     home_of: StoreOfPool,
     remote_wait: PoolWait | None = None,
 ) -> PoolWait | None:
-    """Returns what an invocation waits for. None if it isn't in the queue of a pool.
+    """Returns why an invocation is waiting for a pool, or None if it isn't in a pool's queue.
 
-    ``remote_wait``: the answer of another node that leads its shared pool.
+    ``remote_wait`` is the response from the shared pool's leader, if that is another node.
     """
     flow = row.spec.flow
     if flow is None or (isinstance(row, Queued) and row.retry_at_ms):
@@ -91,7 +91,7 @@ def pool_wait_of(
 def shared_pool_wait(
     home: PartitionStore, id: InvocationId, pool: str, now_ms: int
 ) -> PoolWait | None:
-    """Returns what an invocation waits for in a shared pool. None if it doesn't wait there."""
+    """Returns why an invocation is waiting in a shared pool, or None if it isn't queued there."""
     member = home.pool_members.get(member_key(path_of(pool)[0], id))
     if member is None or member.is_running:
         return None
@@ -102,14 +102,14 @@ def shared_pool_wait(
 
 
 def _known_rule(store: PartitionStore, pool: str) -> PoolWait:
-    """Returns what is known of a shared pool without its home: a rule that limits it."""
+    """Describes a remote shared pool using only its rule, which every partition stores."""
     matched = find_rule(store.ruleset.rules, pool)
     limit = matched[1].concurrency or 0 if matched is not None else 0
     return PoolWait(0, 0, pool, matched[0] if matched is not None else "", 0, limit)
 
 
 def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
-    """Returns the first pool without room on a path, or an empty result."""
+    """Returns the outermost pool on a path that has no capacity, or an empty result."""
     closed = find_closed(pool, store.ruleset.rules, store.pools.get, now_ms)
     if closed is None:
         return PoolWait(0, 0)
@@ -132,7 +132,7 @@ def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
 def _queue_position(
     store: PartitionStore, queue: bytes, number: int, position: int
 ) -> tuple[int, int]:
-    """Returns the place of an invocation in a queue, and the queue's length."""
+    """Returns an invocation's position in a queue, and the queue's length."""
     queue_row = store.pools.get(queue)
     if queue_row is None:
         return 0, 0

@@ -1,6 +1,7 @@
-"""/perdure/limits/places: the place of an invocation in the queue of a shared pool.
+"""An endpoint for an invocation's position in a shared pool's queue.
 
-An invocation and its pools may have different leaders. The leader of a pool knows the queue.
+An invocation and its pool may be in different partitions, and only the pool's leader can read the
+queue.
 """
 
 import msgspec
@@ -75,10 +76,10 @@ async def get_place(context: Context, request: Request) -> QueuePosition:
 
 
 async def fetch_queue_position(context: Context, id: InvocationId, pool: str) -> QueuePosition:
-    """Returns the place of an invocation, from the leader of the pool.
+    """Requests an invocation's queue position from the pool's leader.
 
     Raises:
-        PerdureError: it hasn't answered, or the invocation doesn't wait there any longer.
+        PerdureError: The leader didn't respond, or the invocation is no longer queued.
     """
     home = partition_of(home_key(pool), context.gateway.partition_count)
     query = {POOL.name: pool, INVOCATION.name: format_invocation_id(id)}
@@ -87,7 +88,7 @@ async def fetch_queue_position(context: Context, id: InvocationId, pool: str) ->
 
 
 async def find_pool_wait(context: Context, id: InvocationId, pool: str) -> PoolWait | None:
-    """Returns what an invocation waits for in a pool of another leader. None without an answer."""
+    """Returns why an invocation is waiting for a remote pool, or None if the query fails."""
     try:
         wait = await fetch_queue_position(context, id, pool)
     except PerdureError:

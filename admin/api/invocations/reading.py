@@ -1,4 +1,4 @@
-"""Reads invocations from the tables of this node, as lists and pages show them."""
+"""Builds invocation summaries from this node's tables and invoker sessions."""
 
 from functools import partial
 
@@ -41,15 +41,15 @@ from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 from perdure.node.invoker.session_statistics import SessionStatistics
 
-# Entries that are searched for what an invocation waits for: in a list, and on its own page.
+# How many journal entries are searched for awaited commands, in lists and in the detail view.
 ENTRIES_LISTED, ENTRIES_SHOWN = 16, 1_000
-# Positions of a queue that are looked at to say how many are before an invocation.
+# How many queue slots are checked for removed entries when computing an invocation's position.
 _QUEUE_POSITIONS_MAX = 64
 _ENCODE = msgspec.json.Encoder().encode
 
 
 class EncodedRows:
-    """Encoded rows of a response, or of one of its parts: up to a limit of rows and of bytes."""
+    """Collects JSON-encoded rows, up to a row limit and a share of the response size limit."""
 
     def __init__(self, limit: int, part_count: int = 1) -> None:
         self.rows: list[msgspec.Raw] = []
@@ -67,11 +67,12 @@ class EncodedRows:
 
 
 class InvocationReader:
-    """Reads the invocations of one response.
+    """Reads invocations for a single response.
 
-    ``entries_max``: journal entries that are searched for what an invocation waits for. ``viewer``:
-    a caller that may see only some services. ``caller``: if given, reasons include the progress of
-    steps where it may read payloads.
+    Args:
+        entries_max: How many journal entries to search for awaited commands.
+        viewer: A restricted caller, for whom the names of other services are redacted.
+        caller: If given, reasons include step progress wherever this caller may read payloads.
     """
 
     def __init__(
@@ -90,9 +91,9 @@ class InvocationReader:
         self._pool_waits: dict[InvocationId, PoolWait | None] = {}
 
     async def query_pool(self, id: InvocationId) -> None:
-        """Asks another node for the queue in which an invocation waits, if a shared pool is there.
+        """Prefetches an invocation's queue position if it is waiting for a remote shared pool.
 
-        Lists don't: they only name the pool and its rule.
+        Lists skip this request, and show only the pool and its rule.
         """
         store = self._context.gateway.store(partition_key_of(id))
         ticket, row = store.pool_tickets.get(id), store.invocations.get(id)
@@ -103,7 +104,7 @@ class InvocationReader:
             self._pool_waits[id] = await find_pool_wait(self._context, id, pool)
 
     def summary(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
-        """Returns an invocation as lists show it."""
+        """Returns an invocation's summary, including its reason and any local deadlock."""
         invocation = self._read(id, row)
         circle = (
             self.circle_of(link_of(invocation))
@@ -120,13 +121,13 @@ class InvocationReader:
         return invocation
 
     def brief(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
-        """Returns an invocation without its reason and failure, which takes a third of the time."""
+        """Returns a summary without the reason and failure, in a third of the time."""
         return invocation_json.summary(id, row, self.session(id, row), None, None)
 
     def circle_of(self, start: Link) -> list[Link]:
-        """Returns the invocations that wait for each other, from this one on.
+        """Returns the deadlock cycle that an invocation is part of, starting with it.
 
-        Returns an empty list if there are none, or if some are led by other nodes.
+        Returns an empty list if there is no cycle, or if the cycle involves a remote partition.
         """
         chain = search_locally(start, self.link)
         if start.id not in chain.circle:
@@ -136,7 +137,7 @@ class InvocationReader:
         return [links[id] for id in (*chain.circle[index:], *chain.circle[:index])]
 
     def link(self, text: str) -> Link | None:
-        """Returns an invocation for a chain, or None if this node can't read it."""
+        """Returns an invocation as a wait chain link, or None if it isn't found locally."""
         if text not in self._links:
             id = parse_invocation_id(text)
             key = partition_key_of(id)
@@ -148,7 +149,7 @@ class InvocationReader:
         return self._links[text]
 
     def session(self, id: InvocationId, row: Invocation) -> SessionStatistics | None:
-        """Returns what the invoker does with an invocation."""
+        """Returns the statistics of an invocation's session in the invoker, if it has one."""
         run = self._context.gateway.session_of(id) if isinstance(row, Invoked) else None
         return run.statistics() if run is not None else None
 
@@ -212,7 +213,7 @@ class InvocationReader:
 
 
 def link_of(invocation: invocation_json.Invocation) -> Link:
-    """Returns an invocation as a link of a chain."""
+    """Converts an invocation's summary to a link in a wait chain."""
     return Link(
         id=invocation.id,
         target=invocation.target,
@@ -222,7 +223,7 @@ def link_of(invocation: invocation_json.Invocation) -> Link:
 
 
 def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
-    """Returns the queue of a pending invocation. Places behind many others are upper bounds."""
+    """Returns a pending invocation's queue. Far from the head, the position is an upper bound."""
     group = object_of(row.spec)
     lock, flow = store.locks.get(group), row.spec.flow
     if lock is None or (flow is not None and flow.scope):
@@ -260,7 +261,7 @@ def _waiting_of(
 
 
 def _waits_for_cleanup(store: PartitionStore, id: InvocationId, row: Invocation) -> bool:
-    """Returns whether the handler has ended, and only the calls that it cancelled haven't."""
+    """Returns whether the handler has finished, but calls that it cancelled are still running."""
     if not isinstance(row, Suspended) or row.progress.cancellation is None:
         return False
     # Any number of results may have arrived since the suspension, so the search starts there.

@@ -1,7 +1,7 @@
-"""Removes the names of services that a caller may not see from the reasons for states. Pure.
+"""Redacts status reasons for callers that are restricted to some services.
 
-The caller learns why its own invocations wait, and how they will go on. It learns neither the names
-of other services, nor what their invocations have recorded.
+A caller can see why its own invocations are waiting, and what will let them continue. It can't see
+the names of other services, or anything that their invocations have recorded.
 """
 
 from collections.abc import Iterable
@@ -15,7 +15,7 @@ from perdure.admin.api.invocations.wait_graph import OTHER_SERVICE, Link
 from perdure.node.access.caller import Caller
 from perdure.node.access.permissions import Permission
 
-# The reasons whose texts have names or messages, and what is left of them.
+# Generic replacements for the reasons whose text may contain names or error messages.
 _WITHOUT_NAMES: dict[ReasonCode, str] = {
     "key_held": "waiting for its key",
     "working": "an attempt is running",
@@ -38,7 +38,7 @@ _WITHOUT_NAMES: dict[ReasonCode, str] = {
 
 
 def visible_reason(reason: Reason, viewer: Caller) -> Reason:
-    """Returns the reason of an invocation that the caller may see."""
+    """Redacts references to hidden services from a visible invocation's reason."""
     shown = reason
     waits_for = reason.waits_for or []
     awaited = [_visible_awaited(each, viewer) for each in waits_for]
@@ -55,7 +55,7 @@ def visible_reason(reason: Reason, viewer: Caller) -> Reason:
 
 
 def visible_link(link: Link, viewer: Caller) -> Link:
-    """Returns a link of a chain. Other services have no name, and a reason without names."""
+    """Redacts a wait chain link. A hidden invocation gets a generic reason and no target."""
     reason = link.reason
     if link.target and may_see(viewer, link.target):
         return msgspec.structs.replace(link, reason=reason and visible_reason(reason, viewer))
@@ -70,7 +70,7 @@ def visible_link(link: Link, viewer: Caller) -> Link:
 
 
 def visible_objects(objects: Iterable[str], viewer: Caller) -> list[str]:
-    """Returns objects, such as ``Service/key``, with one name for all that are hidden."""
+    """Replaces all hidden objects with a single placeholder at the end of the list."""
     shown = dict.fromkeys(
         name if viewer.may(Permission.LOOK, *_split_object(name)) else OTHER_SERVICE
         for name in objects
@@ -92,6 +92,6 @@ def may_see(viewer: Caller, target: str) -> bool:
 
 
 def _split_object(name: str) -> tuple[str, None, str | None]:
-    """Returns the service, no handler, and the key of an object."""
+    """Splits ``Service/key`` into the ``(service, handler, key)`` arguments of ``Caller.may``."""
     service, slash, key = name.partition("/")
     return service, None, key if slash else None

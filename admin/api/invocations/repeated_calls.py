@@ -31,8 +31,8 @@ from perdure.node.access.permissions import Permission
 from perdure.proto.frames import MessageType, is_command
 from perdure.proto.journal_commands import decode_entry
 
-# Limits on the callers that are examined for one invocation: how many direct ones (a full batch),
-# and how many levels up. Beyond them, the invocation is retried itself.
+# Limits on the callers examined for one invocation: the number of direct callers (a full batch),
+# and the depth of ancestors. If a limit is exceeded, the invocation itself is retried.
 _CALLS_MAX = 1_000
 _DEPTH_MAX = 32
 _PATH = "/internal/invocations/{id}/repeats/{call}"
@@ -93,7 +93,7 @@ async def get_call_repetition(context: Context, request: Request) -> Repetition:
 
 
 def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[HandlerCall], bool]:
-    """Returns an invocation's calls that a caller could repeat, and whether it has no others."""
+    """Returns the repeatable calls to an invocation, and whether they are its only calls."""
     store = context.gateway.store(partition_key_of(id))
     spec, summary = row.spec, find_summary(store, id)
     if summary is not None:
@@ -117,11 +117,11 @@ async def find_repetition(
 ) -> Repetition:
     """Returns whether a direct or indirect caller repeats a call.
 
-    ``is_stopped`` means that the callee was cancelled or killed. Only then does a caller count that
-    was also cancelled or killed, since an operator who retries one will select the other too.
+    ``is_stopped`` means that the callee was cancelled or killed. A cancelled or killed caller
+    counts only in that case, because an operator who retries the callee will select the caller too.
 
     Raises:
-        PerdureError: The partition of a caller can't be read.
+        PerdureError: A caller's partition can't be read.
     """
     handler, called_at_ms = callee.spec.target.handler_name(), callee.spec.created_at_ms
     is_workflow = callee.spec.target.kind == HandlerKind.WORKFLOW_RUN
@@ -144,7 +144,7 @@ async def find_repetition(
 
 
 def combine(repetitions: list[Repetition]) -> Repetition:
-    """Returns the repetition of a group of calls, which requires that each one is repeated."""
+    """Combines the results for several calls, which count as repeated only if all of them are."""
     if NEVER in repetitions:
         return NEVER
     callers = dict.fromkeys(id for each in repetitions for id in each.caller_ids)
@@ -205,7 +205,7 @@ def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repe
 def _reruns(
     store: PartitionStore, row: Invocation | None
 ) -> Iterator[tuple[InvocationId, Invocation | None]]:
-    """Yields an invocation's rerun, the rerun of that, and so on. The last may have expired."""
+    """Yields an invocation's successive reruns. The last row is None if it has expired."""
     while isinstance(row, Completed) and (id := row.rerun_as) is not None:
         row = store.invocations.get(id)
         yield id, row
@@ -219,9 +219,10 @@ def _kept_commands(rerun: Invocation | None) -> int:
 def _command_number(
     store: PartitionStore, row: Invocation, query: _Query, *, needs_number: bool
 ) -> int | None:
-    """Returns the number of the call's command in the caller's latest run, if it is part of it.
+    """Returns a call's command number in the caller's latest run, or None if it isn't there.
 
-    Without ``needs_number``, any number may be returned if that avoids reading the journal.
+    Unless ``needs_number`` is true, an arbitrary number may be returned to avoid reading the
+    journal.
     """
     call, spec = query.call, row.spec
     if call.caller_lsn:
@@ -260,7 +261,7 @@ def _can_retry(store: PartitionStore, id: InvocationId, row: Completed, query: _
 
 
 def _has_called(store: PartitionStore, id: InvocationId, handler: str) -> bool:
-    """Returns whether a run has called a handler, not counting the calls that it has kept."""
+    """Returns whether a run has called a handler, ignoring calls copied from earlier runs."""
     for _, entry in store.journal.scan(id):
         if entry.type in _CALL_COMMANDS and entry.call is not None:
             message: Any = decode_entry(entry.type, entry.payload)

@@ -1,4 +1,4 @@
-"""/perdure/invocations/{id}/replay: a journal as the bytes that a service gets."""
+"""An endpoint that exports a journal as the protocol frames that a service would receive."""
 
 from perdure.admin.api.http import parameters
 from perdure.admin.api.http.context import Context, Routes

@@ -1,4 +1,4 @@
-"""Finds the journal entry from which an invocation is rerun, by a step's name. Pure."""
+"""Resolves a step name to the journal entry from which an invocation is rerun."""
 
 from collections.abc import Sequence
 
@@ -15,10 +15,12 @@ _DEFERRED_CANCELLATION = ("defer cancellation",)
 
 
 def find_step(journal: Sequence[Entry], selector: str) -> int:
-    """Returns the index of a step or call. ``name#2`` and ``name#last`` choose among several.
+    """Returns the journal index of a step or call.
+
+    If a name occurs several times, ``name#2`` or ``name#last`` selects an occurrence.
 
     Raises:
-        BadRequest: there is no such step, or the name is ambiguous.
+        BadRequest: The step doesn't exist, or the name is ambiguous.
     """
     names = [_names_of(entry) for entry in journal]
     name, occurrence = selector, ""
@@ -40,11 +42,11 @@ def find_step(journal: Sequence[Entry], selector: str) -> int:
 
 
 def find_cut(journal: Sequence[Entry], index: int) -> int:
-    """Returns how many entries are retained if the command at ``index`` is the first to run again.
+    """Returns how many entries to retain when rerunning from the command at ``index``.
 
     Raises:
-        BadRequest: that entry is not a command.
-        Unprocessable: the retained entries include steps that a saga has undone.
+        BadRequest: The entry isn't a command.
+        Unprocessable: The retained entries include steps that a saga has compensated.
     """
     if index == 0:
         return 1
@@ -57,7 +59,7 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
     if _names_of(journal[commands[previous]]) == _DEFERRED_CANCELLATION:
         previous -= 1
     if _names_of(journal[commands[previous]]) == (f"{name} begins",):
-        number = previous  # a `once` step begins with its announcement
+        number = previous  # also discard the entry that announces a `once` step
     last = journal[commands[-1]]
     outcome = output_ending(last.payload) if last.type == T.OUTPUT_COMMAND else None
     for first, compensation in outcome.undone if outcome is not None else ():
@@ -71,14 +73,14 @@ def find_cut(journal: Sequence[Entry], index: int) -> int:
 
 
 def _select(journal: Sequence[Entry], index: int) -> str:
-    """Returns the text with which ``find_step`` finds the step or call that begins at an index."""
+    """Returns the ``find_step`` selector for the step or call that starts at an index."""
     name = _names_of(journal[index])[0].removesuffix(" begins")
     indexes = [at for at, entry in enumerate(journal) if name in _names_of(entry)]
     return f"{name}#{sum(at < index for at in indexes) + 1}" if len(indexes) > 1 else name
 
 
 def _names_of(entry: Entry) -> tuple[str, ...]:
-    """Returns the names by which a step or call is known, the fullest first."""
+    """Returns the names that select a step or call, with the fully qualified name first."""
     if entry.type == T.RUN_COMMAND:
         return (pb.RunCommandMessage.FromString(entry.payload).name,)
     if entry.type not in (T.CALL_COMMAND, T.ONE_WAY_CALL_COMMAND):

@@ -29,14 +29,12 @@ _RETRIED_BEFORE = "it has been retried before"
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """The outcome of a retry: a new run, or the reason why there is none.
-
-    ``caller_ids`` are the callers that still have to be retried, because calls were left to them.
-    """
+    """The outcome of a retry: either a new run, or the reason for skipping it."""
 
     target: InvocationId
     run: InvocationId | None = None
     skip_reason: str = ""
+    # Callers that still have to be retried, because they are expected to repeat their calls.
     caller_ids: tuple[str, ...] = ()
 
 

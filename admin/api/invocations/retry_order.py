@@ -42,13 +42,14 @@ class RetryPages:
         return Matches([], None) if ids is None else Matches(ids, "next")
 
     async def _read_pages(self) -> AsyncIterator[list[str]]:
-        # The job includes its own first millisecond, which its reruns must not fall into.
+        # The job's filter includes the millisecond in which it started. Wait until that has passed,
+        # so that the job doesn't match its own reruns.
         await asyncio.sleep(_START_DELAY_S)
         children: dict[str, str] = {}
         async for rows in self._scan(self._query):
             if len(children) < _SORTED_CHILDREN_MAX:
                 children |= {row.id: str(row.completed_at) for row in rows if _is_child(row)}
-            yield []  # lets the job stop
+            yield []  # gives the job a chance to stop
         # A child that makes its parent fail completes first, even if both are reruns.
         yield sorted(children, key=children.__getitem__)
         outcomes = {name.strip() for name in self._query[RESULT.name].lower().split(",")}
@@ -86,7 +87,7 @@ def as_invocation(document: object) -> Invocation:
 
 
 def _is_child(row: Invocation) -> bool:
-    """Returns whether a handler may have called an invocation that it can't call again."""
+    """Returns whether an invocation may be a child that its caller's rerun wouldn't restart."""
     if row.invoked_by == "restart_as_new":
         return row.invoked_by_id == row.id  # only a workflow is rerun under its own ID
     # Lists don't show the kind of a handler, so this includes objects as well as workflows.

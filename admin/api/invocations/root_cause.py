@@ -1,7 +1,7 @@
-"""Searches all of an invocation's descendants for the cause of its wait or failure.
+"""Root cause analysis: searches an invocation's descendants for why it is blocked or failed.
 
-A reason names only a few awaited calls, so ``wait_graph`` alone would miss the one failing child in
-a thousand. These searches read every call. They are run by ``BackgroundScans``.
+A reason lists only a few awaited calls, so ``wait_graph`` alone would miss the one failing child in
+a thousand. These searches read every call, and therefore run in ``BackgroundScans``.
 """
 
 from collections import deque
@@ -23,15 +23,15 @@ from perdure.admin.api.invocations.wait_graph import (
 )
 
 DESCENDANTS_MAX = 100_000
-"""The number of unfinished descendants that are searched."""
+"""The maximum number of unfinished descendants that are searched."""
 
-# Beyond this many journals, only those with awaited calls that the reason doesn't name are read.
+# After this many journals, a journal is read only if its reason omits some awaited calls.
 _JOURNALS_MAX = 64
 _BATCH = 100
 
 
 async def find_leads(context: Context, start: Link) -> AsyncGenerator[dict[str, str], None]:
-    """Yields the way to the descendant that most needs a person, as the ``leads`` of a chain."""
+    """Yields the path to the most urgent descendant so far, as ``leads`` for ``traverse``."""
     graph = _Descendants(start)
     async for _ in graph.explore(ChildReader(context)):
         yield dict(pairwise(graph.path_to(graph.worst)))
@@ -42,7 +42,7 @@ async def find_leads(context: Context, start: Link) -> AsyncGenerator[dict[str, 
 
 
 async def trace_failure(context: Context, start: Link) -> AsyncGenerator[list[Link], None]:
-    """Yields a failed invocation, followed by the failed calls that its failure came from."""
+    """Yields a growing chain from a failed invocation to the call that caused its failure."""
     reader, links = ChildReader(context), [start]
     while len(links) < LINKS_MAX and (reason := links[-1].reason) and reason.code == "failed":
         error = without_ciphertext(reason.error or "")
@@ -52,7 +52,7 @@ async def trace_failure(context: Context, start: Link) -> AsyncGenerator[list[Li
         async for page in reader.read_pages(links[-1].id):
             last_started = page.last_started or last_started
             for child in filter(_has_failed, page.children):
-                # The first failure ends a ``gather``, but a retry loop passes on its last one.
+                # A ``gather`` propagates its first failure, but a retry loop propagates its last.
                 if _is_quoted(child, error) and (quoted is None or _follows(child, quoted)):
                     quoted = child
                 if child.reason and child.reason.code != "cancelled":
@@ -74,28 +74,29 @@ def _has_failed(child: Child) -> bool:
 
 def _is_quoted(child: Child, error: str) -> bool:
     """Returns whether a parent's error repeats the error of a child."""
-    if child.reason and child.reason.code == "cancelled":  # SDKs spell it in both ways
+    if child.reason and child.reason.code == "cancelled":  # SDKs use both spellings
         return error in ("canceled", "cancelled")
     message = child.reason and (child.reason.error or child.reason.code)
     return bool(message and without_ciphertext(message) in error)
 
 
 def _follows(child: Child, other: Child) -> bool:
-    """Returns whether a child is the likelier cause of two with the same error."""
+    """Returns whether ``child`` is a likelier cause than ``other``, which has the same error."""
     is_retry = child.index > (other.result_index or 0)
     return is_retry or (child.result_index or 0) < (other.result_index or 0)
 
 
 class _Descendants:
-    """A breadth-first search. ``worst`` is the nearest of the most urgent invocations so far."""
+    """A breadth-first search of an invocation's unfinished descendants."""
 
     def __init__(self, start: Link) -> None:
+        # The most urgent invocation found so far. Ties go to the one nearest the start.
         self.worst = start.id
         self._urgency = urgency_of(start.reason)
         self._queue = deque([(start, 1)])
         self._parents: dict[str, str | None] = {start.id: None}
         self._blockers: dict[str, set[str]] = {}  # what each invocation can't continue without
-        self._blocked: dict[str, list[str]] = {}  # the reverse
+        self._blocked: dict[str, list[str]] = {}  # the inverse of ``_blockers``
         self._journals = 0
 
     async def explore(self, reader: ChildReader) -> AsyncIterator[None]:
@@ -121,7 +122,7 @@ class _Descendants:
             yield
 
     async def drop_free(self) -> AsyncIterator[None]:
-        """Removes the invocations that can finish, which leaves those behind a deadlock."""
+        """Removes the invocations that can finish, leaving only those blocked by a deadlock."""
         free = [id for id in self._parents if id not in self._blockers]
         for count, id in enumerate(free, 1):
             for waiter in self._blocked.get(id, ()):
@@ -139,7 +140,7 @@ class _Descendants:
         return path[::-1]
 
     def path_to_deadlock(self) -> list[str]:
-        """Returns a path that ends by returning to one of its invocations, or an empty list."""
+        """Returns a path that ends in a cycle, or an empty list if there is no deadlock."""
         first = next((id for id in self._parents if id in self._blockers), None)
         if first is None:
             return []
@@ -149,7 +150,7 @@ class _Descendants:
         return path
 
     def _needs_journal(self, link: Link) -> bool:
-        """Returns whether to look for calls that the reason doesn't name, awaited or not."""
+        """Returns whether to search the journal for calls that the reason doesn't list."""
         if link.status not in ("running", "suspended"):
             return False
         return has_unnamed_waits(link) or self._journals < _JOURNALS_MAX

@@ -1,4 +1,4 @@
-"""An invocation's running step, its worker and its progress, as the admin API shows them. Pure."""
+"""Response bodies for an invocation's running step, its worker and its progress."""
 
 from collections import Counter
 
@@ -46,8 +46,8 @@ class ReportedProgress(msgspec.Struct, kw_only=True):
 class StepAttempts(msgspec.Struct, kw_only=True):
     """How many attempts of an unfinished step have failed.
 
-    If several of these steps have one name, `command_index` is the position of each among the
-    journal's commands.
+    If several of these steps have the same name, `command_index` gives each step's position among
+    the journal's commands.
     """
 
     step: str
@@ -89,7 +89,7 @@ def progress_of(report: StepReport) -> list[ReportedProgress]:
 
 
 def attempts_of(report: StepReport) -> list[StepAttempts]:
-    """Returns the count of each unfinished step that has failed."""
+    """Returns the number of failed attempts for each unfinished step that has any."""
     names = Counter(each.name for each in report.failed_attempts)
     return [
         StepAttempts(

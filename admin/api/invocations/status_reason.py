@@ -1,8 +1,8 @@
-"""The reason for an invocation's state: a code, a sentence, since when, and the next step. Pure.
+"""Status reasons, which explain why an invocation is in its current state.
 
-The reason follows from the rows of the tables and from what the invoker does with the invocation.
-Lists, pages and the command line show the same one. Times in sentences are RFC 3339, so that
-a page can convert them.
+A reason is derived from the invocation's rows and its invoker session. This is the only module that
+does so, which keeps lists, the web UI and the command line consistent. Times within sentences use
+RFC 3339, so that the web UI can find and reformat them.
 """
 
 from typing import Literal
@@ -94,10 +94,10 @@ Action = Literal[
 ]
 
 SILENT_MS = 300_000
-"""An attempt that records nothing for so long is called silent, unless a worker reports a step."""
+"""An attempt is silent if it records nothing for this long, and no worker reports a step."""
 
 OVERDUE_MS = 2_000
-"""A timer that is so late is reported as overdue."""
+"""A timer that is this late is reported as overdue."""
 
 _SHORT_CHARACTERS = 200
 _MESSAGE_CHARACTERS = 1_000
@@ -138,7 +138,7 @@ class Reason(msgspec.Struct, kw_only=True):
     error: Given[str] = UNSET
 
     def name_cancellation(self, cancel_reason: CancelReasonName, waits_for_cleanup: bool) -> None:
-        """Begins both texts with why the invocation is being cancelled."""
+        """Prefixes ``short`` and ``sentence`` with the reason for the cancellation."""
         self.cancel_reason, self.waits_for_cleanup = cancel_reason, waits_for_cleanup or UNSET
         if waits_for_cleanup:
             self.short = "waiting for its calls to clean up"
@@ -146,7 +146,7 @@ class Reason(msgspec.Struct, kw_only=True):
         self.sentence = self.introduce(self.sentence)
 
     def introduce(self, text: str) -> str:
-        """Returns a text about the invocation, preceded by its cancellation if there is one."""
+        """Prefixes a text with the reason for the invocation's cancellation, if there is one."""
         if self.cancel_reason is UNSET:
             return text
         if self.waits_for_cleanup:
@@ -154,56 +154,56 @@ class Reason(msgspec.Struct, kw_only=True):
         return f"being cancelled {CANCEL_PHRASES[self.cancel_reason]}; {text}"
 
     def to_waiting(self) -> Waiting:
-        """Returns what the invocation is waiting for, as ``waits`` takes it."""
+        """Reconstructs the ``Waiting`` value from which ``waits`` builds a reason."""
         is_all = None if self.waits_for_all is UNSET else self.waits_for_all
         awaited, count = tuple(self.waits_for or ()), self.waits_for_count or 0
         return Waiting(awaited, count, is_all, bool(self.waits_for_more))
 
     def name_deadlock(self) -> None:
-        """Makes the deadlock the short text."""
+        """Replaces ``short`` with a description of the deadlock."""
         self.short = f"deadlock: {', '.join(self.deadlock or ()) or 'with itself'}"
 
 
 class Queue(msgspec.Struct, frozen=True):
-    """The queue of a key as a pending invocation sees it. ``place``: its own, from 1."""
+    """The queue in which a pending invocation is waiting for a key's lock."""
 
     holder: InvocationId
     held_since_ms: int
+    # The invocation's position in the queue, starting at 1.
     place: int
     length: int
 
 
 class ReasonInputs(msgspec.Struct, frozen=True, kw_only=True):
-    """An invocation as tables and invoker know it.
-
-    ``last_event``: the last failure, pause or suspension. ``shows_progress``: the caller may read
-    the values that steps report. ``lacks_worker``: no worker is connected for its handler.
-    ``lacks_handler``: workers of its program are connected, but their code lacks the handler.
-    ``lacks_host``: it is queued for a host that has no worker for it.
-    ``predecessor``: the invocation that holds the unique key for which this one is waiting.
-    ``waits_for_cleanup``: the handler has ended, but calls that it has cancelled haven't.
-    """
+    """The facts from the tables and the invoker that determine an invocation's reason."""
 
     row: Invocation
     now_ms: int
     session: SessionStatistics | None = None
     result: Result | None = None
+    # The last failure, pause or suspension.
     last_event: Event | None = None
     queue: Queue | None = None
+    # The holder of the unique key that this invocation is waiting for.
     predecessor: InvocationId | None = None
     is_predecessor_cancelling: bool = False
     waiting: Waiting = Waiting()
+    # True if the handler has finished, but calls that it cancelled haven't.
     waits_for_cleanup: bool = False
     pool_wait: PoolWait | None = None
+    # True if the caller may read the progress values that steps report.
     shows_progress: bool = False
+    # True if no worker is connected for the handler.
     lacks_worker: bool = False
+    # True if the program's workers are connected, but their code lacks the handler.
     lacks_handler: bool = False
+    # True if the invocation is queued for a host that has no suitable worker.
     lacks_host: bool = False
     is_read_only: bool = False
 
 
 def reason_of(facts: ReasonInputs) -> Reason:
-    """Returns the reason for the state of an invocation."""
+    """Explains why an invocation is in its current state."""
     reason = _by_status(facts)
     if (error := _error_of(facts, reason.code)) is not None:
         reason.error = _one_line(error)
@@ -217,7 +217,7 @@ def reason_of(facts: ReasonInputs) -> Reason:
 
 
 def reason_of_result(failure: Failure | None, since: Time) -> Reason:
-    """Returns the reason of an invocation that is only known by the result that its caller got."""
+    """Builds a reason for an invocation from only the result that its caller received."""
     code = "succeeded" if failure is None else OUTCOME_NAMES[guess_outcome(failure)]
     reason = Reason(code=code, short=code, sentence=code, since=since)
     if failure is not None and code == "failed":
@@ -237,7 +237,7 @@ def actions_on(
         case Invoked():
             if session is not None and (session.is_backing_off or session.is_incompatible):
                 return ["retry", "pause", "cancel", "kill"]
-            # This action chooses any host, which would be wrong for a call that named one.
+            # "move" picks an arbitrary host, which would be wrong if the call specified one.
             if lacks_host and not row.spec.host:
                 return ["move", "pause", "cancel", "kill"]
             return ["pause", "cancel", "kill"]
@@ -250,7 +250,7 @@ def actions_on(
         case Completed():
             if not row.progress.journal_length:
                 return ["purge"]
-            if row.spec.target.kind in _WORKFLOWS:  # they need `from_step` or `from_entry`
+            if row.spec.target.kind in _WORKFLOWS:  # a workflow's rerun needs a starting point
                 return ["purge", "purge-journal"]
             return ["restart-as-new", "purge", "purge-journal"]
 
@@ -294,7 +294,7 @@ def _error_of(facts: ReasonInputs, code: ReasonCode) -> str | None:
 
 
 def _note_overdue(reason: Reason, facts: ReasonInputs) -> None:
-    """Corrects the reason of an invocation that waits for a timer, if that should have fired."""
+    """Rewrites the reason if the timer that the invocation is waiting for is overdue."""
     due = reason.next_at
     if due is UNSET or parse_time(due) > facts.now_ms - OVERDUE_MS:
         return
@@ -348,7 +348,7 @@ def _key_held(row: Inboxed, queue: Queue | None) -> Reason:
 
 
 def _limited(wait: PoolWait, changed_at_ms: int) -> Reason:
-    """Returns the reason of an invocation that waits for a place in a pool, or for its rate."""
+    """Explains a wait for a pool's concurrency limit, rate limit or hold."""
     at = format_time(wait.next_at_ms) if wait.next_at_ms else UNSET
     allowed = f"rule {wait.pattern} allows {wait.limit}" if wait.pattern else "it is next"
     if wait.is_held:
@@ -366,7 +366,7 @@ def _limited(wait: PoolWait, changed_at_ms: int) -> Reason:
         )
         short = f"limit of {wait.limit} in {wait.pool}"
         text = f"waiting for a slot in {wait.pool}, where {running}: {allowed}"
-    else:  # another node has the pool
+    else:  # the pool is on another node, so its usage is unknown
         short, text = f"limit of {wait.pool}", f"waiting for a slot in {wait.pool}: {allowed}"
     if wait.place:
         text += f"; position {wait.place} of {wait.length} in its queue"
@@ -384,7 +384,7 @@ def _limited(wait: PoolWait, changed_at_ms: int) -> Reason:
 
 
 def _queued(row: Queued, facts: ReasonInputs) -> Reason:
-    """Returns the reason of an invocation in a scope that has run before."""
+    """Explains why an invocation that has already run is queued again."""
     since_ms = row.progress.modified_at_ms
     if row.retry_at_ms:
         event = facts.last_event
@@ -443,7 +443,7 @@ def _invoked(row: Invoked, facts: ReasonInputs) -> Reason:
 
 
 def _awaiting_retry(name: str, attempt: int, due_ms: int, session: SessionStatistics) -> Reason:
-    """Returns the reason of a running invocation whose step is waiting out its retry delay."""
+    """Explains that a running invocation's step is waiting for its retry delay."""
     step, at = f"step {_clip(name, _SHORT_CHARACTERS)!r}", format_time(due_ms)
     return Reason(
         code="failing",
@@ -455,7 +455,7 @@ def _awaiting_retry(name: str, attempt: int, due_ms: int, session: SessionStatis
 
 
 def _awaiting_permit(permit: AwaitedPermit, report: StepReport) -> Reason:
-    """Returns the reason of a running invocation that can't retry a step yet."""
+    """Explains that a rate limit or hold is delaying a step's retry."""
     short = f"{'rate limit of' if permit.has_rate_limit else 'hold on'} {permit.pool}"
     text = f"waiting to retry step {_clip(permit.step, _SHORT_CHARACTERS)!r} because of the {short}"
     if permit.has_rate_limit and is_shared(permit.pool.encode()):
@@ -479,7 +479,7 @@ def _step_failure(report: StepReport) -> str:
 
 
 def _held_back(row: Invoked, session: SessionStatistics, since: str) -> Reason:
-    """Returns the reason of an invocation whose next attempt can't start yet."""
+    """Explains why an invocation's next attempt can't start yet."""
     if session.is_behind_stopping_step:
         owner = "an earlier run"
         if lock_of(row.spec):
@@ -511,7 +511,7 @@ def _held_back(row: Invoked, session: SessionStatistics, since: str) -> Reason:
 def _running_step(
     session: SessionStatistics, worker: Worker, report: StepReport, facts: ReasonInputs
 ) -> Reason:
-    """Returns the reason of an invocation whose worker reports a running step."""
+    """Describes the running step that an invocation's worker has reported."""
     since = format_time(report.since_ms)
     position = f" on {worker_name(worker)}" if worker.id else ""
     step = f"step {_clip(report.step, _SHORT_CHARACTERS)!r}"
@@ -544,7 +544,7 @@ def _running_step(
 
 
 def _without_worker(session: SessionStatistics, since: str) -> Reason:
-    """Returns the reason of an invocation whose program has no process that could continue it."""
+    """Explains that no connected worker is able to continue an invocation."""
     failure = session.failure
     if failure is not None and session.is_incompatible:
         message = _one_line(failure.message)
@@ -689,7 +689,7 @@ def _name_failure(reason: Reason, failure: Failure) -> None:
 
 
 def waits(waiting: Waiting, since: Time) -> Reason:
-    """Returns the reason of an invocation that waits for steps, signals or other invocations."""
+    """Builds the reason for a wait on steps, signals or other invocations."""
     awaited = waiting.awaited
     if not awaited and waiting.count <= 1:
         text = "waiting for an earlier step"
@@ -738,7 +738,7 @@ def waits(waiting: Waiting, since: Time) -> Reason:
 
 
 def _alone(awaited: AwaitedStep) -> tuple[str, str]:
-    """Returns the short and the long text for the only thing that is awaited."""
+    """Returns the short text and the full sentence for a single awaited item."""
     name = _name(awaited)
     match awaited.kind:
         case "timer":
@@ -776,7 +776,7 @@ def _callee(awaited: AwaitedStep) -> str:
 
 
 def _where(failure: AttemptFailure) -> str:
-    """Returns the step at which an attempt failed."""
+    """Returns a phrase such as " at step 'charge'", or "" if the step is unknown."""
     if failure.command_name:
         return f" at step {failure.command_name!r}"
     return "" if failure.command_index is None else f" at step {failure.command_index}"

@@ -1,4 +1,4 @@
-"""/perdure/invocations/{id}/times: when an invocation worked, failed and waited."""
+"""An endpoint for an invocation's timeline: when it ran, failed and waited."""
 
 import msgspec
 from msgspec import UNSET
@@ -24,7 +24,7 @@ from perdure.node.partition.invocation_phases import (
     with_waits,
 )
 
-# So many waits within attempts are phases of their own, the longest ones.
+# The maximum number of waits within attempts that become separate phases. The longest are chosen.
 _WAITS_MAX = 100
 ROUTES = Routes("reading")
 

@@ -1,9 +1,9 @@
-"""Follows an invocation to the one that it waits for, and so on to the last one. Pure.
+"""Traverses the wait-for graph of invocations to find root causes and deadlocks.
 
-The search asks for one invocation after the other, so that its caller can read tables or ask other
-nodes. It ends at an invocation that waits for no other one, or at one that it has met before:
-then these wait for each other, and none of them can go on. If there are several ways, it takes
-the one that ends at the invocation that most needs a person.
+The search is a generator that requests one invocation at a time, so its caller can either read
+local tables or query other nodes. A path ends at an invocation that isn't waiting for another, or
+when it forms a cycle, which indicates a deadlock. Among several paths, the search picks the one
+that ends at the invocation most in need of attention.
 """
 
 import re
@@ -19,16 +19,16 @@ from perdure.admin.api.invocations.status_reason import Reason, ReasonCode, wait
 from perdure.admin.invocation_status import PublicStatus
 
 OTHER_SERVICE = "another service"
-"""Stands for the objects of services that the caller may not see."""
+"""A placeholder for objects of services that the caller may not see."""
 
 LINKS_MAX = 20
-"""Length of a chain. What comes behind it isn't read."""
+"""The maximum length of a chain. Invocations beyond it aren't read."""
 
 _READS_MAX = 256
 _TOLD_MAX = 4
 _CIPHERTEXT = re.compile(r"(\[encoded [^\[\]]{1,200}: )[A-Za-z0-9+/=]*\]?")
 
-# How urgently an invocation needs a person. The first ones never continue without one.
+# How urgently an invocation needs attention. Stopped invocations never continue on their own.
 _STOPPED, _FAILING, _SUSPICIOUS = 3, 2, 1
 _URGENCY: dict[ReasonCode, int] = {
     "gave_up": _STOPPED,
@@ -45,7 +45,7 @@ _URGENCY: dict[ReasonCode, int] = {
 
 
 class Link(msgspec.Struct, kw_only=True):
-    """An invocation in a chain. `unknown`: why its state can't be read now."""
+    """An invocation in a wait chain. If its state can't be read, `unknown` explains why."""
 
     id: str
     target: Given[str] = UNSET
@@ -55,22 +55,21 @@ class Link(msgspec.Struct, kw_only=True):
 
 
 class Chain(msgspec.Struct, frozen=True):
-    """Invocations of which each waits for the next one.
-
-    ``circle``: the ids of those that wait for each other. ``is_cut``: there is more to follow.
-    """
+    """A sequence of invocations, each of which is waiting for the next."""
 
     links: list[Link]
+    # The IDs of the invocations that form a deadlock cycle, if there is one.
     circle: list[str]
+    # True if the search was truncated by a limit.
     is_cut: bool
 
 
 Search = Generator[str, Link | None, Chain]
-"""Yields the id of an invocation to read, and is sent the invocation, or None if it is unknown."""
+"""A generator that yields invocation IDs, and receives each link, or None if it isn't found."""
 
 
 def urgency_of(reason: Given[Reason]) -> int:
-    """Returns how urgently an invocation needs a person, or 0 if it doesn't."""
+    """Returns how urgently an invocation needs an operator's attention, or 0 if it doesn't."""
     if reason is UNSET:
         return 0
     # A step that keeps failing is "working" during each of its attempts.
@@ -78,12 +77,12 @@ def urgency_of(reason: Given[Reason]) -> int:
 
 
 def awaited_by(link: Link) -> list[str]:
-    """Returns the invocations that a link's reason names as awaited."""
+    """Returns the IDs of the awaited invocations that a link's reason lists."""
     return [each.invocation for each in _waits_of(link) if each.invocation]
 
 
 def has_unnamed_waits(link: Link) -> bool:
-    """Returns whether an invocation is waiting for more than its reason names."""
+    """Returns whether an invocation is waiting for more items than its reason lists."""
     reason = link.reason
     if reason is UNSET:
         return False
@@ -104,9 +103,9 @@ def without_ciphertext(message: str) -> str:
 
 
 def traverse(start: Link, leads: Mapping[str, str] | None = None) -> Search:
-    """Searches the invocations that one waits for.
+    """Searches the invocations that ``start`` is directly or indirectly waiting for.
 
-    ``leads`` maps an invocation to the call to follow first, which its reason may not name.
+    ``leads`` maps an invocation to the call to follow first, even if its reason doesn't list it.
     """
     search = _Search(start, leads or {})
     circle = yield from search.visit([start.id])
@@ -115,7 +114,7 @@ def traverse(start: Link, leads: Mapping[str, str] | None = None) -> Search:
 
 
 def search_locally(start: Link, read: Callable[[str], Link | None]) -> Chain:
-    """Runs a search with invocations that can be read at once."""
+    """Runs a search synchronously, using ``read`` to look up each invocation."""
     search = traverse(start)
     try:
         next_id = next(search)
@@ -127,7 +126,7 @@ def search_locally(start: Link, read: Callable[[str], Link | None]) -> Chain:
 
 
 def objects_of(links: Iterable[Link]) -> list[str]:
-    """Returns the names of the keys for which the invocations of a circle wait.
+    """Returns the names of the keys that the invocations in a cycle are waiting for.
 
     An object is named ``Service/key``, and a unique key is named after its handler.
     """
@@ -138,7 +137,7 @@ def objects_of(links: Iterable[Link]) -> list[str]:
 
 
 def describe_circle(links: Sequence[Link]) -> str:
-    """Returns what is wrong with invocations that wait for each other, and what helps."""
+    """Describes a deadlock, and how to resolve it."""
     objects = objects_of(links) or sorted({_name(link) for link in links})
     if len(objects) == 1 and _unique_handlers(links):
         return (
@@ -152,7 +151,7 @@ def describe_circle(links: Sequence[Link]) -> str:
 
 
 def describe(chain: Chain) -> str:
-    """Returns a chain as a sentence, which ends with what all of it waits for."""
+    """Describes a chain in one sentence, which ends with the root cause."""
     links = chain.links
     if chain.circle:
         end = describe_circle([link for link in links if link.id in chain.circle])
@@ -165,25 +164,28 @@ def describe(chain: Chain) -> str:
 
 
 class _Search:
-    """A search in depth. ``best``: the path to the root cause; ``closed``: one with a circle."""
+    """A depth-first search of the wait-for graph."""
 
     def __init__(self, start: Link, leads: Mapping[str, str]) -> None:
         self.links = {start.id: start}
+        # The path to the most likely root cause so far.
         self.best = [start.id]
         self._leads = leads
+        # The path on which a cycle was found.
         self.closed: list[str] = []
         self.is_cut = False
-        self._left: set[str] = set()  # nothing that these wait for closes a circle
+        self._left: set[str] = set()  # fully explored without finding a cycle
         self._reads = 0
 
     def visit(self, path: list[str]) -> Generator[str, Link | None, list[str]]:
-        """Returns the first circle behind the last invocation of a path, or an empty list."""
+        """Returns the first cycle that is reachable from the end of a path, or an empty list."""
         if self._rank(path) > self._rank(self.best):
             self.best = path
         last = self.links[path[-1]]
         lead = [self._leads[last.id]] if last.id in self._leads else []
         for id in dict.fromkeys([*lead, *awaited_by(last)]):
             if id in path:
+                # A cycle isn't a deadlock if some other result could still end the wait.
                 if must_wait(last, id):
                     self.closed = path
                     return path[path.index(id) :]
@@ -220,13 +222,13 @@ def _waits_for_object(link: Link) -> bool:
 
 
 def _unique_handlers(links: Sequence[Link]) -> set[str]:
-    """Returns the targets of the links that another one waits for because of their unique key."""
+    """Returns the targets of the links that hold a unique key that another link awaits."""
     holders = {each.invocation for link in links for each in _waits_of(link) if each.is_unique}
     return {link.target or OTHER_SERVICE for link in links if link.id in holders}
 
 
 def _lead(link: Link, awaited: Link) -> str:
-    """Returns the beginning of a sentence about an invocation that waits for the next one."""
+    """Returns the clause that describes how ``link`` depends on ``awaited``."""
     reason = link.reason
     if isinstance(reason, Reason) and link.status == "completed":
         if reason.error and awaited.reason and reason.error == awaited.reason.error:
@@ -247,7 +249,7 @@ def _lead(link: Link, awaited: Link) -> str:
 
 
 def _may_await(link: Link, other: Link) -> bool:
-    """Returns whether a link is waiting for another, or may be, if one of them is redacted."""
+    """Returns whether ``link`` may be waiting for ``other``, assuming so if it is redacted."""
     has_hidden = any(each.kind == "call" and not each.invocation for each in _waits_of(link))
     is_hidden = not link.target or has_hidden
     return is_hidden or other.id in awaited_by(link) or has_unnamed_waits(link)

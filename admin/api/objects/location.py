@@ -1,4 +1,7 @@
-"""The place of an object among partitions and tables. Each scope has objects of its own. Pure."""
+"""Resolves the partition and table keys under which an object is stored.
+
+Each scope is a separate namespace, so the same service and key can identify several objects.
+"""
 
 import msgspec
 
@@ -14,23 +17,24 @@ SCOPE = parameters.text("scope", "The object's scope, if it was called in one.")
 
 
 class ObjectLocation(msgspec.Struct, frozen=True):
-    """The place of an object. ``filed_as``: the name of its service among stored rows."""
+    """The storage location of an object."""
 
     scope: str
     partition_key: int
+    # The service name used in stored rows, which includes the scope.
     filed_as: str
     group: bytes
 
     def has(self, spec: Spec) -> bool:
-        """Returns whether an invocation of this service and key is one of this object."""
+        """Returns whether an invocation for the same service and key is in this object's scope."""
         return (spec.flow.scope if spec.flow is not None else "") == self.scope
 
 
 def location_of(request: Request) -> ObjectLocation:
-    """Returns the place of the object that a request names.
+    """Returns the location of the object that a request refers to.
 
     Raises:
-        BadRequest: the scope is not valid.
+        BadRequest: The scope is invalid.
     """
     service, key = request.parameters["service"], request.parameters["key"]
     scope = scope_of(request)
@@ -41,10 +45,10 @@ def location_of(request: Request) -> ObjectLocation:
 
 
 def scope_of(request: Request) -> str | None:
-    """Returns the scope that a request names.
+    """Returns the request's ``scope`` parameter, if any.
 
     Raises:
-        BadRequest: the scope is not valid.
+        BadRequest: The scope is invalid.
     """
     scope = request.get(SCOPE)
     if scope is not None:

@@ -1,4 +1,4 @@
-"""/perdure/objects: keys of a service; the lock, queue and promises of one."""
+"""Endpoints for listing a service's keys, and inspecting an object's lock, queue and promises."""
 
 from collections.abc import Callable, Iterator
 from heapq import merge
@@ -41,7 +41,7 @@ from perdure.engine.tables.partition_store import PartitionStore
 from perdure.node.access.authenticator import check_permission
 from perdure.node.access.permissions import Permission
 
-# Keys of an object list; invocations of one object, and places of its queue that are looked at.
+# Limits on the keys per page, the invocations shown per object, and the queue entries examined.
 OBJECT_PAGE_MAX = 200
 OBJECT_INVOCATIONS_SHOWN = 100
 OBJECT_QUEUE_POSITIONS_MAX = 1_000
@@ -131,7 +131,7 @@ async def list_objects(context: Context, request: Request) -> Objects:
     path = _LISTED_AT.format(service=quote(service, safe=""))
     viewer = limited_viewer(request.caller)
     parts = await query_partitions(context, path, Json, request.query, viewer, partitions=home)
-    # The release of a node that says nothing of the scope lists none.
+    # An older leader ignores the scope and doesn't echo it, so treat its partition as missing.
     pages = {at: page for at, page in parts.results.items() if page.get("scope") == scope}
     missing = sorted({*parts.missing, *(parts.results.keys() - pages.keys())})
     remote = [
@@ -140,7 +140,7 @@ async def list_objects(context: Context, request: Request) -> Objects:
     ]
     find = _find_keys if scope is None else _find_keys_of_scope
     keys = (find(context, request, each) for each in parts.local)
-    # A partition of another node has up to ``limit`` keys, so the first ones of all are among them.
+    # Each remote page holds its partition's first ``limit`` keys, which is enough for the merge.
     merged = list(islice(merge(*keys, *remote), limit + 1))
     has_more = len(merged) > limit or any(len(part) == limit for part in remote)
     shown = merged[:limit]
@@ -157,7 +157,7 @@ async def list_objects(context: Context, request: Request) -> Objects:
 
 
 class _Found(NamedTuple):
-    """A key, and what another node says of it."""
+    """An object key, with its summary row if it came from another node."""
 
     group: bytes
     key: str
@@ -166,17 +166,17 @@ class _Found(NamedTuple):
 
 
 def _find_keys(context: Context, request: Request, partition: int) -> Iterator[_Found]:
-    """Yields the keys of a partition that belong on a page or behind it."""
+    """Yields a partition's unscoped keys, from the start of the requested page onwards."""
     store, count = store_of(context, partition), context.gateway.partition_count
     service = request.parameters["service"]
     for group, key in _groups(store.next_object, store, request, service):
-        # Another partition has the key if it was only called in a scope here.
+        # A key that hashes to another partition is only here because it was called in a scope.
         if partition_of(key_partition_key(key), count) == partition:
             yield _Found(group, key, partition, None)
 
 
 def _find_keys_of_scope(context: Context, request: Request, partition: int) -> Iterator[_Found]:
-    """Yields the keys of a scope that belong on a page or behind it."""
+    """Yields a scope's keys, from the start of the requested page onwards."""
     store = store_of(context, partition)
     filed_as = filed_service(request.parameters["service"], FlowControl(scope_of(request) or ""))
     for group, key in _groups(store.next_scoped_object, store, request, filed_as):
@@ -189,9 +189,9 @@ def _groups(
     request: Request,
     filed_as: str,
 ) -> Iterator[tuple[bytes, str]]:
-    """Yields groups and keys that a request asks for and its caller may see.
+    """Yields the row group and key of each matching object that the caller may see.
 
-    ``filed_as``: the name of the service among stored rows.
+    ``filed_as`` is the service name that is used in stored rows.
     """
     prefix, after = request.get(PREFIX) or "", request.get(AFTER)
     lower, upper = key_range(filed_as, prefix)
@@ -236,7 +236,7 @@ async def get_object(context: Context, request: Request) -> ObjectDetail:
             waiting = store.inbox.get(group, sequence_suffix(position))
             if isinstance(waiting, WaitingInvocation):
                 add(queue, waiting.id)
-    # This index doesn't know scopes.
+    # The target index doesn't distinguish scopes, so ``add`` filters its entries.
     calls = object_group(service, key)
     newest_keys = store.targets.keys_back(calls, after_prefix(calls))
     for target_key in [*islice(newest_keys, OBJECT_QUEUE_POSITIONS_MAX)]:

@@ -1,4 +1,4 @@
-"""/perdure/promises: completes a workflow's promise in place of the handler that should."""
+"""Endpoints that let an operator resolve or reject a workflow's promise."""
 
 from perdure.admin.api.http.context import Context, Routes
 from perdure.admin.api.http.forwarding import by_object

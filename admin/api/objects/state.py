@@ -1,4 +1,4 @@
-"""/perdure/state and /services/{service}/state: reading and replacing the state of objects."""
+"""Endpoints for reading and replacing an object's state."""
 
 import base64
 from typing import Annotated
@@ -81,12 +81,12 @@ async def edit_state(context: Context, request: Request) -> None:
     body = request.json(StateEdit)
     check_permission(request.caller, Permission.EDIT, name, None, body.object_key)
     service = context.registry.registry.service(name)
-    # The state of a service that is gone may still be cleared.
+    # A removed service's state can still be cleared.
     if service is None and body.new_state:
         raise ServiceNotFound(f"there is no service {name!r}")
     if service is not None and not service.type.is_keyed:
         raise BadRequest(f"{name!r} is a plain service, so it has no state")
-    # Earlier releases stored state under such keys, and it can still be cleared.
+    # Earlier releases accepted longer keys, so their state can still be cleared.
     if body.new_state and (problem := find_long_key(body.object_key, None)):
         raise BadRequest(f"invalid key: {problem}")
     flow = None
@@ -126,6 +126,7 @@ async def get_state(context: Context, request: Request) -> State:
     entries = state_entries(context.gateway.store(location.partition_key), location.group)
     left = STATE_SHOWN_BYTES_MAX
     shown: dict[bytes, StateValue] = {}
+    # Start with the smallest values, so that as many as possible fit in the size limit.
     for entry in sorted(entries, key=lambda entry: len(entry.value)):
         shown[entry.key] = _value(entry, len(entry.value) <= left)
         left -= len(entry.value)

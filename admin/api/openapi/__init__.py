@@ -1,1 +1,1 @@
-"""OpenAPI documents: of the admin API, and of users' services."""
+"""OpenAPI documents for the admin API and for users' services."""

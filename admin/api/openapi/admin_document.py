@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document of the admin API, made from its routes. Pure."""
+"""Generates the admin API's OpenAPI 3.1 document from its routes."""
 
 import re
 from collections.abc import Sequence
@@ -15,13 +15,13 @@ from perdure.admin.api.http.routes import VERSION_MAX, Route, Success
 from perdure.admin.api.openapi.schema_names import REFERENCE_PREFIX, with_published_names
 
 _REFERENCE = REFERENCE_PREFIX + "{name}"
-# Any request may exceed the limit of requests, or meet a bug.
+# Any request can fail authentication or authorization, be throttled, or hit an internal error.
 _COMMON_ERRORS = (401, 403, 429, 500)
 _ARROW = "application/vnd.apache.arrow.stream"
 
 
 def api_document(routes: Sequence[Route[Any]], version: int) -> Json:
-    """Returns the document of a version of the API; 0: of the paths without a prefix."""
+    """Returns the document for an API version, or for the unprefixed paths if it is 0."""
     types: dict[type, None] = {Error: None}
     for route in routes:
         types.update(dict.fromkeys(kind for kind in _types(route) if kind is not None))

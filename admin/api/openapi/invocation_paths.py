@@ -1,6 +1,6 @@
-"""Operations on invocations, which every service's OpenAPI document has beside its handlers. Pure.
+"""The attach, output and status operations that every service's OpenAPI document includes.
 
-An invocation is named by its id in the path, or by its target in the body.
+Each operation identifies the invocation either by an ID in the path, or by a target in the body.
 """
 
 from typing import Any
@@ -11,7 +11,7 @@ _TEXT: Document = {"type": "string"}
 
 
 def invocation_paths(taken: set[str]) -> Document:
-    """Returns the paths. Their operations have other ids than those that are ``taken``."""
+    """Returns the OpenAPI path items, avoiding the operation IDs in ``taken``."""
     paths: Document = {}
     for verb, (name, summary, success) in _OPERATIONS.items():
         responses: Document = {

@@ -1,7 +1,7 @@
-"""Writes docs/admin-api.md from the routes of the admin API.
+"""Generates docs/admin-api.md from the admin API's routes.
 
-``python -m perdure.admin.api.openapi.reference_page > docs/admin-api.md``. A test holds the two
-together.
+Run ``python -m perdure.admin.api.openapi.reference_page > docs/admin-api.md`` to update the page. A
+test checks that it is up to date.
 """
 
 from collections.abc import Iterator
@@ -38,7 +38,7 @@ available under the prefixes `/v2` to `/v5`.
 - **Pausing queues** is not supported. Requests to `/vqueues` are rejected with 501.
 """  # noqa: E501 (lines of a page)
 
-# Heading of each group, and what its table can't say.
+# The heading of each route group, and the notes that follow its table.
 _SECTIONS = {
     "node": ("Node", ""),
     "deployments": (
@@ -112,7 +112,7 @@ _ENTRIES: dict[str, str] = {PublicAccess.FREE: "*free*", PublicAccess.ANY_CALLER
 
 
 def text() -> str:
-    """Returns the whole page."""
+    """Returns the reference page as Markdown."""
     return "\n".join([_INTRODUCTION, *_sections()])
 
 
@@ -138,7 +138,7 @@ def _request(route: Route[Any]) -> str:
 def _summary(route: Route[Any]) -> str:
     parts = [route.describe()]
     if route.body is not None:
-        items = get_args(route.body)  # of a list
+        items = get_args(route.body)  # the item type, if the body is a list
         fields = msgspec.structs.fields(items[0] if items else route.body)
         names = ", ".join(f"`{field.name}`" for field in fields)
         parts.append(f"Body: {'a list of ' * bool(items)}{names}.")

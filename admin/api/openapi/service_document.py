@@ -1,4 +1,4 @@
-"""A service's ingress as an OpenAPI 3.1 document, for playgrounds and code generators. Pure."""
+"""Generates a service's OpenAPI 3.1 document, for API playgrounds and code generators."""
 
 from typing import Any, cast
 
@@ -17,14 +17,14 @@ from perdure.node.registry.reusable import reusable_kind
 Document = dict[str, Any]
 
 _EXTENSION = "x-restate-extensions"
-# What these members of a schema hold is data, not schemas.
+# JSON Schema keywords whose values are literal data rather than schemas.
 _VALUES = ("const", "default", "enum", "examples")
-# These hold schemas by name: a property may be called like a member of a schema.
+# Keywords that map names to schemas. The names must not be mistaken for keywords.
 _BY_NAME = ("$defs", "definitions", "dependentSchemas", "patternProperties", "properties")
 
 
 def service_document(service: Service, ingress_url: str) -> Document:
-    """The document of a service's public handlers."""
+    """Returns the OpenAPI document for a service's public handlers."""
     paths: Document = {}
     schemas: Document = {"RestateError": _ERROR_SCHEMA, **INVOCATION_SCHEMAS}
     for handler in service.handlers.values():
@@ -101,7 +101,7 @@ def _paths(service: Service, handler: Handler) -> Document:
 
 
 def _id(service: Service, name: str, verb: str) -> str:
-    """An operation's id, unlike the name of any handler."""
+    """Returns an operation ID that doesn't collide with any handler's name."""
     operation_id = f"{name}{verb}"
     while operation_id in service.handlers:
         operation_id += "_"
@@ -136,16 +136,16 @@ def _success(handler: Handler) -> Document:
 
 
 def _schema(name: str, text: bytes | None) -> object:
-    """A handler's schema as a component of the document."""
+    """Converts a handler's JSON schema to a component of the document."""
     if text is None:
         return True
     return _rebased(msgspec.json.decode(text), f"#/components/schemas/{name}")
 
 
 def _rebased(schema: object, base: str) -> object:
-    """References into the schema itself (``#/$defs/…``), made to start from the document's root.
+    """Rewrites a schema's local references (``#/$defs/…``) relative to the document's root.
 
-    What the schema calls itself would change where they start, so that is left out.
+    ``$id`` is removed, because it would change the base against which references are resolved.
     """
     if isinstance(schema, list):
         return [_rebased(item, base) for item in cast("list[object]", schema)]

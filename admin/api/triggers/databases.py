@@ -1,4 +1,4 @@
-"""/perdure/databases: PostgreSQL databases, whose outboxes can call handlers."""
+"""Endpoints for the PostgreSQL databases that outbox subscriptions read from."""
 
 import msgspec
 
@@ -77,7 +77,8 @@ async def put_database(context: Context, request: Request) -> Database:
         )
     if properties.get("sslkey", "").startswith("engine:"):
         raise BadRequest("sslkey must be the path of a file")
-    for setting in ("host", "dbname"):  # a URL may have a password, and these are shown
+    # These properties aren't redacted, and a URL could contain a password.
+    for setting in ("host", "dbname"):
         if "://" in properties.get(setting, ""):
             raise BadRequest(
                 f"{setting}: URLs are not accepted here; set host, port, dbname, user and password "

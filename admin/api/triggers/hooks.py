@@ -1,4 +1,4 @@
-"""Hooks: what is called when invocations end, are paused, or keep failing."""
+"""Endpoints for hooks, which are notified when invocations finish, pause or keep failing."""
 
 import asyncio
 
@@ -184,7 +184,7 @@ def _find(context: Context, name: str) -> Hook:
 def _summary(name: str, hook: Hook, caller: Caller) -> HookSummary:
     to, target = hook.to, hook.target
     if not (to.startswith(HANDLER_PREFIX) or caller.may(Permission.RUN)):
-        to = "/".join([*to.split("/")[:3], "…"])  # the rest often is a secret
+        to = "/".join([*to.split("/")[:3], "…"])  # the path often contains a secret
     return HookSummary(
         name=name,
         to=to,

@@ -1,4 +1,4 @@
-"""/kafka-clusters and /subscriptions: records of Kafka call handlers. As compatible clients ask."""
+"""Restate-compatible endpoints for Kafka clusters and subscriptions."""
 
 import msgspec
 
@@ -323,19 +323,19 @@ async def delete_subscription(context: Context, request: Request) -> None:
 
 
 def subscription_id(request: Request) -> str:
-    """Returns the id in the path.
+    """Returns the subscription ID in the request's path.
 
     Raises:
-        BadRequest: it is not a subscription id.
+        BadRequest: The ID is invalid.
     """
     return check_id(request.parameters["subscription"])
 
 
 def check_id(id: str) -> str:
-    """Returns the id of a subscription, if it is one.
+    """Validates a subscription ID, and returns it unchanged.
 
     Raises:
-        BadRequest: it is something else.
+        BadRequest: The ID is invalid.
     """
     try:
         parse_subscription_id(id)

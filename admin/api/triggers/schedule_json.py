@@ -1,4 +1,4 @@
-"""Schedules and their runs as JSON."""
+"""Response bodies for schedules and their runs."""
 
 import msgspec
 from msgspec import UNSET
@@ -84,7 +84,7 @@ def summary(store: PartitionStore, name: str, row: Schedule, run_count: int) -> 
 def detail(
     store: PartitionStore, name: str, row: Schedule, run_count: int, *, has_input: bool
 ) -> ScheduleDetail:
-    """Returns all of a schedule."""
+    """Returns a schedule's full details, including its input only if ``has_input`` is true."""
     fields = fields_of(row.definition)
     if not has_input:
         fields = msgspec.structs.replace(fields, input=UNSET)
@@ -106,7 +106,6 @@ def latest_runs(store: PartitionStore, name: str, count: int) -> list[Run]:
 
 
 def run_json(planned_ms: int, run: ScheduleRun) -> Run:
-    """Returns a run as JSON."""
     return Run(
         planned_at=format_time(planned_ms),
         status=RUN_STATUSES[run.status],

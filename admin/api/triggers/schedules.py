@@ -1,4 +1,4 @@
-"""/perdure/schedules: creates, shows and changes schedules."""
+"""Endpoints for creating, inspecting and controlling schedules."""
 
 import asyncio
 from collections.abc import Iterator
@@ -64,7 +64,7 @@ from perdure.node.schedules.zones import find_zone
 
 log = logger("admin")
 
-# Next times that a preview shows at most.
+# The maximum number of upcoming run times in a preview.
 SCHEDULE_PREVIEW_MAX = 100
 
 
@@ -155,7 +155,7 @@ async def list_schedules(context: Context, request: Request) -> Schedules:
         rows = list(islice(_read(context, partition, request), limit + 1))
         has_more |= len(rows) > limit
         schedules += rows[:limit]
-        await asyncio.sleep(0)  # reading runs takes a while
+        await asyncio.sleep(0)  # reading runs is slow, so let other tasks run
     schedules.sort(key=_name_of)
     shown = schedules[:limit]
     return Schedules(
@@ -170,7 +170,7 @@ def _name_of(row: dict[str, Any] | ScheduleSummary) -> str:
 
 
 def _read(context: Context, partition: int, request: Request) -> Iterator[ScheduleSummary]:
-    """Yields the schedules of a partition that the caller may see, by name."""
+    """Yields a partition's schedules that the caller may see, sorted by name."""
     store, prefix = store_of(context, partition), request.get(PREFIX) or ""
     after, run_count = request.get(AFTER), request.get(RUNS)
     lower = max(prefix.encode(), schedule_key(after) + b"\0" if after is not None else b"")
@@ -337,6 +337,7 @@ async def trigger_schedule(context: Context, request: Request) -> Runs:
     overlap = OVERLAPS[body.overlap] if body.overlap else row.definition.overlap
     runs = context.gateway.store(key_partition_key(name)).schedule_runs
     planned_ms = context.clock.now_ms()
+    # Runs are keyed by their planned time, so find a millisecond that isn't taken.
     while runs.get(schedule_key(name), run_suffix(planned_ms)) is not None:
         planned_ms += 1
     return await _start(context, name, row, [planned_ms], (RunCause.TRIGGER, overlap))
@@ -380,7 +381,7 @@ async def backfill_schedule(context: Context, request: Request) -> Runs:
 async def _start(
     context: Context, name: str, row: Schedule, planned: list[int], how: tuple[RunCause, int]
 ) -> Runs:
-    """Starts runs, in records of bounded size, and returns what has become of them."""
+    """Starts runs in batches that fit in a log record, and returns their statuses."""
     store = context.gateway.store(key_partition_key(name))
     calls = _changes(context).calls
     size = len(row.definition.input) + 1024
@@ -408,11 +409,7 @@ def _changes(context: Context) -> ScheduleChanges:
 
 
 def _find(context: Context, request: Request, permission: Permission) -> tuple[str, Schedule]:
-    """Returns the name and the row of the schedule in the path.
-
-    Raises:
-        NotFound, RightMissing: there is none; the caller lacks the right for its target.
-    """
+    """Returns the requested schedule's name and row, after checking the caller's permission."""
     name = request.parameters["schedule"]
     row = _changes(context).find(name)
     _check(request, permission, row.definition)
@@ -420,14 +417,14 @@ def _find(context: Context, request: Request, permission: Permission) -> tuple[s
 
 
 def _check_callable(context: Context, request: Request, definition: Definition) -> None:
-    """Checks that the handler exists, takes the input, and may be called by the caller."""
+    """Checks that the handler exists and accepts the input, and that the caller may call it."""
     _changes(context).check_callable(definition)
     _check(request, Permission.ACT, definition)
     _check(request, Permission.CALL, definition)
 
 
 def _check(request: Request, permission: Permission, definition: Definition) -> None:
-    """Checks a right for the target of a schedule."""
+    """Checks that the caller has a permission for a schedule's target."""
     check_permission(request.caller, permission, *_target(definition))
 
 
@@ -436,6 +433,6 @@ def _may(request: Request, permission: Permission, definition: Definition) -> bo
 
 
 def _target(definition: Definition) -> tuple[str, str, str | None]:
-    """Returns service, handler and key of a schedule's calls."""
+    """Returns the service, handler and key that a schedule calls."""
     service, *key, handler = definition.call.split("/")
     return service, handler, key[0] if key else None

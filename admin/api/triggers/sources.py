@@ -1,4 +1,4 @@
-"""/perdure/sources: how far all subscriptions to other systems are, in one answer."""
+"""An endpoint that reports the progress and lag of all Kafka and outbox subscriptions."""
 
 import asyncio
 
@@ -55,7 +55,7 @@ class SourceProgress(msgspec.Struct, kw_only=True):
     parked_part: Given[str] = UNSET
 
     def add(self, other: "SourceProgress") -> None:
-        """Adds the parts of another partition."""
+        """Adds the progress of more source partitions to these totals."""
         self.problem = self.problem or other.problem
         self.records += other.records
         self.parked += other.parked
@@ -108,13 +108,14 @@ async def list_sources(context: Context, request: Request) -> Sources:
 async def _read(
     context: Context, partition: int, known: dict[str, SourceProgress]
 ) -> list[SourceProgress]:
-    """Returns what this node knows of the parts in a partition, read in short turns."""
+    """Returns the progress of the source partitions that a local partition consumes."""
     table, lower = store_of(context, partition).sources, b""
     rows = context.rule_store.ruleset.subscriptions
     read_here = context.runtime.statistics().sources.parts
     statuses = {(each.subscription, each.part): each for each in read_here}
+    # A status without a source partition explains why the subscription isn't being read at all.
     progress = [
-        replace(known[id], problem=status.waits_for)  # without a part: nothing is read
+        replace(known[id], problem=status.waits_for)
         for (id, part), status in statuses.items()
         if id in known and not part
     ]

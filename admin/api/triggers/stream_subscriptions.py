@@ -1,4 +1,4 @@
-"""/perdure/stream-subscriptions: workers that are called when streams grow."""
+"""Endpoints for stream subscriptions, which call a consumer when data is appended."""
 
 import asyncio
 from collections.abc import Iterator, Mapping
@@ -147,7 +147,7 @@ class StreamSubscriptions(msgspec.Struct, kw_only=True):
 
 
 class _Found(NamedTuple):
-    """A subscription, sorted by its key. ``row``: as lists show it."""
+    """A subscription's summary, with the table key by which the list is sorted."""
 
     group: bytes
     row: StreamSubscription
@@ -181,7 +181,7 @@ async def list_stream_subscriptions(context: Context, request: Request) -> Strea
         for part in parts.results.values()
     ]
     here = (_read(context, each, request) for each in parts.local)
-    # A partition of another node has up to ``limit`` rows, so the first ones of all are among them.
+    # Each remote page holds its partition's first ``limit`` rows, which is enough for the merge.
     merged = list(islice(merge(*here, *remote, key=lambda each: each.group), limit + 1))
     has_more = len(merged) > limit or any(len(part) == limit for part in remote)
     rows = [_visible(each.row, request) for each in merged[:limit]]
@@ -193,7 +193,7 @@ async def list_stream_subscriptions(context: Context, request: Request) -> Strea
 
 
 def _visible(row: S, request: Request) -> S:
-    """Hides the path of the worker's URL from callers that may not change it."""
+    """Hides the path of the consumer's URL from callers without the ``run`` permission."""
     if row.url and not request.caller.may(Permission.RUN):
         shown = without_path(row.url)
         if row.problem:
@@ -203,7 +203,7 @@ def _visible(row: S, request: Request) -> S:
 
 
 def _read(context: Context, partition: int, request: Request) -> Iterator[_Found]:
-    """Yields the subscriptions of a partition that a request asks for."""
+    """Yields a partition's subscriptions that match the request's prefix and cursor."""
     store, now_ms = store_of(context, partition), context.clock.now_ms()
     after, prefix = request.get(AFTER), request.get(STARTS_WITH) or ""
     lower, upper = key_range(SERVICE, "")
@@ -219,7 +219,7 @@ def _read(context: Context, partition: int, request: Request) -> Iterator[_Found
 
 
 def key_of(store: PartitionStore, group: bytes) -> str | None:
-    """Returns the key of the object that a subscription is."""
+    """Returns the key of the object in which a subscription is stored."""
     names = split_object_group(group)
     if names is not None:
         return names[1]
@@ -238,11 +238,7 @@ async def get_stream_subscription(context: Context, request: Request) -> StreamS
 
 
 def _find(context: Context, name: str) -> SubscriptionState:
-    """Returns a subscription of a partition that this node leads.
-
-    Raises:
-        NotFound: there is none.
-    """
+    """Returns a subscription from a partition that this node leads."""
     store = context.gateway.store(key_partition_key(subscription_key(name)))
     entries = state_entries(store, _group(name))
     state = SubscriptionState.read({each.key.decode(): each.value for each in entries})
@@ -265,7 +261,7 @@ async def _detail(context: Context, request: Request) -> StreamSubscriptionDetai
             return shown
         acked = parse_offset(link.acked_offset) or START
         end = response.at.position if response.is_done else 0
-        # A stream that was recreated may be shorter than what was read of the old one.
+        # A recreated stream may end before the position acknowledged in the old stream.
         shown.lag = end - acked.position if end >= acked.position else end
         return shown
 
@@ -283,7 +279,7 @@ async def _detail(context: Context, request: Request) -> StreamSubscriptionDetai
 
 
 def _summary(name: str, subscription: Subscription, now_ms: int) -> dict[str, Any]:
-    """Returns the fields that lists show, too."""
+    """Returns the fields that the list and detail responses have in common."""
     spec = subscription.spec
     status = _status(subscription, now_ms)
     return {
@@ -304,7 +300,7 @@ def _summary(name: str, subscription: Subscription, now_ms: int) -> dict[str, An
 
 
 def _status(subscription: Subscription, now_ms: int) -> Status:
-    if subscription.failures:  # also while it is called once more
+    if subscription.failures:  # this applies even while a retry is in progress
         return "failing"
     if subscription.wake is None:
         return "waiting" if subscription.behind_count else "idle"
@@ -409,13 +405,13 @@ async def _change(
     context: Context, request: Request, verb: str, body: msgspec.Struct | None
 ) -> None:
     name = request.parameters["subscription"]
-    _find(context, name)  # the protocol confirms the removal of what isn't there, too
+    _find(context, name)  # the protocol itself doesn't report removing a missing subscription
     _check(await context.streams.subscriptions.call(subscription_key(name), verb, body))
     log.info("admin.subscription.changed", subscription=name, verb=verb)
 
 
 def _check(response: HttpResponse) -> None:
-    """Raises the error of an answer in the form of the Durable Streams protocol."""
+    """Raises the matching exception for a Durable Streams error response."""
     if response.status >= 400:
         message = msgspec.json.decode(response.body)["error"]["message"]
         raise _ERRORS.get(response.status, BadRequest)(message)

@@ -1,4 +1,4 @@
-"""/perdure/streams: lists, reads and deletes streams. Writers use the ingress."""
+"""Endpoints for listing, reading and deleting streams. Writes go through the ingress."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -126,7 +126,7 @@ async def follow_stream(context: Context, request: Request) -> Response:
         rejected = stream_responses.rejected(response)
         return Response(rejected.status, rejected.headers, rejected.body)
     if read.is_browser and response.is_closed and not response.payload:
-        return Response(204, [])  # ends an EventSource
+        return Response(204, [])  # stops an EventSource from reconnecting
     headers = stream_responses.event_headers(is_text=is_text(response.content_type))
     cursor = next_cursor(context.clock.now_ms(), read.cursor, context.entropy)
     return Response(
@@ -137,7 +137,7 @@ async def follow_stream(context: Context, request: Request) -> Response:
 async def _events(
     access: StreamAccess, request: Read, response: StreamResponse, cursor: str
 ) -> AsyncGenerator[bytes, None]:
-    """Yields what is appended, and comments while nothing is."""
+    """Yields appended data as server-sent events, with keep-alive comments when idle."""
     loop = asyncio.get_running_loop()
     ends_at = loop.time() + limits.STREAM_EVENTS_MS / 1000
     while not response.is_closed and loop.time() < ends_at:
@@ -146,7 +146,7 @@ async def _events(
         try:
             response = await access.request(request)
         except PerdureError:
-            return  # the next request shows the reason
+            return  # the client sees the error when it reconnects
         if not response.is_done:
             return
         is_news = response.at != before or response.is_closed or response.rewound >= 0

@@ -1,4 +1,7 @@
-"""/perdure/subscriptions: shows how far they are, and pauses, moves and repairs them."""
+"""Endpoints for operating Kafka and outbox subscriptions.
+
+They report progress, pause and seek subscriptions, and retry or drop parked records.
+"""
 
 from collections.abc import Iterator, Mapping
 
@@ -42,9 +45,9 @@ from perdure.node.sources.statistics import SourcePartitionStatistics
 
 log = logger("admin")
 
-# Parked records that a request shows, tries again or deletes.
+# The maximum number of parked records that one request lists, retries or drops.
 PARKED_SHOWN_MAX = 100
-# It reads no further after so many bytes, because records of outboxes are stored whole.
+# A request also stops after reading this many bytes, because outbox records are stored in full.
 PARKED_READ_BYTES = 32 * MIB
 
 
@@ -181,7 +184,7 @@ async def describe_subscription(context: Context, request: Request) -> Subscript
 
 
 def rule_problem(context: Context, row: Subscription) -> str:
-    """Returns why a subscription can't be read anywhere, as far as the rules say it."""
+    """Returns why the cluster rules prevent a subscription from being read, or ""."""
     address = edits.address_of(row.source)
     if address not in context.rule_store.ruleset.connections:
         return f"there is no {edits.kind_of(address)} {edits.name_of(address)!r}"
@@ -191,7 +194,7 @@ def rule_problem(context: Context, row: Subscription) -> str:
 def _source_partitions(
     context: Context, partition: int, id: str, row: Subscription
 ) -> list[SourcePartitionDetail]:
-    """Returns the parts that this node reads for a partition."""
+    """Returns the subscription's source partitions that a local partition consumes."""
     read_here = context.runtime.statistics().sources.parts
     statuses = {each.part: each for each in read_here if each.subscription == id}
     table, prefix = store_of(context, partition).sources, subscription_prefix(id)
@@ -212,7 +215,7 @@ def source_partition_json(
     row: Subscription,
     status: SourcePartitionStatistics | None,
 ) -> SourcePartitionDetail:
-    """Returns a part of a subscription. ``status``: None if this node doesn't read it."""
+    """Converts a source partition. ``status`` is None if this node isn't reading it."""
     waits_for = source_partition.stop_reason if is_stopped(source_partition, row) else ""
     return SourcePartitionDetail(
         part=name,
@@ -244,7 +247,7 @@ async def list_parked(context: Context, request: Request) -> ParkedPage:
 def _read_parked(
     table: Groups[ParkedRecord], key: bytes, after: int
 ) -> Iterator[tuple[int, ParkedRecord]]:
-    """Yields parked records from a number on, one by one, because each may be large."""
+    """Yields parked records from number ``after``, one at a time because each may be large."""
     size = 0
     for _ in range(PARKED_SHOWN_MAX):
         rows = table.scan_from(key, parked_suffix(after), 1)
@@ -364,7 +367,7 @@ async def _release(
 ) -> Released:
     id, source_partition = subscription_id(request), request.parameters["part"]
     count = 0
-    for number, call in records:  # one by one: each may be large
+    for number, call in records:  # one command per record, because each may be large
         command = ReleaseParked(id, source_partition, ((number, call),))
         outcome = await context.propose(command, _partition_key(request))
         count += outcome is OperatorResult.DONE
@@ -373,7 +376,7 @@ async def _release(
 
 
 def _chosen(context: Context, request: Request, key: bytes) -> list[tuple[int, ParkedRecord]]:
-    """Returns the parked records that a request names."""
+    """Returns the parked records that a request selects, which default to the oldest."""
     table = context.gateway.store(_partition_key(request)).parked
     numbers = request.json(ReleaseRequest).numbers if request.body else None
     if numbers is None:
@@ -385,11 +388,7 @@ def _chosen(context: Context, request: Request, key: bytes) -> list[tuple[int, P
 
 
 def _find(context: Context, request: Request) -> tuple[str, Subscription, bytes]:
-    """Returns id and row of the subscription in the path, and the key of its part.
-
-    Raises:
-        NotFound: there is none, or nothing was read from it yet.
-    """
+    """Returns the requested subscription's ID and row, and its source partition's key."""
     id, source_partition = subscription_id(request), request.parameters["part"]
     subscription = edits.find_subscription(context.rule_store.ruleset, id)
     key = source_partition_key(id, source_partition)

@@ -1,4 +1,4 @@
-"""Webhooks: paths of the ingress at which other systems call handlers."""
+"""Endpoints for webhooks, which are ingress URLs through which other systems call handlers."""
 
 from urllib.parse import quote
 
