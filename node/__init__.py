@@ -1,1 +1,1 @@
-"""The parts of a node that serve callers: ingress, partitions, and the invoker of services."""
+"""The components of a node that serve calls, including the ingress, partitions and invoker."""

@@ -1,4 +1,4 @@
-"""The storage of a node: its files, and the tables of its partitions."""
+"""A node's data directory, behind an interface that also allows in-memory storage."""
 
 from pathlib import Path
 from typing import Protocol
@@ -23,24 +23,25 @@ from perdure.storage.wal import free_space_for_start
 
 log = logger("node")
 
-# Registers that a single node writes at once. At its start, it writes one for each partition.
+# The number of registers that a single node can write concurrently. At startup, it writes one per
+# partition.
 METADATA_THREADS = 8
 
 
 class NodeStorage(Protocol):
-    """The data directory of a node: in a folder, or in memory."""
+    """A node's data directory, either on disk or in memory."""
 
     def open(self) -> Disk:
-        """Reserves the data directory for this node.
+        """Opens the data directory and locks it for this node.
 
         Raises:
-            DataDirectoryLocked: another process uses it.
-            DataDirectoryUnwritable: the system refuses to create the folder or a file in it.
+            DataDirectoryLocked: Another process is using the directory.
+            DataDirectoryUnwritable: The directory or one of its files can't be created.
         """
         ...
 
     def open_tables(self, partition: PartitionId) -> KeyValueStore:
-        """Opens the tables of a partition, and creates them if necessary."""
+        """Opens a partition's tables, creating them if necessary."""
         ...
 
     def close(self) -> None:
@@ -49,9 +50,10 @@ class NodeStorage(Protocol):
 
 
 class FolderStorage:
-    """A data directory in the file system, with tables in LMDB. ``tables``: those that are open."""
+    """A data directory on the file system, with tables stored in LMDB."""
 
     def __init__(self, folder: Path) -> None:
+        # The tables that have been opened so far.
         self.tables: dict[PartitionId, LmdbStore] = {}
         self._folder = folder
         self._lock: FolderLock | None = None
@@ -89,6 +91,6 @@ class FolderStorage:
 
 
 def open_metadata(storage: NodeStorage, disk: Disk) -> FileMetadata:
-    """Returns the registers of a single node. In memory, they need no threads."""
+    """Opens a single node's metadata store. In-memory storage needs no thread pool."""
     has_files = isinstance(storage, FolderStorage)
     return FileMetadata(disk, PoolExecutor("metadata", METADATA_THREADS) if has_files else None)

@@ -1,4 +1,4 @@
-"""Settings of a node's process, and the errors that end it: refused starts, uncaught exceptions."""
+"""Process-wide tuning for a node, and handling of startup failures and uncaught exceptions."""
 
 import asyncio
 import errno
@@ -20,24 +20,24 @@ from perdure.storage.disk import make_private
 
 log = structured_logging.logger("node")
 
-# How long a thread may keep the interpreter lock while others wait for it. A flush encodes rows for
-# milliseconds, and the event loop needs the lock after every wait: several times in a step.
+# The GIL switch interval. A flush encodes rows for milliseconds at a time, while the event loop has
+# to reacquire the GIL after every wait, which happens several times per step.
 THREAD_SWITCH_MS = 0.1
-# Files and sockets that a node asks the system for: clients of three listeners, and as many again
-# for everything else.
+# The file descriptor limit to request: enough for the connections of three listeners, plus one more
+# share for everything else.
 OPEN_FILES_WANTED = 4 * SERVER_CONNECTIONS_MAX
 
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
 _KEPT_BYTES_MAX = 128 * MIB
-_SEPARATE_BYTES_MIN = 32 * MIB  # the most that glibc accepts; it returns larger buffers at once
+_SEPARATE_BYTES_MIN = 32 * MIB  # glibc's maximum; larger buffers are unmapped when freed
 _TRIM_SECONDS = 10.0
 _GROWTH_BYTES_MIN = 32 * MIB
 _MEMORY = "/proc/self/statm"
 
 
 def set_up_process() -> None:
-    """Applies all settings. Call this before threads are started and files are opened."""
+    """Applies the process-wide settings. Call this before starting threads or opening files."""
     set_up_heap()
     set_up_enums()
     sys.setswitchinterval(THREAD_SWITCH_MS / 1000)
@@ -45,20 +45,18 @@ def set_up_process() -> None:
 
 
 def set_up_heap() -> bool:
-    """Makes all threads share one heap, which keeps freed memory.
+    """Configures malloc to use one arena and retain freed memory. Returns False if unsupported.
 
-    Returns False if the C library has no such options.
+    By default, each thread has its own arena and can't reuse memory freed by another, so the
+    process ends up retaining every thread's largest buffer. A shared arena costs nothing, because
+    Python threads rarely allocate concurrently.
 
-    By default each thread has its own heap, and memory that one thread frees can't be used by
-    another. If threads use large buffers in turn, the process keeps the largest buffer of each
-    thread. Sharing costs nothing, because Python's threads rarely allocate at the same moment.
-
-    A large value passes through many buffers. By default the C library returns each to the system
-    and gets it back for the next one. That takes almost half of the CPU time of a large response.
+    A large value passes through many buffers. By default, malloc returns each one to the operating
+    system and then requests it again, which takes almost half the CPU time of a large response.
     """
     if sys.platform != "linux":
         return False
-    import ctypes  # an embedded node doesn't get here
+    import ctypes  # Imported lazily, because embedded nodes don't need it.
 
     library = ctypes.CDLL(None)
     options = (
@@ -74,10 +72,10 @@ def set_up_heap() -> bool:
 
 
 def set_up_enums() -> None:
-    """Makes members of enums as fast as other attributes, as they are from Python 3.12 on.
+    """Makes enum member access on Python 3.11 as fast as it is on 3.12 and later.
 
-    In 3.11 their metaclass has a function for attributes that don't exist. It isn't needed, but all
-    accesses take a detour because of it, which is ten times as long. An invocation has 35 of them.
+    In 3.11, the metaclass defines an unnecessary ``__getattr__``, which forces every access onto a
+    path that is ten times slower. Each invocation makes 35 such accesses.
     """
     if "__getattr__" in vars(EnumMeta):
         delattr(EnumMeta, "__getattr__")
@@ -88,14 +86,14 @@ class HeapTrimmer:
 
     def __init__(self) -> None:
         self._trim: Callable[[int], int] | None = None
-        if os.access(_MEMORY, os.R_OK):  # only Linux has it
-            import ctypes  # an embedded node doesn't get here
+        if os.access(_MEMORY, os.R_OK):  # Linux only
+            import ctypes  # Imported lazily, because embedded nodes don't need it.
 
             self._trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
         self._start_bytes = _anonymous_bytes() if self._trim is not None else 0
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Checks the process again and again, for as long as the loop runs."""
+        """Schedules periodic checks for as long as the loop runs."""
 
         def check() -> None:
             self.trim_if_grown()
@@ -105,23 +103,23 @@ class HeapTrimmer:
             loop.call_later(_TRIM_SECONDS, check)
 
     def trim_if_grown(self) -> None:
-        """Returns free memory while the process is much larger than it was at the start."""
+        """Releases free heap memory if the process has grown substantially since startup."""
         if self._trim is not None and _anonymous_bytes() > self._start_bytes + _GROWTH_BYTES_MIN:
             self._trim(0)
 
 
 def _anonymous_bytes() -> int:
-    """Returns the memory of the process without pages of files."""
+    """Returns the process's resident memory, excluding file-backed pages."""
     with open(_MEMORY, encoding="ascii") as file:
         _, resident, shared, *_ = map(int, file.read().split())
     return (resident - shared) * resource.getpagesize()
 
 
 def allow_open_files() -> int:
-    """Raises the soft limit of open files and sockets, and returns the limit that now holds.
+    """Raises the soft limit on file descriptors, and returns the resulting limit.
 
-    Shells and service managers start programs with a soft limit of 1,024, for programs that use
-    select(2). A node that reaches its limit can't create the next file of its log and stops.
+    Shells and service managers default to 1,024 for compatibility with select(2). A node that hits
+    the limit can't create its next log file, and stops.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     target = OPEN_FILES_WANTED
@@ -131,13 +129,13 @@ def allow_open_files() -> int:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
             break
-        except (ValueError, OSError):  # macOS has a lower limit than getrlimit returns
+        except (ValueError, OSError):  # On macOS, the real limit is lower than getrlimit reports.
             target //= 2
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
 def protect_data(folder: Path) -> None:
-    """Makes a data directory private that an earlier release or an administrator has opened."""
+    """Tightens data directory permissions left open by an older release or an administrator."""
     try:
         make_private(folder)
     except OSError as error:
@@ -145,11 +143,11 @@ def protect_data(folder: Path) -> None:
 
 
 def tune_garbage_collection() -> None:
-    """Makes collections cheap and rare. Call this before the start, and when it has ended.
+    """Makes garbage collection cheap and infrequent. Call this both before and after startup.
 
-    What exists by then is never searched again: a start leaves almost no garbage. Invocations leave
-    no reference cycles, and with Python's default thresholds the search for some takes 10 % of the
-    CPU.
+    Existing objects are frozen, because startup leaves almost no garbage. The thresholds are raised
+    because invocations leave no reference cycles, yet looking for them takes 10% of the CPU time
+    with Python's defaults.
     """
     gc.freeze()
     gc.set_threshold(*GC_THRESHOLDS)
@@ -175,9 +173,9 @@ def explain_start_failure(error: OSError, base_dir: Path) -> PerdureError | None
 def on_unhandled_exception(
     supervisor: Supervisor, loop: asyncio.AbstractEventLoop, context: dict[str, Any]
 ) -> None:
-    """Handles exceptions in event loop callbacks.
+    """Handles uncaught exceptions in event loop callbacks.
 
-    The failure of one connection is logged. Any other failure ends the process.
+    A failure in a single connection is logged. Any other failure shuts down the process.
     """
     failure = context.get("exception")
     if failure is None:

@@ -1,1 +1,1 @@
-"""Former names of modules in ``perdure.cli``, for programs that import them."""
+"""Backward-compatible aliases for modules in ``perdure.cli``."""

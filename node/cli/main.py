@@ -1,4 +1,4 @@
-"""Former name of ``perdure.cli.main``, kept for programs that embed the command."""
+"""A backward-compatible alias of ``perdure.cli.main``, for programs that embed the CLI."""
 
 from perdure.cli.main import main
 

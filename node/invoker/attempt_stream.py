@@ -576,7 +576,7 @@ class AttemptStream:
         return held, size
 
     def _check_held(self) -> None:
-        """Proposes held effects whose delay has passed. The timer may date from an earlier batch."""
+        """Proposes held effects once their delay is over. The timer may be from an older batch."""
         self._hold_timer = None
         if not self._held_effects or self._has_ended:
             return

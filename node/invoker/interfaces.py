@@ -201,7 +201,7 @@ class Workers(Protocol):
         ...
 
     def deployments_on(self, host: str) -> set[str]:
-        """Returns the deployments with available workers on ``host``, or anywhere if it is empty."""
+        """Returns the deployments with available workers on a host. An empty name matches any."""
         ...
 
     def wait_for_host(self, host: str, start: Callable[[], None]) -> QueuedStart:

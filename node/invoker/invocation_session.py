@@ -363,7 +363,7 @@ class InvocationSession:
         return True
 
     def on_long_journal(self, length: int) -> None:
-        """Winds down the attempt if the journal has reached its limit. No new attempt will start."""
+        """Winds down the attempt if the journal is at its limit. No new attempt will start."""
         error = self.ports.long_journals.check(self.ports.store, self.handler, self.id, length)
         if error is not None and self._attempt is not None and not self._is_winding_down:
             self._is_winding_down = True
@@ -592,7 +592,7 @@ class InvocationSession:
             self._end_wait()
 
     def on_moved(self) -> None:
-        """Reroutes an attempt that is waiting for a slot, after an operator has changed its host."""
+        """Reroutes an attempt that is waiting for a slot after an operator changes its host."""
         if self.lacks_worker_slot:
             self._stop_waiting()
             self._wait_until(0.0)

@@ -48,7 +48,7 @@ class MissingHosts:
             self.closed[queue] = workers.wait_for_host(host, partial(self._open, queue))
 
     def park(self, session: InvocationSession) -> InvocationSession | None:
-        """Parks a session. Returns a session that the caller must end instead of keeping, if any."""
+        """Parks a session. Returns a surplus session that the caller must end, if any."""
         self.parked[session] = None
         if not session.attempt_count and not session.retry_state.retries:
             return session  # All of its state can be recovered from the tables.

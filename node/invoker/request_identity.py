@@ -98,7 +98,7 @@ def read_signing_key(path: Path) -> SigningKey:
     """Reads an Ed25519 private key from a PEM file (PKCS#8).
 
     Raises:
-        InvalidConfiguration: the file can't be read, or contains something else.
+        InvalidConfiguration: The file can't be read, or contains something else.
     """
     try:
         pem = read_utf8(path)

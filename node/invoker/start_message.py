@@ -44,11 +44,8 @@ def start_frame(
 ) -> bytes:
     """Encodes the Start frame for an attempt.
 
-    Args:
-        retry: The number of failures since the last stored command, and the milliseconds since the
-            last stored entry.
-        step_report: The latest step report, empty if there is none, or None if the service isn't a
-            worker.
+    ``retry`` holds the failures since the last stored command and the milliseconds since the last
+    stored entry. ``step_report`` is the latest report, possibly empty, or None for a non-worker.
     """
     target = row.spec.target
     start = pb.StartMessage(

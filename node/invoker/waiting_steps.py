@@ -28,7 +28,7 @@ class HandlerSession(Session, Protocol):
 
 
 class WaitingSteps:
-    """Tracks an attempt whose steps are waiting for slots. It is *blocked* if no step is running."""
+    """Tracks an attempt whose steps are waiting for slots. It is *blocked* if none is running."""
 
     def __init__(self, session: HandlerSession, attempt: AttemptStream, workers: Workers) -> None:
         # When the steps started waiting, or 0 if none is waiting.

@@ -187,7 +187,7 @@ class Processor:
         """Applies records that another leader has committed, starting at ``next_lsn``.
 
         Raises:
-            msgspec.DecodeError: a later release wrote a command that this one doesn't know.
+            msgspec.DecodeError: A later release wrote a command that this one doesn't know.
         """
         self._committed.extend(
             [

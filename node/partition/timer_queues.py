@@ -3,7 +3,7 @@
 A queue whose timer falls due gets a short turn immediately. If it has more that are due, it is
 *behind*, and takes turns with the other queues that are behind. It skips its turn while the
 invocations that it woke last are still waiting to start, so a burst stays in the table until the
-handler has room for it. Only the position of each queue is in memory.
+handler has capacity for it. Only the position of each queue is in memory.
 
 Invariants:
 

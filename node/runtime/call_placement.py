@@ -1,14 +1,12 @@
-"""Chooses the partition of clients' calls that any partition may run: those of services without
-keys. Pure.
+"""Load-aware placement of clients' keyless calls, which can run in any partition.
 
-A node runs them in partitions that it leads itself, which saves a request to another node. Calls
-that come one after the other share a partition: they then share its batches in the log and its
-flushes, too. While the node is busy and the others are less so, more and more calls get a random
-partition. So they spread over all nodes even if clients use only one. If all are equally busy, that
-would only add work.
+A node prefers the partitions that it leads, which saves forwarding the call. Consecutive calls go
+to the same partition so that they share log batches and flushes. While the node is busier than its
+peers, a growing fraction of calls goes to a random partition instead. This spreads the load even if
+clients all connect to one node, but avoids useless forwarding when all nodes are equally busy.
 
-The partition of a call with an idempotency key follows from that key alone. A client that generates
-its keys is told which buckets to choose (``proto/automatic_keys.py``), by the same rule.
+A call with an idempotency key is placed by that key alone. Clients that generate their keys are
+advised which buckets to use, following the same policy. See ``proto/automatic_keys.py``.
 """
 
 from collections.abc import Callable
@@ -18,20 +16,23 @@ from perdure.core.ids import PartitionId, partition_of
 from perdure.core.limits import CONCURRENT_INVOCATIONS_MAX
 from perdure.proto.automatic_keys import encode_buckets
 
-_BUSY_PERCENT = 70  # of a core
-_LESS_BUSY_PERCENT = 20  # by so much less the others have to be busy
-_SMOOTHING = 4  # measurements, about as many as there are between two reports to other nodes
-# Of so many calls, some are placed here: fewer after each busy measurement, more after the others.
+_BUSY_PERCENT = 70  # of one CPU core
+_LESS_BUSY_PERCENT = 20  # how much busier than its peers the node must be to shed calls
+_SMOOTHING = 4  # moving average length; roughly the measurements between two gossip reports
+# The local fraction of calls is counted in sixteenths. It falls by ``_LESS`` after each busy
+# measurement, and rises by ``_MORE`` otherwise.
 _SHARES = 16
 _LESS, _MORE = 4, 1
-# Calls that share a partition take at most one in so many of its slots.
+# A group of consecutive calls fills at most this fraction (1/n) of a partition's slots.
 _SLOT_SHARE = 16
 
 
 class CallPlacement:
-    """The rule of one node.
+    """One node's placement policy.
 
-    ``leads``: whether the node leads a partition. ``slots``: how many invocations one runs at once.
+    Args:
+        leads: Returns whether this node leads a partition.
+        slots: The number of invocations that a partition runs concurrently.
     """
 
     def __init__(
@@ -43,9 +44,9 @@ class CallPlacement:
         self._count = partition_count
         self._leads = leads
         self._together = max(slots // _SLOT_SHARE, 1)
-        self._left = 0  # of the calls that share a partition
-        self._partition: PartitionId | None = None  # that they share; None if the node leads none
-        self._draw = 0  # chooses their bucket
+        self._left = 0  # calls remaining in the current group
+        self._partition: PartitionId | None = None  # of the group; None if this node leads nothing
+        self._draw = 0  # selects the group's bucket
         self._cursor = 0  # the partition at which the next search begins
         self._buckets: dict[str, dict[PartitionId, list[int]]] = {}  # by service
         self._advice: dict[str, bytes] = {}  # by service, until the next measurement
@@ -55,13 +56,16 @@ class CallPlacement:
 
     @property
     def busy_percent(self) -> int:
-        """The share of a core that the event loop has used in the last measurements."""
+        """The event loop's recent CPU usage, as a percentage of one core."""
         return round(self._busy_percent)
 
     def measure(self, at_s: float, cpu_s: float, others_percent: float = 0.0) -> None:
-        """Notes the CPU time that the event loop has used so far. ``at_s``: the present time.
+        """Updates the load estimate, and adjusts the fraction of calls that are placed locally.
 
-        ``others_percent``: the mean ``busy_percent`` of the other nodes.
+        Args:
+            at_s: The current time.
+            cpu_s: The total CPU time that the event loop has used.
+            others_percent: The mean ``busy_percent`` of the other nodes.
         """
         self._advice.clear()
         if self._partition is None:
@@ -76,7 +80,7 @@ class CallPlacement:
             self._placed = min(self._placed + _MORE, _SHARES)
 
     def choose_partition_key(self, service: str, bucket: int) -> int:
-        """Returns the partition key of a call. ``bucket``: a random one of the service."""
+        """Returns a call's partition key, given a randomly chosen ``bucket`` of its service."""
         if bucket % _SHARES < self._placed:
             buckets = self._buckets.get(service) or self._list_buckets(service)
             partition = self._partition
@@ -92,7 +96,7 @@ class CallPlacement:
         return service_bucket_partition_key(service, bucket)
 
     def advise(self, service: str, partition_key: int) -> bytes:
-        """Returns the buckets for a client's next keys, or nothing if this key was suitable."""
+        """Returns the buckets for a client's next keys, or empty bytes if this key was suitable."""
         if self._placed == _SHARES and self._leads(partition_of(partition_key, self._count)):
             return b""
         advice = self._advice.get(service)
@@ -104,7 +108,7 @@ class CallPlacement:
         return advice
 
     def _find_next(self, buckets: dict[PartitionId, list[int]]) -> PartitionId | None:
-        """Returns the next partition in turn that this node leads, and that has buckets."""
+        """Picks the next locally led partition that has buckets, in round-robin order."""
         for number in range(self._cursor, self._cursor + self._count):
             partition = PartitionId(number % self._count)
             if partition in buckets and self._leads(partition):

@@ -1,9 +1,9 @@
-"""Chooses the partition of calls between handlers that any partition may run. Pure.
+"""Placement of keyless calls between handlers, which can run in any partition.
 
-These are the calls of services without keys. In the caller's partition, such a call needs no
-message: it begins with a record of its caller, and its result is part of the record that ends it.
-Elsewhere, both also pass through another log. So calls run beside their caller, until many
-invocations run there. Further ones spread over all partitions, and so over all nodes and processes.
+A call within the caller's partition needs no messages: the caller's record starts it, and its own
+final record delivers the result. In any other partition, both would pass through a second log.
+Calls therefore stay in the caller's partition until it becomes crowded, and then spread across all
+partitions, nodes and engine processes.
 """
 
 from collections.abc import Callable
@@ -11,13 +11,13 @@ from collections.abc import Callable
 from perdure.core.hashing import SERVICE_BUCKETS, service_bucket_partition_key
 from perdure.core.ids import PartitionId, partition_of
 
-_CROWD_SHARE = 4  # the partition has a crowd when one in so many of its slots is in use
+_CROWD_SHARE = 4  # A partition is crowded once this fraction (1/n) of its slots is in use.
 
 
 class ChildPlacement:
-    """The rule of one partition.
+    """One partition's placement policy.
 
-    ``load`` returns how many of its invocations run or wait for a slot, and how many have begun.
+    ``load`` returns the number of running or queued invocations, and the total ever started.
     """
 
     def __init__(
@@ -32,12 +32,13 @@ class ChildPlacement:
         self._crowd = slots // _CROWD_SHARE
         self._load = load
         self._begun = 0
-        self._placed = 0  # since an invocation has begun here
+        self._placed = 0  # calls placed here since an invocation last started
         self._keys = dict[str, tuple[int, ...]]()
 
     def choose_partition_key(self, service: str, bucket: int) -> int:
-        """Returns the partition key of a call. ``bucket``: a random one of the service."""
+        """Returns a call's partition key, given a randomly chosen ``bucket`` of its service."""
         running, begun = self._load()
+        # Calls show up in the load only once they start, so count them separately until then.
         if begun != self._begun:
             self._begun, self._placed = begun, 0
         keys = self._own_keys(service) if running + self._placed <= self._crowd else ()

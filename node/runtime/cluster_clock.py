@@ -1,13 +1,13 @@
-"""The time that the partitions and the ingress of a cluster's node use."""
+"""The wall clock for a cluster node's partitions and ingress, which tolerates clock skew."""
 
 from perdure.core.clock import Clock
 
 
 class ClusterClock:
-    """Runs on monotonic time, from a base that the comparison of clocks sets at each tick.
+    """Derives wall time from the monotonic clock, plus an offset that is updated on each tick.
 
-    So a machine's clock that jumps has no effect before it was compared with those of other nodes.
-    A node with a wrong clock uses the others' time: it leads nothing, but still accepts calls.
+    A jump in the system clock has no effect until it has been checked against the other nodes. A
+    node with a wrong clock adopts their time, so it can accept calls although it doesn't lead.
     """
 
     def __init__(self, machine: Clock) -> None:
@@ -16,7 +16,7 @@ class ClusterClock:
         self._base_ms: int | None = None
 
     def set_base(self, base_ms: int | None) -> None:
-        """Sets the wall time minus the monotonic time. With None, the machine's clock counts."""
+        """Sets the offset from monotonic to wall time. None falls back to the system clock."""
         self._base_ms = base_ms
 
     def now_ms(self) -> int:

@@ -1,8 +1,8 @@
-"""Log, tables and partitions of one node in a cluster.
+"""The runtime for a node in a cluster, where partition leadership moves between nodes.
 
-The transport accepts connections only after all request handlers are registered. No partition is
-followed or led before that. The partitions that this node leads change while it runs. ``gateway``
-reaches all of them, here or on the node that leads them.
+Startup order matters: the transport accepts connections only after all request handlers are
+registered, and only then does the node follow or lead any partition. ``gateway`` reaches every
+partition, whichever node currently leads it.
 """
 
 import asyncio
@@ -69,23 +69,22 @@ log = logger("node")
 
 
 class ClusterPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """Connections to the cluster, and what log trimming and snapshots need.
-
-    ``listen`` opens the transport; it is called after all handlers are registered. ``trim_policy``:
-    when the log may be trimmed. ``archived_lsn``: up to where snapshots have a partition.
-    ``snapshot_source``: provides tables from snapshots. ``snapshot_writer``: None without a
-    destination for snapshots. ``on_nodes``: gets the nodes' registers after each change.
-    """
+    """The additional dependencies of a cluster runtime: networking, trimming and snapshots."""
 
     joined: Joined
     registers: Registers
     transport: Transport
+    # Starts accepting connections. It is called after all request handlers are registered.
     listen: Callable[[], Awaitable[object]]
     supervisor: Supervisor
     trim_policy: TrimPolicy = WITHOUT_SNAPSHOTS
+    # Returns the LSN up to which snapshots cover a partition.
     archived_lsn: Callable[[int], int | None] = lambda _partition: None
+    # Provides replicas with tables from snapshots.
     snapshot_source: SnapshotSource | None = None
+    # None if no snapshot destination is configured.
     snapshot_writer: SnapshotWriter | None = None
+    # Called with the node registers whenever they change.
     on_nodes: Callable[[Nodes], None] = lambda _nodes: None
 
 
@@ -109,7 +108,7 @@ class ClusterRuntime(Runtime):
         self._stores: list[PartitionStore] = []
         self._replicas: dict[int, PartitionReplica] = {}
         self.disk_space = DiskSpace(ports, self.partitions, self._are_others_full)
-        # By partition: epoch and leader, from the leader's own announcement.
+        # Each partition's epoch and leader, as announced by the leader itself.
         self._reported_leaders: dict[PartitionId, tuple[int, Writer]] = {}
         self.damaged_tables = DamagedTables(ports.disk, identity.partition_count)
         self._is_log_open = False
@@ -125,10 +124,10 @@ class ClusterRuntime(Runtime):
     # --- Opening --------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Opens tables and log, accepts connections, and starts to follow and lead partitions.
+        """Opens storage, starts listening, and begins following and leading partitions.
 
         Raises:
-            PerdureError: the data directory can't be used, or metadata can't be reached.
+            PerdureError: The data directory is unusable, or the metadata store is unreachable.
         """
         self._open_storage()
         LogServerRpc(self.log_server, self._transport)
@@ -279,7 +278,7 @@ class ClusterRuntime(Runtime):
             identity,
             ports.entropy,
             restore_replicas(replicas),
-            lambda _segment, _end: False,  # dead segments are known after the whole log is read
+            lambda _segment, _end: False,  # Dead segments are known only after a full read.
             ports.wal_sizes,
         )
         self.boot_statistics = BootStatistics(recovery.frames, 0, recovery.torn_at)
@@ -296,7 +295,7 @@ class ClusterRuntime(Runtime):
         self._is_dead = is_dead
         self._is_log_open = True
 
-    # --- While it runs --------------------------------------------------------------------------
+    # --- Running --------------------------------------------------------------------------------
 
     def as_cluster(self) -> "ClusterRuntime":
         return self
@@ -326,7 +325,7 @@ class ClusterRuntime(Runtime):
         return msgspec.structs.replace(shared, is_single_node=False, trims=trims)
 
     def leader_of(self, partition: PartitionId) -> NodeId | None:
-        """Returns the node that leads the partition, as far as registers and announcements show."""
+        """Returns a partition's live leader according to its register and announcements, if any."""
         meta = self.plane.membership.partitions.get(partition)
         opened = segment_chain.open_segment(meta) if meta is not None else None
         reported = self._reported_leaders.get(partition)
@@ -346,10 +345,10 @@ class ClusterRuntime(Runtime):
         return self.plane.detector.state(NodeId(node)) is NodeState.DEAD
 
     def older_nodes(self, version: int) -> list[str]:
-        """Returns the names of the members that don't know an apply version.
+        """Returns the names of the members that don't support an apply version.
 
         A node that has just started has no reports yet, and never gets one from a node that is
-        down. Until a member reports, the release in its register counts.
+        down. Until a member reports, the release recorded in its register is used.
         """
         nodes, report_of = self.plane.membership.nodes, self.plane.detector.report_of
 
@@ -380,7 +379,7 @@ class ClusterRuntime(Runtime):
         self.gateway.placement.measure(at_s, cpu_s, self.plane.others_busy_percent())
 
     def _raise_apply_version(self) -> None:
-        """Raises the apply version of the partitions led here once all nodes know a later one."""
+        """Raises the apply version of locally led partitions to the highest that all support."""
         version = self.plane.common_apply_version()
         for local in self.partitions:
             local.leader.raise_apply_version(version)
@@ -394,7 +393,7 @@ class ClusterRuntime(Runtime):
         self.plane.membership.record_partition(partition, takeover.register)
 
     def _on_leading(self, partition: int, epoch: int) -> None:
-        """Announces this node as the new leader, so that waiting requests reach it at once."""
+        """Announces this node as the new leader, so that waiting requests are sent immediately."""
         self._record_leader(partition, epoch, self.identity.writer)
         for node in self.plane.membership.members():
             if node != self.identity.node_id:
@@ -432,16 +431,16 @@ class ClusterRuntime(Runtime):
         """Deletes the tables that this node has kept from its time as a replica.
 
         Raises:
-            PartitionUnavailable: the tables can't be written.
+            PartitionUnavailable: The tables can't be written.
         """
         invariant(not self.is_replica(partition), "replicas keep their tables", partition=partition)
         await self._open_replica(partition).discard_tables()
 
     def _open_replica(self, partition: int) -> PartitionReplica:
-        """Returns the partition's replica object.
+        """Returns the partition's replica, creating it on first use.
 
-        There is one per process, even if the node becomes a replica again: it knows whether a
-        download of tables was interrupted.
+        The object is reused if the node becomes a replica again later, because it remembers whether
+        a table download was interrupted.
         """
         replica = self._replicas.get(partition)
         if replica is None:
@@ -482,7 +481,7 @@ class ClusterRuntime(Runtime):
             self._transport.send(node, MessagesDropped(source, target, sequence))
 
     def _on_durable(self, partition: PartitionId, lsn: int) -> None:
-        """Only checks the free space: gossip reports durable LSNs, and the leader trims the log."""
+        """Rechecks free space. Unlike on a single node, trimming is left to ``LogTrimmer``."""
         self.disk_space.measure()
 
     def recycle(self) -> None:
@@ -492,7 +491,7 @@ class ClusterRuntime(Runtime):
     # --- Closing --------------------------------------------------------------------------------
 
     async def close(self) -> None:
-        """Hands over leadership, flushes the tables, and closes log and tables."""
+        """Hands over leadership, flushes the tables, and closes the log and the tables."""
         await self._log_mover.aclose()
         await self.plane.stop(2 * HAND_OVER_MS / 1000)
         for replica in self._replicas.values():
@@ -502,9 +501,9 @@ class ClusterRuntime(Runtime):
         self._close_storage()
 
     async def abandon(self) -> None:
-        """Closes everything at once, without flushing. The log has what the tables lack.
+        """Closes everything without flushing. Unflushed changes are still in the log.
 
-        If tables or log could not be opened, only the other tables are open.
+        This also cleans up after a failed ``open``, when only some of the tables may be open.
         """
         if self._is_log_open:
             self._stop_parts()
@@ -514,7 +513,7 @@ class ClusterRuntime(Runtime):
         self._close_storage()
 
     def _stop_parts(self) -> None:
-        """Ends all writes, reads for other nodes, and leadership."""
+        """Stops writing, serving reads to other nodes, and leading."""
         if self._snapshot_barrier is not None:
             self._snapshot_barrier.close()
         for replica in self._replicas.values():
@@ -545,7 +544,7 @@ class _PartitionDisks:
         self._plane = plane
 
     def lacks_copies(self, partition: int) -> bool:
-        """Returns True if the open segment has lost too many disks to have all its copies again.
+        """Returns whether the open segment has lost too many disks to form a write quorum.
 
         A takeover must not wait for disks that are permanently lost.
         """
@@ -557,10 +556,10 @@ class _PartitionDisks:
         return not opened.rule.is_write_quorum(left)
 
     def has_only_tables(self, partition: int, lsn: int, holders: tuple[Member, ...]) -> bool:
-        """Returns True if a record is in the tables of other replicas, and in no log any longer.
+        """Returns whether a record survives only in other replicas' tables, and not in any log.
 
-        ``holders``: disks that may have it, and can't be read now. If disks are lost one after the
-        other, each may have had the last copy of some records that were applied long ago.
+        ``holders`` are the currently unreadable disks that may store the record. When disks fail
+        one after another, each may take with it the last copy of records applied long ago.
         """
         plane = self._plane
         nodes = plane.membership.nodes

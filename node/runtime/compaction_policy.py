@@ -1,33 +1,34 @@
-"""Decides when a partition's tables are compacted, and how much disk space is reserved. Pure."""
+"""The compaction policy: when to compact a partition's tables, and how much space to reserve."""
 
 from collections.abc import Iterable
 
 from perdure.core.limits import COMPACTION_SLACK_BYTES, DISK_FREE_BYTES_MIN
 from perdure.storage.compaction import Usage
 
-# How long oversized tables wait: after their last write, or while they are being written.
+# Oversized tables are compacted after a short idle period, or a longer wait if writes continue.
 COMPACTION_IDLE_WAIT_MS = 2_000
 COMPACTION_BUSY_WAIT_MS = 60_000
-# Minimum time between compactions of a partition: idle but regrown, busy, or short of disk space.
+# Minimum time between a partition's compactions when it is idle, busy, or low on disk space.
 COMPACTION_IDLE_INTERVAL_MS = 30_000
 COMPACTION_BUSY_INTERVAL_MS = 600_000
 COMPACTION_URGENT_INTERVAL_MS = 5_000
 
 
-# While space is short, a compaction must reclaim at least one part in this many of the file.
+# When disk space is low, a compaction must reclaim at least this fraction (1/n) of the file.
 _URGENT_PARTS = 16
 
 
 def reserve_bytes(usages: Iterable[Usage]) -> int:
-    """Returns the space to keep free: a fixed part, and room to copy the largest partition."""
+    """Returns the disk reserve: a fixed minimum, plus enough to copy the largest partition."""
     return DISK_FREE_BYTES_MIN + max((usage.live_bytes for usage in usages), default=0)
 
 
 class CompactionSchedule:
-    """Follows the size of one partition's tables. Times are milliseconds of a monotonic clock.
+    """Decides when one partition is due for compaction. Times are monotonic milliseconds.
 
-    Tables are oversized above twice their live data plus ``COMPACTION_SLACK_BYTES``. A compaction
-    then reclaims more than it copies. A busy partition reuses its free pages, so it waits longer.
+    Tables are oversized once they exceed twice their live data plus ``COMPACTION_SLACK_BYTES``, at
+    which point a compaction reclaims more than it copies. A busy partition waits longer, because it
+    reuses its free pages.
     """
 
     def __init__(self, usage: Usage, now_ms: float) -> None:
@@ -46,7 +47,7 @@ class CompactionSchedule:
             self._within_bound_ms = now_ms
 
     def on_compacted(self, file_bytes: int, now_ms: float) -> None:
-        """Records the end of a compaction, and the size of the new file: 0 if there is none."""
+        """Records the end of a compaction. ``file_bytes`` is the new size, or 0 if it failed."""
         self._compacted_ms, self._compacted_bytes = now_ms, file_bytes
 
     def is_due(self, now_ms: float, *, is_space_short: bool) -> bool:
@@ -58,7 +59,7 @@ class CompactionSchedule:
         if not self._is_oversized():
             return False
         if now_ms - self._written_ms >= COMPACTION_IDLE_WAIT_MS:
-            # Only a file that grows back can be compacted over and over.
+            # Only a file that has grown back risks repeated compactions and needs a rate limit.
             has_regrown = usage.file_bytes > self._compacted_bytes + COMPACTION_SLACK_BYTES
             return not has_regrown or rested_ms >= COMPACTION_IDLE_INTERVAL_MS
         has_waited = now_ms - self._within_bound_ms >= COMPACTION_BUSY_WAIT_MS

@@ -1,9 +1,9 @@
-"""Compacts the tables of a node's partitions, one at a time, whether it leads them or not.
+"""Online compaction of a node's tables, one partition at a time, on leaders and followers alike.
 
-The copy is written on a thread of its own. Only the final switch runs on the storage thread, where
-it delays flushes for as long as it takes to add the rows that changed during the copy.
+The copy is written on a dedicated thread. The final switch runs on the storage thread, where it
+delays flushes only long enough to add the rows that changed during the copy.
 
-Tables that an earlier release wrote are migrated the same way, by a compaction that packs them.
+Compaction also migrates tables written by an earlier release to the packed format.
 """
 
 import asyncio
@@ -35,23 +35,21 @@ class CompactionPorts(msgspec.Struct, frozen=True):
 
 
 class CompactionProgress(msgspec.Struct, frozen=True):
-    """The running compaction. It copies the partition's live data."""
+    """How much of its partition's live data the running compaction has copied."""
 
     partition: int
     copied_bytes: int
 
 
 class CompactorStatistics(msgspec.Struct, frozen=True):
-    """Compactions since the start.
-
-    ``requested``: partitions that wait after an operator's request. ``failing``: why partitions
-    can't be compacted.
-    """
+    """Compaction totals since startup, and the current state."""
 
     completed: int = 0
     reclaimed_bytes: int = 0
     running: CompactionProgress | None = None
+    # Partitions that are queued because a compaction was explicitly requested.
     requested: tuple[int, ...] = ()
+    # The reason for each partition that can't be compacted.
     failing: Mapping[int, str] = {}
 
 
@@ -70,9 +68,9 @@ class _Run(msgspec.Struct):
 
 
 class Compactor:
-    """Starts the compactions that are due, and takes each one through its steps.
+    """Starts compactions when they are due, and drives each through its steps.
 
-    ``on_ended`` is called after each compaction. ``on_failure`` gets errors that stop the node.
+    ``on_ended`` is called after each compaction, and ``on_failure`` with any fatal error.
     """
 
     def __init__(
@@ -90,28 +88,28 @@ class Compactor:
         self._loop = asyncio.get_running_loop()
         self._schedules: dict[PartitionId, CompactionSchedule] = {}
         self._requested: set[PartitionId] = set()
-        self.rewrites: set[PartitionId] = set()  # requested, and not finished
+        self.rewrites: set[PartitionId] = set()  # requested but not yet finished
         self._failing: dict[int, str] = {}
         self._run: _Run | None = None
         self._completed = self._reclaimed_bytes = 0
         self._is_closed = False
 
     def request(self) -> None:
-        """Makes every partition due that has any space to reclaim."""
+        """Requests a compaction of every partition that has space to reclaim."""
         self._failing.clear()
         self._requested = self.rewrites | {
             partition for partition, store in self._tables.items() if store.usage.reclaimable_bytes
         }
 
     def request_rewrite(self, partitions: Iterable[PartitionId]) -> None:
-        """Makes partitions due for a compaction that leaves no trace of deleted rows."""
+        """Requests a row-by-row rewrite, which leaves no trace of deleted rows."""
         self.rewrites.update(each for each in partitions if each in self._tables)
         self._requested |= self.rewrites
 
     def check(self, free_bytes: int, *, is_space_short: bool) -> bool:
-        """Starts the compaction that reclaims the most, among those that are due and have room.
+        """Starts the due compaction that reclaims the most space and whose copy fits on disk.
 
-        Returns False if compactions are due, but none of them has room for its copy.
+        Returns False if compactions are due but there isn't enough free space for any of them.
         """
         due = self._find_due(is_space_short=is_space_short)
         if self._run is not None:
@@ -127,7 +125,7 @@ class Compactor:
         return not due
 
     def borrowed_bytes(self) -> int:
-        """Returns the space that the running compaction occupies until it ends."""
+        """Returns the disk space temporarily used by the running compaction."""
         run = self._run
         return run.compaction.copied_bytes() if run and run.compaction else 0
 

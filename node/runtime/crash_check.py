@@ -1,7 +1,8 @@
-"""Keeps a damaged table file from crashing a cluster node again after each restart.
+"""Prevents a damaged table file from putting a cluster node into a crash loop.
 
-A fatal signal leaves a stack trace in the data directory. A start that finds one checks all table
-files, and sets the damaged ones aside. The check reads every row, so other starts skip it.
+A fatal signal leaves a stack trace in the data directory. If the node finds a trace at startup, it
+checks all table files and sets damaged ones aside. The check reads every row, so it is skipped
+otherwise.
 """
 
 import faulthandler
@@ -20,7 +21,7 @@ CRASH_FILE = "CRASH"
 
 
 async def check_after_crash(folder: Path, partition_count: int) -> None:
-    """Checks the tables in a data directory if its last process crashed. They must be closed."""
+    """Checks the table files if the previous process crashed. Call this before opening them."""
     path = folder / CRASH_FILE
     if not path.exists() or not (trace := path.read_text(errors="replace")):
         return
@@ -35,7 +36,7 @@ async def check_after_crash(folder: Path, partition_count: int) -> None:
 
 
 def record_crashes(folder: Path) -> Callable[[], None]:
-    """Forgets the last crash, and records the next one. Returns a function that stops that."""
+    """Clears the last crash trace and enables recording. Returns a function that disables it."""
     try:
         descriptor = os.open(folder / CRASH_FILE, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     except OSError:  # a node must be able to start with a full disk

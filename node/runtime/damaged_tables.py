@@ -1,7 +1,7 @@
-"""Sets a replica's damaged table file aside, so that the partition can be copied again.
+"""Quarantines a replica's damaged table file, so that the partition can be copied again.
 
-The file is kept for inspection, and in case no other copy is left. Each partition keeps only its
-latest one, until an operator deletes it or an erasure does.
+The file is retained for inspection, and in case it is the last copy. Only the latest damaged file
+of each partition is kept, until an operator or an erasure deletes it.
 """
 
 from perdure.core.structured_logging import logger

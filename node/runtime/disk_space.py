@@ -1,7 +1,8 @@
-"""Watches a node's free disk space: protects the reserve, and drives compaction.
+"""Monitors free disk space to protect the disk reserve and trigger compaction.
 
-New work is refused as soon as it would use the reserve. Accepted invocations may still finish, as
-long as ``DISK_CLEANUP_BYTES`` stay free. The rest is only for purging, expiring and compacting.
+New work is rejected once only the reserve is left. Invocations that were already accepted may use
+the reserve to finish, except for the last ``DISK_CLEANUP_BYTES``, which are set aside for purging,
+expiry and compaction.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,26 +34,28 @@ from perdure.storage.compaction import Usage
 
 log = logger("node")
 
-# The end of the reserve, which running invocations may not use: it is for purging and compacting.
+# The part of the reserve that even running invocations may not use. It is needed for cleanup.
 DISK_CLEANUP_BYTES = 16 * MIB
-# New work is accepted again with this much space above the reserve. Small log files come and go.
+# New work is accepted again once this much is free above the reserve. The margin prevents flapping
+# as small log files are created and deleted.
 DISK_RESUME_BYTES = 16 * MIB
 
 
 class DiskStatistics(msgspec.Struct, frozen=True):
-    """Disk space of a node. ``is_short``: new work is refused to protect the reserve."""
+    """A snapshot of a node's disk usage."""
 
     free_bytes: int = 0
     reserve_bytes: int = 0
+    # True while new work is rejected to protect the reserve.
     is_short: bool = False
     tables: dict[int, Usage] = {}
     compactor: CompactorStatistics = CompactorStatistics()
 
 
 class DiskSpace:
-    """Checks the free space every second, and after each flush. Idle if tables are in memory.
+    """Checks free space every second and after each flush. Does nothing for in-memory tables.
 
-    ``is_cluster_full`` returns True if too few nodes of the cluster have space for new work.
+    ``is_cluster_full`` returns whether too few nodes in the cluster have space for new work.
     """
 
     def __init__(
@@ -73,17 +76,17 @@ class DiskSpace:
         self.is_short = self._is_rejecting = False
 
     def start(self, writer: WalWriter) -> None:
-        """Begins to check. The log and all tables must be open."""
+        """Starts monitoring. The log and all tables must be open."""
         self._writer = writer
         self._check()
 
     def compact(self) -> None:
-        """Compacts all partitions, one after the other, without waiting until they are due."""
+        """Compacts all partitions in sequence, whether or not they are due."""
         self.compactor.request()
         self._check()
 
     def measure(self) -> None:
-        """Reads the free space, and starts or stops refusing new work."""
+        """Measures the free space, and starts or stops rejecting new work accordingly."""
         if not self._tables:
             return
         self._free_bytes = self.ports.disk.free_bytes()
@@ -112,7 +115,7 @@ class DiskSpace:
         """Checks that there is space for new work.
 
         Raises:
-            DiskFull: only the reserve is left.
+            DiskFull: Only the reserve is left.
         """
         if self.is_short:
             raise DiskFull(

@@ -19,7 +19,7 @@ from perdure.node.snapshots.messages import ReplaceSnapshots, SnapshotsReplaced
 
 
 class ForcedSnapshots:
-    """``replace_here`` takes the snapshots on this node."""
+    """Sends and serves requests to replace the snapshots. ``replace_here`` does the work."""
 
     def __init__(
         self, plane: ControlPlane, replace_here: Callable[[], Coroutine[None, None, None]]
@@ -33,16 +33,16 @@ class ForcedSnapshots:
         )
 
     async def replace(self) -> None:
-        """Has the controller replace the snapshots, or waits for its current round.
+        """Asks the controller to replace the snapshots, or joins the round in progress.
 
         Raises:
-            PerdureError: the controller can't be reached, or a snapshot failed.
+            PerdureError: The controller is unreachable, or a snapshot failed.
         """
         plane = self._plane
         seen, me = view(plane.membership, plane.detector), plane.membership.me.node
         node = (controller(seen) if seen is not None else None) or me
         nodes = plane.membership.nodes
-        # A controller with another release may not know the request.
+        # A controller on a different release may not support the request.
         if node == me or nodes[node].software != nodes[me].software:
             await self._join()
         else:
@@ -58,5 +58,6 @@ class ForcedSnapshots:
     async def _join(self) -> SnapshotsReplaced:
         if self._round is None or self._round.done():
             self._round = asyncio.create_task(self._replace_here(), name="scrub.round")
+        # The round is shared, so cancelling one caller must not cancel it.
         await asyncio.shield(self._round)
         return SnapshotsReplaced()

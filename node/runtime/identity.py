@@ -6,15 +6,14 @@ from perdure.cluster.protocol.log_types import Member, NodeId, Writer
 
 
 class Identity(msgspec.Struct, frozen=True, kw_only=True):
-    """Identifies this process among all that ever ran in the cluster.
-
-    ``fingerprint`` (of the cluster) and ``storage_uuid`` (of the disk) have 16 bytes.
-    """
+    """Uniquely identifies this process over the lifetime of the cluster."""
 
     cluster: str
+    # The cluster's 16-byte id.
     fingerprint: bytes
     node: str
     node_id: int
+    # The disk's 16-byte id.
     storage_uuid: bytes
     generation: int
     incarnation: int
@@ -22,10 +21,10 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def writer(self) -> Writer:
-        """The process, as logs name it."""
+        """This process's identity as a writer of the replicated log."""
         return Writer(NodeId(self.node_id), self.generation, self.incarnation)
 
     @property
     def member(self) -> Member:
-        """The disk of the node, as logs name it."""
+        """The identity of this node's disk as a member of a nodeset."""
         return Member(NodeId(self.node_id), self.storage_uuid)

@@ -1,4 +1,4 @@
-"""Ports and options of a node's runtime."""
+"""The dependencies and options of a node's runtime."""
 
 import time
 from collections.abc import Callable
@@ -24,41 +24,40 @@ def _none_unsent(_: Route) -> int:
 
 
 class RuntimePorts(StoragePorts, frozen=True, kw_only=True):
-    """Everything outside the runtime that it uses. A simulation replaces all of it.
-
-    ``streams_url`` returns the URL at which services reach the ingress, or nothing.
-    ``unsent_bytes`` returns the size of request data that waits to be sent to a service.
-    ``rule_source``: the rules that partitions adopt. ``open_source`` connects subscriptions; None:
-    as usual. ``loop_cpu_s`` returns the CPU time that the event loop's thread has used.
-    """
+    """The runtime's external dependencies, all of which the simulator replaces."""
 
     caller: DeploymentCaller
+    # Returns the amount of request data that is waiting to be sent to a service.
     unsent_bytes: Callable[[Route], int] = _none_unsent
     catalogue: Callable[[], Catalogue]
     workers: Workers | None = None
     tracer: Tracer | None = None
     observe: Observe | None = None
+    # Provides the cluster rules that partitions adopt.
     rule_source: RuleSource | None = None
+    # Returns the URL at which services can reach the ingress, or an empty string.
     streams_url: Callable[[], str] = str
+    # Connects subscriptions to their sources. None selects the default implementation.
     open_source: "OpenSource | None" = None
+    # Returns the CPU time used by the event loop's thread.
     loop_cpu_s: Callable[[], float] = time.thread_time
 
 
 class RuntimeOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options of all partitions of a node.
+    """Options that apply to all of a node's partitions."""
 
-    ``slots``: maximum of concurrent attempts per partition. ``software``: version for
-    announcements. ``apply_version``: the latest one that this node knows. ``comparison_ms``: how
-    often the tables of replicas are compared, None for never. ``is_read_only``: leaders accept
-    no commands and do no work. ``holds_upgrade``: a single node holds an earlier release's data.
-    """
-
+    # Maximum number of concurrent attempts per partition.
     slots: int
+    # The release that is reported in leader announcements.
     software: str
     additional_headers: tuple[tuple[bytes, bytes], ...] = ()
     message_bytes_max: int = MESSAGE_BYTES_MAX
+    # The latest apply version that this node supports.
     apply_version: int = APPLY_VERSION
+    # How often replicas compare their tables. None disables periodic comparisons.
     comparison_ms: int | None = 24 * 3600 * 1000
     journal_entries_max: int | None = None
+    # If set, leaders reject commands and start no work.
     is_read_only: bool = False
+    # If set, a single node keeps its data compatible with the release that wrote it.
     holds_upgrade: bool = False

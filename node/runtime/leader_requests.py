@@ -1,4 +1,4 @@
-"""Requests to a partition that this node leads, for callers on this and on other nodes."""
+"""Request handling for partitions that this node leads, shared by local and remote callers."""
 
 import msgspec
 
@@ -18,18 +18,17 @@ from perdure.node.partition.gateway import FoundInvocation, LocalPartition, find
 from perdure.node.partition.leader import Leader
 from perdure.node.partition.processor import OnApplied, OnLost
 
-# Results are retained for at least this long, so that a request that is repeated at the next leader
-# finds them.
+# Minimum retention for results, so that a request retried on the next leader still finds them.
 ROUTE_RESULT_RETENTION_MS = 2 * ROUTE_TIMEOUT_MS
 
 
 TRANSIENT = (PartitionUnavailable, Unreachable, Overloaded)
-"""Errors after which a request is sent again, to the next leader or later to the same one."""
+"""Errors after which a request can be retried, on the same leader or the next."""
 _REPEATABLE = (Invoke, ClaimKey, SignalOnce)
 
 
 def invocation_of(command: Invoke, outcome: Outcome) -> InvocationId:
-    """Returns the invocation that has the input of a call."""
+    """Returns the id of the invocation that handles a call, which may be one that it joined."""
     joined = outcome.invocation if isinstance(outcome, Accepted | Existing) else None
     return command.id if joined is None else joined
 
@@ -37,10 +36,10 @@ def invocation_of(command: Invoke, outcome: Outcome) -> InvocationId:
 async def find_confirmed(
     local: LocalPartition, invocation: InvocationId, is_key: bool = False
 ) -> FoundInvocation | None:
-    """Returns an invocation from a leader's tables, once its leadership is confirmed.
+    """Confirms this node's leadership, then looks up an invocation in its tables.
 
     Raises:
-        PartitionUnavailable: another node may lead, and know more of the invocation.
+        PartitionUnavailable: Another node may be the leader, so the tables may be stale.
     """
     await local.leader.confirm()
     return find_led(local, invocation, is_key)
@@ -49,7 +48,7 @@ async def find_confirmed(
 async def find_confirmed_holder(
     local: LocalPartition, digest: bytes, workflow: InvocationId | None
 ) -> InvocationId | None:
-    """Like ``find_confirmed``, but returns the invocation that has a unique key."""
+    """Like ``find_confirmed``, but returns the invocation that holds a unique key."""
     await local.leader.confirm()
     return find_holder(local.processor.store, digest, workflow)
 
@@ -64,10 +63,10 @@ def propose_once(
 ) -> None:
     """Proposes a command, and reports ``OutcomeUnknown`` only if it may be in the log.
 
-    After any other error the caller can ask the next leader.
+    After any other error, it is safe to retry on the next leader.
 
     Raises:
-        PerdureError: the command was not accepted. This is never an ``OutcomeUnknown``.
+        PerdureError: The command was not accepted. This is never an ``OutcomeUnknown``.
     """
     try:
         leader.propose(
@@ -82,23 +81,23 @@ def propose_once(
 
 
 def as_outcome_unknown(error: PerdureError) -> PerdureError:
-    """Converts the error of a leader that ended into ``OutcomeUnknown``.
+    """Converts a transient error from a leader that has stepped down into ``OutcomeUnknown``.
 
-    The command may be in the log, and the next leader may apply it.
+    The command may already be in the log, in which case the next leader will apply it.
     """
     return OutcomeUnknown(error.message) if isinstance(error, TRANSIENT) else error
 
 
 def not_found(invocation: InvocationId) -> NotFound:
-    """Returns the error for an invocation that the tables no longer have."""
+    """Returns the error for an invocation that is missing from the tables."""
     id_text = format_invocation_id(invocation)
     return NotFound(f"there is no invocation {id_text}, or its result is no longer retained")
 
 
 def is_repeatable(command: Command) -> bool:
-    """Returns whether a command has the same effect if it is applied twice.
+    """Returns whether a command is idempotent.
 
-    Of the signals with a number, only the first one counts. Those with a name all do.
+    Numbered signals are, because duplicates are ignored. Named signals are delivered every time.
     """
     return isinstance(command, _REPEATABLE) or (
         isinstance(command, Signal) and command.index is not None
@@ -106,9 +105,9 @@ def is_repeatable(command: Command) -> bool:
 
 
 def make_repeatable(command: Command) -> Command:
-    """Returns the command with a minimum retention.
+    """Raises a call's retention to the minimum needed for safe retries.
 
-    If the result of an invocation were deleted at once, a repeated command would run it again.
+    If the result were deleted immediately, a retried command would run the invocation again.
     """
     if not isinstance(command, Invoke):
         return command

@@ -1,4 +1,4 @@
-"""Keeps the limits that handlers declare in the cluster's rules."""
+"""Syncs the concurrency and rate limits that handlers declare into the cluster rules."""
 
 import asyncio
 
@@ -25,11 +25,11 @@ class LimitDefaults:
         self._rules = rules
         self._clock = clock
         self._start_task = start_task
-        self._declared: dict[str, Rule] | None = None  # until the registry is loaded
+        self._declared: dict[str, Rule] | None = None  # None until the registry is loaded
         self._is_repairing = False
 
     def start(self) -> None:
-        """Call this after the rules have been loaded, and before the registry is."""
+        """Starts syncing. Call this after loading the rules and before loading the registry."""
         self._rules.add_defaults = self._add_to
         self._registry.after_change = self._write
         self._registry.on_change(self._read_declarations)
@@ -61,12 +61,13 @@ class LimitDefaults:
 
     async def _write(self) -> None:
         if self._is_outdated():
+            # The edit itself is a no-op: the store adds the defaults on every change.
             await self._rules.change(lambda ruleset: ruleset)
 
     async def _repair(self) -> None:
         try:
             while self._is_outdated():
-                # The node that has registered a change normally writes its limits first.
+                # Give the node that handled the registration a chance to write the limits first.
                 await asyncio.sleep(REGISTER_RETRY_MS / 1000)
                 try:
                     await self._registry.load()  # a stale copy would undo a newer declaration

@@ -1,11 +1,11 @@
-"""Trims the logs of partitions that this node leads, as far as the durability mode allows.
+"""Trims the logs of the partitions that this node leads, as far as the durability mode allows.
 
-The leader trims its open segment on all replicas, and removes closed segments from the chain. Each
-node then deletes log files without remaining records. A replica that needs trimmed records gets
-tables instead: from a snapshot, or from a replica that has applied them.
+The leader trims its open segment on all replicas and removes closed segments from the chain. Each
+node then deletes the log files that contain no live records. A replica that needs trimmed records
+downloads tables instead, from a snapshot or another replica.
 
-Without snapshots nothing is trimmed while a partition lacks replicas. New replicas then need the
-log from its first record.
+Without snapshots, an under-replicated partition is never trimmed, because its new replicas need the
+log from the first record.
 """
 
 import asyncio
@@ -37,32 +37,30 @@ from perdure.node.runtime.partition_replica import PartitionReplica
 
 log = logger("partition")
 
-# How often a leader decides up to where its log can be trimmed.
+# How often a leader re-evaluates its trim point.
 TRIM_CHECK_MS = 2_000
 
 
 WITHOUT_SNAPSHOTS = TrimPolicy(mode=DurabilityMode.REPLICAS, delay_ms=TRIM_NEW_REPLICA_MS)
-"""Policy without snapshots: records that all replicas have in their tables are no longer needed.
+"""The policy without snapshots: trim records once every replica has flushed them.
 
-The delay covers a replica that was added a moment ago and is not known here yet.
+The delay protects a newly added replica that this node doesn't know about yet.
 """
 
 
 class TrimmerPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """State of the node that decides about trimming.
-
-    ``archived_lsn``: up to where snapshots have a partition, None if they can't be relied on.
-    ``log_bytes``: size of this node's log. ``is_disk_full``: True if the log has no space left.
-    ``is_urgent``: True if an erasure waits for a partition's log, which shortens the trim delay.
-    """
+    """The node state that trimming decisions depend on."""
 
     plane: ControlPlane
     replicas: Mapping[int, PartitionReplica]
     clock: Clock
     policy: TrimPolicy
+    # Returns the LSN up to which snapshots cover a partition, or None if they can't be relied on.
     archived_lsn: Callable[[int], int | None]
+    # Returns the size of this node's log on disk.
     log_bytes: Callable[[], int]
     is_disk_full: Callable[[], bool]
+    # Returns whether an erasure is waiting for a partition's log, which shortens the trim delay.
     is_urgent: Callable[[int], bool] = lambda _partition: False
 
 
@@ -77,16 +75,16 @@ class LogTrimmer:
         self._lag_bytes = 0
 
     async def run(self, recycle: Callable[[], None]) -> None:
-        """Checks all led partitions at intervals, until cancelled.
+        """Periodically trims every partition that this node leads, until cancelled.
 
-        ``recycle`` is called after each round to delete log files.
+        ``recycle`` is called after each round to delete unused log files.
         """
         while True:
             await asyncio.sleep(TRIM_CHECK_MS / 1000)
             self._update_gone_nodes()
             led = self._plane.leaderships.led()
             self._cores = {term: core for term, core in self._cores.items() if term in led}
-            # The size of this node's whole log stands for the lag: all partitions share the disk.
+            # All partitions share one disk, so use the size of the whole log as a proxy for lag.
             is_full = self._ports.is_disk_full()
             self._lag_bytes = DEAD_REPLICA_LAG_BYTES_MAX + 1 if is_full else self._ports.log_bytes()
             for partition, epoch in led:
@@ -141,7 +139,7 @@ class LogTrimmer:
     def _policy(self) -> TrimPolicy:
         """Returns the trim policy for the cluster's current size.
 
-        Without snapshots, the tables must have as many copies of a record as the log had.
+        Without snapshots, a record must be in as many replicas' tables as the log had copies.
         """
         cluster = self._plane.membership.cluster
         assert cluster is not None  # known before any partition is led

@@ -1,4 +1,4 @@
-"""Translates the configuration into options of the partitions."""
+"""Derives the runtime's options from the node's configuration."""
 
 import perdure
 from perdure.node.config.model import Config
@@ -6,7 +6,6 @@ from perdure.node.runtime.interfaces import RuntimeOptions
 
 
 def runtime_options(config: Config) -> RuntimeOptions:
-    """Returns the options of all partitions of a node."""
     return RuntimeOptions(
         slots=config.invoker.concurrent_invocations_max,
         software=perdure.__version__,

@@ -1,4 +1,4 @@
-"""Creates the parts of a partition: tables, processor, leader, invoker and announcement."""
+"""A factory that wires together a partition's tables, processor, leader and invoker."""
 
 from collections.abc import Callable
 from functools import partial
@@ -29,10 +29,11 @@ from perdure.node.sources.readers import SourceReaders
 
 
 class PartitionFactory:
-    """Creates partitions with the ports and options of their node.
+    """Creates partitions from a node's dependencies and options.
 
-    ``routes`` carry messages between partitions: see ``Leader``. ``on_durable`` gets the durable
-    LSN after each flush.
+    Args:
+        routes: The functions that carry messages between partitions. See ``Leader``.
+        on_durable: Called with the durable LSN after each flush.
     """
 
     def __init__(
@@ -64,7 +65,7 @@ class PartitionFactory:
         )
 
     def open_store(self, partition: PartitionId) -> PartitionStore:
-        """Opens the partition's tables. Errors are those of ``check_tables``."""
+        """Opens a partition's tables. See ``check_tables`` for the errors that this raises."""
         env, fingerprint = self._ports.open_env(partition), self._identity.fingerprint
         check_tables(env, fingerprint, partition, self._options.apply_version)
         try:
@@ -74,7 +75,7 @@ class PartitionFactory:
             raise
 
     def create(self, store: PartitionStore, partition: PartitionId) -> LocalPartition:
-        """Creates processor and leader over the tables. Neither is started."""
+        """Creates a partition's processor and leader, without starting them."""
         ports = self._ports
         processor = Processor(
             partition,
@@ -101,12 +102,12 @@ class PartitionFactory:
         return LocalPartition(processor, leader)
 
     def on_catalogue_change(self) -> None:
-        """Lets schedules and subscriptions look for their handlers again."""
+        """Makes schedules and subscriptions resolve their handlers again."""
         self.schedulers.on_catalogue_change()
         self.sources.on_catalogue_change()
 
     def on_workers_changed(self, host: str, count: int) -> None:
-        """Notes how many processes of a program's version are connected."""
+        """Records how many workers of a program version are connected."""
         self._limiters.set_workers(host, count)
 
     def announcement(self, epoch: int) -> Announce:
@@ -168,7 +169,7 @@ class PartitionFactory:
 
 
 def _respond_to_callers(leader: Leader, invocation: InvocationId) -> None:
-    """Called when an invocation has paused until its code is corrected."""
+    """Fails the callers that are waiting for an invocation paused until its code is fixed."""
     from perdure.node.partition.stuck_invocations import explain
 
     for waiter in tuple(leader.waiters.pop(invocation, {}).values()):

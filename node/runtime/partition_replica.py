@@ -1,7 +1,8 @@
-"""One partition on a node of a cluster: follows the log, takes it over, leads, and steps down.
+"""A partition replica in a cluster, which follows the log, takes over, leads and steps down.
 
-``cluster/protocol/leadership.py`` decides when, and this carries it out. While another node leads,
-a ``Follower`` reads the log. While this node leads, records come from its own ``SegmentLog``.
+``cluster/protocol/leadership.py`` decides on these transitions, and this module performs them.
+While another node leads, a ``Follower`` reads the log. While this node leads, records come directly
+from its own ``SegmentLog``.
 """
 
 import asyncio
@@ -51,7 +52,7 @@ log = logger("partition")
 
 
 class ReplicaObserver(Protocol):
-    """Gets the events of a replica: implemented by ``PartitionLeaderships``."""
+    """Receives a replica's events. Implemented by ``PartitionLeaderships``."""
 
     def on_bootstrapped(self, partition: int) -> None: ...
 
@@ -67,16 +68,7 @@ class ReplicaObserver(Protocol):
 
 
 class ReplicaPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """Shared by all replicas of a node. Functions take a partition number.
-
-    ``nodeset``: disks for the partition's next segment. ``announcement``: the first record of an
-    epoch. ``on_opened``: gets the chain with the new segment. ``on_leading``: gets the epoch once
-    this node leads. ``register``: the partition's register as last seen. ``lacks_disks``: True if
-    the open segment can't get all its copies again, because disks were lost. ``has_only_tables``:
-    as for ``FollowerPorts``. ``first_lsn``: where the log begins, by its chain.
-    ``snapshot_source``: provides tables from snapshots. ``table_holders``: other nodes with the
-    partition's tables. ``storage_thread``: writes tables.
-    """
+    """The dependencies shared by a node's replicas. Most callbacks take a partition number."""
 
     me: Writer
     member: Member
@@ -85,26 +77,36 @@ class ReplicaPorts(msgspec.Struct, frozen=True, kw_only=True):
     log_server: LogServer
     sender: ReplicationSender
     batcher: LogBatcher
+    # Chooses the disks for the partition's next segment.
     nodeset: Callable[[int], QuorumRule]
+    # Returns the first record for an epoch.
     announcement: Callable[[int], Announce]
+    # Returns the last known value of the partition's register.
     register: Callable[[int], Versioned | None]
+    # Called with the updated chain when a takeover has opened a segment.
     on_opened: Callable[[int, Takeover], None]
+    # Called with the epoch once this node is the leader.
     on_leading: Callable[[int, int], None]
     observer: Callable[[], ReplicaObserver]
+    # Returns whether the open segment has lost too many disks to form a write quorum.
     lacks_disks: Callable[[int], bool]
     is_lost: Callable[[Member], bool]
+    # See ``FollowerPorts``.
     has_only_tables: Callable[[int, int, tuple[Member, ...]], bool]
+    # Returns the first LSN in the partition's chain.
     first_lsn: Callable[[int], int]
     snapshot_source: SnapshotSource | None
+    # Returns the other nodes that store the partition's tables.
     table_holders: Callable[[int], list[NodeId]]
+    # The thread that writes the tables.
     storage_thread: Executor
 
 
 class PartitionReplica:
-    """Implements ``Replica`` of ``cluster/control/partition_leadership.py``.
+    """Implements the ``Replica`` protocol from ``cluster/control/partition_leadership.py``.
 
-    There is one per partition and process, even if this node becomes a replica a second time: the
-    tables are still in the state that the first time left.
+    An instance lives as long as the process. If the node stops being a replica and later becomes
+    one again, the tables are still as this object left them.
     """
 
     def __init__(self, parts: LocalPartition, ports: ReplicaPorts) -> None:
@@ -116,7 +118,7 @@ class PartitionReplica:
         self._following: asyncio.Task[None] | None = None
         self._awaited_lsn: int | None = None  # a takeover waits until the log is applied up to here
         self._has_reached = asyncio.Event()
-        self._notification = Timer()  # about to be sent to the observer
+        self._notification = Timer()  # a pending callback to the observer
         self._download = TableDownload(
             parts.processor,
             ports.storage_thread,
@@ -130,11 +132,11 @@ class PartitionReplica:
         self._log: SegmentLog[Proposed] | None = None
         self.takeover_wait: Wait | None = None  # what blocks the current takeover
         self._has_unfinished_claim = False  # the register may be newer than this node knows
-        self.digest = (0, 0)  # of the tables: the LSN of the last comparison, and its digest
+        self.digest = (0, 0)  # the LSN and table digest from the last comparison
         self._repair: asyncio.Task[None] | None = None
         parts.processor.leader = parts.leader
 
-    # --- What leadership asks for ---------------------------------------------------------------
+    # --- The Replica protocol -------------------------------------------------------------------
 
     def bootstrap(self) -> None:
         self._stop_following()
@@ -143,7 +145,7 @@ class PartitionReplica:
             return
         self._download.require(self._ports.first_lsn(self._partition))
         if not self._download.is_required:
-            # The log has all records that the tables lack, or the follower reports a gap.
+            # Catch up from the log. If records turn out to be missing, the follower reports a gap.
             self._notify(self._ports.observer().on_bootstrapped)
             return
         self._following = self._loop.create_task(
@@ -186,7 +188,7 @@ class PartitionReplica:
             takeover = await take_over(
                 self._partition, ports.metadata, ports.log_server, ports.me, applied_lsn, plan
             )
-        except HistoryForsaken as failure:  # the follower finds that too, and copies the tables
+        except HistoryForsaken as failure:  # The follower also detects this, and copies tables.
             raise PartitionUnavailable(failure.message) from failure
         self._has_unfinished_claim = False
         ports.on_opened(self._partition, takeover)
@@ -248,9 +250,9 @@ class PartitionReplica:
         )
 
     def replace_tables(self, sources: tuple[NodeId, ...], lsn: int) -> None:
-        """Copies the tables of another node, because those here are wrong as of ``lsn``.
+        """Replaces tables that had diverged at ``lsn`` with a copy from one of ``sources``.
 
-        This node must be following.
+        This node must be a follower.
         """
         self._stop_following()
         self.digest = (0, 0)
@@ -291,7 +293,7 @@ class PartitionReplica:
             delay_factor=self._processor.batch_delay_factor,
             has_only_tables=partial(ports.has_only_tables, self._partition),
         )
-        # Records that are committed here already must be applied first, or they are read twice.
+        # Apply the pending committed records first, or the follower would read them again.
         applied = asyncio.Event()
         self._processor.when_applied(applied.set)
         await applied.wait()
@@ -316,11 +318,11 @@ class PartitionReplica:
             self._report_broken(f"following the log failed: {failure!r}")
 
     def _check_tables(self, table_meta: Meta) -> None:
-        """Checks that this replica can continue from the tables of another one.
+        """Checks that this replica can continue from downloaded tables.
 
         Raises:
-            HistoryForsaken: they have records that an unsafe close cut off.
-            DataDirectoryTooNew: they need a later release.
+            HistoryForsaken: The tables include records that an unsafe close discarded.
+            DataDirectoryTooNew: The tables require a newer release.
         """
         processor = self._processor
         check_known(
@@ -344,7 +346,7 @@ class PartitionReplica:
         self._notify(self._ports.observer().on_bootstrapped)
 
     async def _deliver(self, records: list[Record]) -> None:
-        """Feeds records to the processor; returns when they are applied."""
+        """Feeds records to the processor and waits until they have been applied."""
         self._processor.feed(records)
         if self._processor.backlog:
             applied = asyncio.Event()
@@ -359,10 +361,10 @@ class PartitionReplica:
             self._has_reached.set()
 
     async def _catch_up(self, takeover: Takeover) -> None:
-        """Waits until all records before the opened segment are applied, then stops following.
+        """Waits until all records before the new segment are applied, then stops following.
 
         Raises:
-            MetadataConflict: the log has further records. Another node has led since, while this
+            MetadataConflict: The log extends further, because another node took over while this
                 process was paused.
         """
         lsn = self._awaited_lsn = takeover.opened.base_lsn
@@ -395,7 +397,7 @@ class PartitionReplica:
         self._notification.cancel()
 
     def _notify(self, callback: Callable[[int], None]) -> None:
-        """Calls back in the next turn of the loop, unless the replica gets another task before."""
+        """Schedules an observer callback, which is cancelled if the replica changes role first."""
         self._notification.start_soon(callback, self._partition)
 
     def _report_broken(self, reason: str) -> None:
@@ -405,9 +407,9 @@ class PartitionReplica:
     # --- Damaged tables -------------------------------------------------------------------------
 
     def repair(self, damage: StoreUnreadable, empty_file: Callable[[], bool]) -> None:
-        """Gives up the damaged tables, and gets the partition again as a new replica would.
+        """Discards damaged tables and rebuilds the partition as a new replica would.
 
-        ``empty_file`` is as for ``TableDownload.start_over``.
+        See ``TableDownload.start_over`` for ``empty_file``.
         """
         if self._repair is None:
             self._repair = self._loop.create_task(

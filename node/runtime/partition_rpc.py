@@ -1,4 +1,4 @@
-"""Serves requests of other nodes to the partitions that this node leads."""
+"""The RPC server for other nodes' requests to the partitions that this node leads."""
 
 import asyncio
 from collections.abc import Callable
@@ -49,7 +49,7 @@ from perdure.node.runtime.leader_requests import (
 )
 
 _Ticket = tuple[Writer, int]
-"""The process that waits, and the number that it chose for the request."""
+"""Identifies a watch by the waiting process and the ticket number that it chose."""
 
 
 class PartitionRpc:
@@ -128,7 +128,7 @@ class PartitionRpc:
         try:
             forget = leader.wait(invocation, on_result)
         except PerdureError:
-            respond(encode_outcome(outcome))  # this node stopped leading: the caller asks the next
+            respond(encode_outcome(outcome))  # We lost leadership; the caller asks the next leader.
             return
         timer = self._loop.call_later(ROUTE_INLINE_RESULT_MS / 1000, respond_without_result)
 
@@ -137,8 +137,8 @@ class PartitionRpc:
         writer, number = ticket
         session = self._transport.session(writer.node)
         if session is None or session.writer != writer:
-            return  # another process of that node would use the same numbers for other calls
-        # Unlike a response, a one-way message doesn't wait for room in the queue.
+            return  # A restarted node may be using this ticket number for a different call.
+        # One-way messages have no backpressure, so omit the result if the queue is full.
         is_full = self._transport.queued_bytes(writer.node) > FABRIC_QUEUE_BYTES_HIGH
         self._transport.send(writer.node, ResultPushed(number, None if is_full else result))
 
@@ -181,7 +181,8 @@ class PartitionRpc:
             )
 
         forget = local.leader.wait(request.invocation, on_result)
-        # After a lost session the caller can't cancel, and has sent a new request by then.
+        # Expire the watch, because a caller that loses its session can't cancel it. The caller will
+        # have sent a new request by then.
         timer = self._loop.call_later(ROUTE_RESULT_WAIT_MS / 1000, self._forget, ticket)
 
         def stop() -> None:
@@ -205,7 +206,7 @@ class PartitionRpc:
         self._forget((peer.writer, message.ticket))
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
-        """Drops the requests of a node's earlier processes when a new process connects."""
+        """Drops the watches left by a node's previous process when the node reconnects."""
         if is_up:
             for ticket in [*self._watches]:
                 if ticket[0].node == peer.node and ticket[0] != peer.writer:
@@ -236,7 +237,7 @@ class PartitionRpc:
 
     def _messages_dropped(self, _: Peer, message: MessagesDropped, __: Respond) -> None:
         if (local := self._partitions.get(PartitionId(message.target))) is not None:
-            with suppress(PerdureError):  # the source repeats it
+            with suppress(PerdureError):  # The source will resend the message.
                 local.leader.skip_messages(message.source, message.sequence)
 
     def _led(self, partition: int) -> LocalPartition:
@@ -252,9 +253,9 @@ def send_delivery(transport: Transport, node: NodeId, delivery: Deliver) -> None
     """Sends an outbox message to the leader of its target partition.
 
     Raises:
-        Unreachable: there is no session to the node.
-        Overloaded: too much is queued for the node. An outbox can hold any amount, and a full queue
-            would end the session.
+        Unreachable: There is no session to the node.
+        Overloaded: The node's send queue is nearly full. Overflowing it would close the session, so
+            the message stays in the outbox, which is unbounded.
     """
     if transport.queued_bytes(node) > FABRIC_QUEUE_BYTES_HIGH:
         raise Overloaded(f"node {node} reads too slowly, its queue is full: try again shortly")

@@ -1,4 +1,4 @@
-"""Opens the tables of a partition, and checks that they belong to it."""
+"""Verifies the identity and format of a partition's tables when they are opened."""
 
 from perdure.core.errors import (
     DataDirectoryForeign,
@@ -21,13 +21,13 @@ from perdure.storage.kv_store import KeyValueStore
 def check_tables(
     env: KeyValueStore, fingerprint: bytes, partition: PartitionId, apply_version: int
 ) -> Meta:
-    """Returns what the tables in ``env`` are, and closes them if they can't be used.
+    """Validates the tables in ``env`` and returns their metadata. Closes ``env`` on failure.
 
-    ``apply_version``: the latest one that this node knows.
+    ``apply_version`` is the latest version that this node supports.
 
     Raises:
-        DataDirectoryTooNew, DataDirectoryTooOld: another release wrote them.
-        DataDirectoryForeign: they are from another partition or cluster.
+        DataDirectoryTooNew, DataDirectoryTooOld: An incompatible release wrote the tables.
+        DataDirectoryForeign: The tables belong to another partition or cluster.
     """
     try:
         drop_partial(env)

@@ -1,6 +1,6 @@
-"""Opens the tables and the log of a single node, then the segments that it writes next.
+"""Startup recovery for a single node: opens the tables and the log, and starts new segments.
 
-Nothing is applied here: ``SingleNodeRuntime`` replays the records that the tables lack.
+No records are applied here. ``SingleNodeRuntime`` replays the ones that weren't flushed.
 """
 
 import asyncio
@@ -33,12 +33,10 @@ from perdure.storage.wal_recovery import open_wal
 
 
 class StoragePorts(msgspec.Struct, frozen=True, kw_only=True):
-    """Ports of log and tables. ``open_env`` opens a partition's tables.
-
-    ``compaction`` is None for tables in memory, which need neither compaction nor a disk reserve.
-    """
+    """The dependencies of the log and the tables."""
 
     disk: Disk
+    # Opens a partition's tables.
     open_env: Callable[[PartitionId], KeyValueStore]
     metadata: MetadataStore
     clock: Clock
@@ -48,13 +46,14 @@ class StoragePorts(msgspec.Struct, frozen=True, kw_only=True):
     storage_thread: Executor
     on_failure: Callable[[BaseException], None]
     wal_sizes: WalSizes | None = None
+    # None for in-memory tables, which need neither compaction nor a disk reserve.
     compaction: CompactionPorts | None = None
 
 
 class Recovery:
-    """The tables and the log of a single node.
+    """Owns a single node's tables and log.
 
-    ``open`` reads both, and ``take_over`` begins to write the log.
+    Call ``open`` to read them, then ``take_over`` to make the log writable.
     """
 
     def __init__(
@@ -77,10 +76,10 @@ class Recovery:
         self._index: ReplayIndex
 
     async def open(self) -> None:
-        """Opens and checks tables and log.
+        """Opens and validates the tables and the log.
 
         Raises:
-            PerdureError: the data directory can't be used.
+            PerdureError: The data directory is unusable.
         """
         ports, identity = self._ports, self._identity
         for partition in self.partitions:
@@ -102,11 +101,10 @@ class Recovery:
         self.wal, self.frames_scanned, self.torn_at = opened.wal, opened.frames, opened.torn_at
 
     async def take_over(self) -> tuple[WalWriter, LogServer]:
-        """Claims each partition, opens a new segment for it, and returns what writes them.
+        """Claims every partition and opens its next segment. Returns the log writer and server.
 
         Raises:
-            PerdureError: the data directory can't be used. Only the partitions' epochs were
-                changed.
+            PerdureError: The data directory is unusable. Nothing but the epochs has been changed.
         """
         ports = self._ports
         assert self.wal is not None
@@ -127,10 +125,10 @@ class Recovery:
         return writer, server
 
     def unapplied(self, partition: PartitionId) -> Iterator[Record]:
-        """Yields the records that a partition's tables lack, in order.
+        """Yields the records after a partition's durable LSN, in order.
 
         Raises:
-            LogDamaged: one of them is missing.
+            LogDamaged: A record is missing.
         """
         invariant(self.wal is not None, "the log is open")
         assert self.wal is not None
@@ -138,7 +136,7 @@ class Recovery:
         return self._index.records(self.wal, partition, self.chains[partition], after)
 
     def close(self) -> None:
-        """Closes log and tables at once. The log has what the tables lack."""
+        """Closes the log and the tables without flushing. Unflushed changes stay in the log."""
         ports = self._ports
         if self._writer is not None:
             self._writer.close()

@@ -1,7 +1,8 @@
-"""Lets the other nodes read the registry and the API keys as soon as this node has changed them.
+"""Read-your-writes consistency for the registry and API keys across a cluster.
 
-Once a registration has returned, clients may call its handlers through any node, and use a new key
-at any node. Hints of changed registers may arrive later.
+Once a registration or key change returns, clients expect it to work on every node. Ordinary
+register notifications may arrive too late for that, so the node that made the change asks the
+others to reload, and waits for them.
 """
 
 import asyncio
@@ -18,21 +19,20 @@ from perdure.core.structured_logging import logger
 
 log = logger("registry")
 
-# Timeout for other nodes to read the registry after a change. A registration returns at the latest
-# then.
+# The longest that a registration waits for other nodes to reload the registry.
 REGISTRY_ANNOUNCEMENT_MS = 2_000
 
 
 class RegistryRead(Message, frozen=True, tag=0x0420):
-    """Response to ``ReadRegistry``: the node knows what had changed by then."""
+    """Response to ``ReadRegistry``: the node has loaded every change made before the request."""
 
 
 class ReadRegistry(Request[RegistryRead], frozen=True, tag=0x0421):
-    """Asks a node to read the registry and the API keys again, because they have changed."""
+    """Asks a node to reload the registry and the API keys after a change."""
 
 
 class RegistryAnnouncements:
-    """Sends and serves ``ReadRegistry``. ``alive`` returns the living nodes of the cluster."""
+    """Sends and serves ``ReadRegistry``. ``alive`` returns the cluster's live nodes."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class RegistryAnnouncements:
             store.announce = self.announce
 
     async def announce(self) -> None:
-        """Returns when all living nodes have read the stores again, or after a timeout."""
+        """Asks all live nodes to reload the stores, and waits until they finish or time out."""
         me = self._transport.me.node
         await asyncio.gather(*(self._request(node) for node in self._alive() if node != me))
 

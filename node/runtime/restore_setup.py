@@ -1,6 +1,6 @@
-"""Applies the settings to a node or cluster that has no data: start empty, restore, or refuse.
+"""Decides whether a node or cluster without data starts empty, restores, or refuses to start.
 
-Calls block.
+These functions block on the object store.
 """
 
 import shlex
@@ -22,7 +22,7 @@ def check_first_start(config: Config) -> None:
     """Checks that starting without data doesn't abandon a backup.
 
     Raises:
-        DataDirectoryEmpty: the destination holds a snapshot set.
+        DataDirectoryEmpty: The destination holds a snapshot set.
     """
     destination = open_store(config.snapshots)
     newest = survey(destination).newest if destination is not None else None
@@ -41,11 +41,11 @@ def check_first_start(config: Config) -> None:
 
 
 def plan_restore(config: Config) -> tuple[Backup, Takeover]:
-    """Returns the set that ``cluster.restore-from`` names, and what the result may take over.
+    """Finds the set to restore from ``cluster.restore-from``, and plans the takeover.
 
     Raises:
-        NewerSnapshotsExist: the node's destination holds a newer set.
-        SnapshotNotFound, SnapshotDamaged, SnapshotForeign: the set can't be used.
+        NewerSnapshotsExist: The node's destination holds a newer set.
+        SnapshotNotFound, SnapshotDamaged, SnapshotForeign: The set is unusable.
     """
     cluster, url = config.cluster, config.snapshots.destination
     source = open_store(replace(config.snapshots, destination=cluster.restore_from))
@@ -53,7 +53,7 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
     backup = find_backup(source, cluster.restore_set)
     document = backup.document
     check_members(document)
-    # A copy that was restored without a destination may be given its source later.
+    # Without a destination, survey the source, which may be configured as the destination later.
     found = survey(open_store(config.snapshots) or source)
     newer = found.newer_than(document)
     if newer is None or newer.name == cluster.restore_discard:

@@ -1,9 +1,9 @@
-"""The gateway of a node in a cluster: sends requests for partitions to their leaders.
+"""The cluster gateway, which routes each request to its partition's leader.
 
-If a leader moves, fails or can't be reached, the request goes to the next one, and the caller only
-sees a delay. Most commands may be sent twice, because they carry the ids of their invocations. Any
-other command fails as soon as its outcome is unknown. Requests that this node can answer alone
-create no task.
+If the leader changes, fails or is unreachable, the request is retried on the next leader, and the
+caller sees only a delay. Most commands carry an invocation id, which makes them safe to retry.
+Other commands fail as soon as their outcome is unknown. To keep the common case cheap, proposals
+and waits that this node can handle locally don't create a task.
 """
 
 import asyncio
@@ -86,24 +86,24 @@ T = TypeVar("T")
 
 
 class _Sent(NamedTuple):
-    """A command that waits for the leader on another node. ``resend`` asks the next leader.
-
-    ``pushed``: a result that has overtaken the response, which travels over another session.
-    """
+    """A command that is awaiting a response from a remote leader."""
 
     partition: PartitionId
     node: NodeId
     cancel: Cancel
+    # Retries the command on the next leader.
     resend: Cancel
+    # A result that arrived before the response. The two use different sessions, so they can race.
     pushed: ResultPushed | None = None
 
 
 class _Awaited(NamedTuple):
-    """A caller that waits for a pushed result. ``fetch`` requests the result instead."""
+    """A caller that is waiting for the leader to push a result."""
 
     partition: PartitionId
     node: NodeId
     on_result: Callable[[Result], None]
+    # Stops waiting for the push and requests the result instead.
     fetch: Cancel
     timer: asyncio.TimerHandle
 
@@ -134,7 +134,8 @@ class RoutedGateway:
         self._tasks = TaskSet()
         self._early_results: dict[InvocationId, Result] = {}  # received along with the outcome
         self._leader_changes: dict[PartitionId, asyncio.Future[None]] = {}  # set on a new leader
-        self._requests: dict[asyncio.Timeout, tuple[PartitionId, NodeId]] = {}  # repeatable ones
+        # only retryable ones
+        self._requests: dict[asyncio.Timeout, tuple[PartitionId, NodeId]] = {}
         self._sent: dict[int, _Sent] = {}
         self._promised: dict[InvocationId, tuple[NodeId, int]] = {}  # pushes: leader and ticket
         self._awaited: dict[int, _Awaited] = {}
@@ -148,7 +149,7 @@ class RoutedGateway:
 
     @property
     def pending(self) -> int:
-        """Number of requests that wait for another node or for a new leader."""
+        """The number of requests that are waiting for another node or for a new leader."""
         return len(self._tasks) + len(self._sent) + len(self._awaited)
 
     def leads(self, partition: PartitionId) -> bool:
@@ -166,7 +167,7 @@ class RoutedGateway:
     def check_version(self, version: int, feature: str) -> None:
         stores = [local.processor.store for local in self._partitions.values()]
         if any(store.apply_version >= version for store in stores):
-            return  # a partition has it only if all nodes know it
+            return  # A partition reaches a version only once all nodes support it.
         self.check_hold(version, feature)
         if older := self._leaders.older_nodes(version):
             nodes = ", ".join(older)
@@ -195,7 +196,7 @@ class RoutedGateway:
                 else:
                     on_lost(error)
 
-            # A leader that is handing over, or was replaced, rejects the command: ask the next.
+            # A leader that is handing over or was replaced rejects this, so try the next leader.
             with suppress(PartitionUnavailable, OutcomeUnknown):
                 local.leader.propose(command, partition_key, on_applied, lost, is_awaited)
                 return
@@ -210,7 +211,7 @@ class RoutedGateway:
             return self._wait_for_push(invocation, partition, waiter, *promised)
         local = self._led_here(partition)
         if local is None or not _is_in_progress(local, invocation):
-            # The invocation may have ended since its command was applied: the leader knows.
+            # The invocation may have finished since its command was applied, so ask the leader.
             return self._start(self._wait(invocation, partition, waiter))
         forget: Cancel
 
@@ -238,7 +239,7 @@ class RoutedGateway:
         def on_checked(error: PerdureError | None) -> None:
             if error is None:
                 on_found(find_led(local, invocation, is_key))
-            else:  # asks the next leader
+            else:  # Retry on the next leader.
                 self._start(self._look_up(invocation, partition, on_found, is_key))
 
         local.leader.check(on_checked)
@@ -266,9 +267,10 @@ class RoutedGateway:
         return self._local.is_host_missing(invocation, row)
 
     def on_leader_changed(self, partition: PartitionId) -> None:
-        """Resends waiting requests to the partition's new leader at once.
+        """Immediately resends pending requests to the partition's new leader.
 
-        That includes requests to the previous leader. If it hangs, its sessions last for seconds.
+        This includes requests in flight to the previous leader, because a hung node's sessions take
+        seconds to time out.
         """
         if (change := self._leader_changes.pop(partition, None)) is not None:
             change.set_result(None)
@@ -286,7 +288,7 @@ class RoutedGateway:
                 awaited.fetch()
 
     async def aclose(self) -> None:
-        """Cancels all requests that wait for another node."""
+        """Cancels all pending requests to other nodes."""
         for sent in self._sent.values():
             sent.cancel()
         self._sent.clear()
@@ -295,7 +297,7 @@ class RoutedGateway:
         self._awaited.clear()
         await self._tasks.aclose()
 
-    # --- Asking another node --------------------------------------------------------------------
+    # --- Remote requests ------------------------------------------------------------------------
 
     def _send(
         self,
@@ -305,9 +307,9 @@ class RoutedGateway:
         on_lost: OnLost,
         is_awaited: bool,
     ) -> bool:
-        """Sends a command to the leader, which saves a task if all goes well.
+        """The fast path for remote proposals, which uses callbacks instead of a task.
 
-        Returns False if ``_propose`` must do it. That is also asked if the leader doesn't answer.
+        Returns False if the caller must use ``_propose`` instead. Retries also use ``_propose``.
         """
         partition = partition_of(partition_key, self._count)
         node = self._leaders.leader_of(partition)
@@ -327,7 +329,7 @@ class RoutedGateway:
 
         def on_response(response: Applied | PerdureError) -> None:
             if (sent := self._sent.pop(ticket, None)) is None:
-                return  # the next leader was asked already
+                return  # Already resent to the next leader.
             if isinstance(response, Applied):
                 outcome = decode_outcome(response)
                 if sent.pushed is not None:
@@ -442,7 +444,7 @@ class RoutedGateway:
         if (sent := self._sent.get(message.ticket)) is not None:
             self._sent[message.ticket] = sent._replace(pushed=message)
         elif (awaited := self._awaited.get(message.ticket)) is None:
-            return  # the caller has left, or has asked for the result
+            return  # The caller has cancelled, or is already fetching the result.
         elif message.result is None:
             awaited.fetch()
         else:
@@ -451,7 +453,7 @@ class RoutedGateway:
     async def _wait(
         self, invocation: InvocationId, partition: PartitionId, waiter: Waiter, push_ticket: int = 0
     ) -> None:
-        """Requests the result. The first request uses ``push_ticket``, which ends the push."""
+        """Requests a result. The first request reuses ``push_ticket`` to supersede the push."""
 
         async def call_local(local: LocalPartition) -> Result:
             # This node's tables may be newer than those of the leaders that were asked before.
@@ -562,8 +564,8 @@ class RoutedGateway:
                 if not may_repeat:
                     raise
                 failure = error
-                # The timeout limits the time without a leader. So it restarts after a request that
-                # took long, but not if each one fails at once.
+                # The timeout is meant to bound the time without a leader. Reset it after a
+                # long-running request, but not when requests keep failing immediately.
                 if self._loop.time() - started_at > ROUTE_RETRY_MS_MAX / 1000:
                     deadline = self._loop.time() + ROUTE_TIMEOUT_MS / 1000
             if self._loop.time() >= deadline:
@@ -576,7 +578,8 @@ class RoutedGateway:
     async def _call_until_replaced(
         self, partition: PartitionId, node: NodeId, call_node: Callable[[NodeId], Awaitable[T]]
     ) -> T:
-        """Calls a leader, and fails as soon as another node leads."""
+        """Calls a remote leader, abandoning the call as soon as leadership moves."""
+        # There is no deadline until ``on_leader_changed`` sets one to interrupt the call.
         scope = asyncio.timeout(None)
         try:
             async with scope:

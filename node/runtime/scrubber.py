@@ -1,8 +1,8 @@
-"""Removes erased data from a node's tables and log, and from the snapshots.
+"""Scrubbing: physically removes erased data from a node's tables, log and snapshots.
 
-The partitions' tables record when that is due, so a node that was down catches up by itself. The
-three places are scrubbed independently, because the log may have to wait for other nodes. Without
-a pending scrub there is no task or timer.
+Pending scrubs are recorded in the partitions' tables, so a node that was down catches up
+automatically. The three targets are scrubbed independently, because the log may have to wait for
+other nodes. No task or timer runs unless a scrub is pending.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ log = logger("node")
 
 # How often a node checks whether a scrub is due.
 SCRUB_CHECK_MS = 1_000
-# A forced scrub replaces all snapshots at most this often, then waits for the regular ones.
+# A forced scrub replaces all snapshots at most this many times, then waits for regular snapshots.
 SCRUB_FORCED_ROUNDS_MAX = 3
 
 
@@ -54,7 +54,7 @@ async def schedule_scrub(gateway: Gateway, delay_ms: int | None) -> None:
     """Appends ``ScheduleScrub`` to the log of every partition.
 
     Raises:
-        PerdureError: some partitions may lack the record.
+        PerdureError: Some partitions may lack the record.
     """
     count = gateway.partition_count
     keys = (first_partition_key(partition, count) for partition in range(count))
@@ -62,11 +62,7 @@ async def schedule_scrub(gateway: Gateway, delay_ms: int | None) -> None:
 
 
 class Scrubber:
-    """Scrubs one node's files.
-
-    ``failing`` has the reason for each place that makes no progress, and ``began_ms`` the start of
-    each scrub that is running.
-    """
+    """Runs the pending scrubs for one node."""
 
     def __init__(
         self,
@@ -74,7 +70,9 @@ class Scrubber:
         snapshots: "SnapshotScheduler | None",
         supervisor: Supervisor,
     ) -> None:
+        # The reason for each target that isn't making progress.
         self.failing: dict[ScrubTarget, str] = {}
+        # The start time of each running scrub.
         self.began_ms: dict[ScrubTarget, int] = {}
         self._runtime = runtime
         self._cluster = runtime.as_cluster()
@@ -82,7 +80,7 @@ class Scrubber:
         self._supervisor = supervisor
         self._tasks: dict[ScrubTarget, asyncio.Task[None]] = {}
         self._timer = Timer()
-        self._seen: dict[int, Scrub] = {}  # by the last check
+        self._seen: dict[int, Scrub] = {}  # as of the last check
         self._is_closed = False
         self._ports = runtime.disk_space.ports
         self._discarded: tuple[_Lsns, int] = {}, 0  # the scrub, and its last log file
@@ -104,7 +102,7 @@ class Scrubber:
         self._check()
 
     async def aclose(self) -> None:
-        """Stops scrubbing. It continues after the next start."""
+        """Stops scrubbing. Unfinished scrubs resume at the next startup."""
         self._is_closed = True
         self._timer.cancel()
         await cancel_and_wait(*self._tasks.values())
@@ -112,13 +110,13 @@ class Scrubber:
             await self._forced.aclose()
 
     async def adopt(self, lsns: _Lsns, delay_ms: int) -> None:
-        """Schedules a scrub for partitions whose records this node doesn't apply.
+        """Schedules a scrub for partitions of which this node isn't a replica.
 
-        Its log may have their records, and it may have tables from its time as a replica.
-        ``lsns`` has the ``ScheduleScrub`` record of each partition.
+        The node's log may still hold their records, and it may have tables left from its time as a
+        replica. ``lsns`` maps each partition to the LSN of its ``ScheduleScrub`` record.
 
         Raises:
-            OSError: the request can't be stored.
+            OSError: The request couldn't be stored.
         """
         now_ms, known = self._runtime.clock.now_ms(), self.scrubs()
         adopted = {
@@ -132,7 +130,7 @@ class Scrubber:
             self._check()
 
     def scrubs(self) -> dict[int, Scrub]:
-        """Returns the requested scrub of each partition that this node has tables or news of."""
+        """Returns each partition's requested scrub, from the local tables or from ``adopt``."""
         scrubs = {
             int(local.processor.partition): local.processor.store.scrubs.get(SCRUB_KEY) or NO_SCRUB
             for local in self._runtime.partitions
@@ -144,7 +142,7 @@ class Scrubber:
         return scrubs
 
     def pending(self, scrub_target: ScrubTarget) -> list[Scrub]:
-        """Returns the scrubs that aren't finished in a place, whether they are due or not."""
+        """Returns a target's unfinished scrubs, including those that aren't due yet."""
         done = self._scrubbed[scrub_target]
         return [scrub for each, scrub in self.scrubs().items() if scrub.lsn > done.get(each, 0)]
 
@@ -172,7 +170,7 @@ class Scrubber:
             return
         self._seen, now_ms = self.scrubs(), self._runtime.clock.now_ms()
         for scrub_target, done in self._scrubbed.items():
-            # Tables that went back, for example after a loss of records, will reuse these LSNs.
+            # Tables that were rolled back, for example after data loss, will reuse these LSNs.
             for partition in [
                 p for p, lsn in done.items() if lsn > self._seen.get(p, NO_SCRUB).lsn
             ]:
@@ -193,11 +191,11 @@ class Scrubber:
         return {each: lsn for each, lsn in lsns if lsn > done.get(each, 0)}
 
     async def _run(self, scrub_target: ScrubTarget) -> None:
-        """Scrubs a place until nothing is due there."""
+        """Scrubs a target until it has no more due scrubs."""
         scrub = {"tables": self._tables, "log": self._log, "snapshots": self._old_snapshots}[
             scrub_target
         ]
-        await asyncio.sleep(_CHECK_S)  # the other partitions are about to follow
+        await asyncio.sleep(_CHECK_S)  # Let the other partitions' scrubs become due too.
         while due := self._due(scrub_target):
             try:
                 await scrub(due)
@@ -245,7 +243,7 @@ class Scrubber:
             for partition, reason in compactor.statistics().failing.items():
                 if partition in compactor.rewrites:
                     self.failing["tables"] = reason
-        for folder in folders:  # or a power loss could bring the old file back
+        for folder in folders:  # Otherwise a power loss could bring the old file back.
             sync = partial(self._ports.disk.sync_folder, folder)
             await run_in_executor(self._ports.storage_thread, sync)
 
@@ -253,12 +251,13 @@ class Scrubber:
         runtime, wal = self._runtime, self._runtime.writer.wal
         thread = self._ports.housekeeping_thread
         if self._discarded[0] != due:  # a new file for each retry would fill the disk
-            runtime.disk_space.check_reserve()  # running invocations need the current file's room
+            # Running invocations need the space that is left in the current file.
+            runtime.disk_space.check_reserve()
             self._discarded = due, await run_in_executor(thread, wal.discard_files)
             self.failing.pop("log", None)
 
         async def is_gone() -> bool:
-            # An idle log neither begins a file nor writes a checkpoint by itself.
+            # An idle log never rolls over or writes a checkpoint, so force a write.
             if (wal.must_roll(0) or wal.wants_checkpoint) and not runtime.writer.is_full:
                 runtime.writer.stage(wal.mark_frame(), None)
             runtime.recycle()
@@ -286,11 +285,11 @@ class Scrubber:
     async def _renew_snapshots(
         self, scrub_target: ScrubTarget, is_gone: Callable[[], Awaitable[bool]], pause_s: float
     ) -> None:
-        """Has the retained snapshots replaced until ``is_gone`` returns True.
+        """Causes the retained snapshots to be replaced until ``is_gone`` returns True.
 
-        An idle partition gets no new snapshots, so each round appends a record. Only a forced
-        scrub takes the snapshots itself, which shortens their retention. It does so only while
-        that is urgent: a node that joins months later finds the same row in its tables.
+        An idle partition gets no new snapshots, so each round appends a record. Only a forced scrub
+        takes snapshots itself, which shortens their retention. It does so only while it is urgent,
+        because a node that joins months later finds the same row and must not delete backups.
         """
         loop, done = asyncio.get_running_loop(), self._scrubbed[scrub_target]
         next_at, forced_lsn, rounds_left = loop.time() + pause_s, 0, 0

@@ -1,4 +1,4 @@
-"""Checks services before they are registered, and keeps hooks in line with their handlers."""
+"""Validates services before registration, and keeps hooks consistent with their handlers."""
 
 from collections.abc import Iterable
 from functools import partial
@@ -19,10 +19,10 @@ from perdure.node.webhooks.hooks import forward_events, forward_outdated, handle
 
 
 def check_discovered(discovered: Discovered) -> None:
-    """Checks what services declare beside their handlers.
+    """Validates the options that services declare in addition to their handlers.
 
     Raises:
-        PerdureError: a schedule, a gathering or a shared pool can't be as declared.
+        PerdureError: A declaration is invalid, such as a schedule, batching rule or shared pool.
     """
     check_declarations(discovered)
     coalescing.check_declared(discovered.services)
@@ -44,10 +44,10 @@ async def prepare_hooks(
 
 
 class HookRepair:
-    """Switches a hook to forwarding once its stored call no longer fits its handler.
+    """Switches a hook to forwarding once its stored call no longer matches its handler.
 
-    A registration prepares hooks in advance. This covers the rest: a changed retention, a hook that
-    was created during a registration, and one that an older release has stored.
+    Registration normally prepares hooks in advance. This covers the remaining cases: a changed
+    retention, a hook created during a registration, and a hook stored by an older release.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class HookRepair:
         self._is_repairing = False
 
     def start(self) -> None:
-        """Call this after the rules have been loaded, and before the registry is."""
+        """Starts watching. Call this after loading the rules and before loading the registry."""
         self._registry.on_change(self._repair_if_outdated)
         self._rules.on_change(self._repair_if_outdated)
 

@@ -1,8 +1,8 @@
-"""Log, tables and partitions of a single node, which leads all of them.
+"""The runtime for a single node, which leads every partition.
 
-``open`` lists the steps from a data directory to running leaders, and ``close`` reverses them.
-Everything outside (disk, tables, clock, randomness, threads, services) is a port, so the simulator
-runs the same code.
+``open`` goes from a data directory to running leaders, and ``close`` reverses the steps. The disk,
+tables, clock, randomness, threads and services are all injected, so the simulator can run the same
+code.
 """
 
 import asyncio
@@ -45,11 +45,10 @@ class SingleNodeRuntime(Runtime):
     # --- Opening --------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Recovers from the data directory, and leads every partition.
+        """Recovers from the data directory and starts leading every partition.
 
         Raises:
-            PerdureError: the data directory can't be used. Only the partitions' epochs were
-                changed.
+            PerdureError: The data directory is unusable. Nothing but the epochs has been changed.
         """
         recovery = self._recovery
         await recovery.open()
@@ -59,6 +58,7 @@ class SingleNodeRuntime(Runtime):
             self.partitions.append(self._factory.create(store, partition))
         self._replay()
         is_new = not any(local.processor.store.applied_lsn for local in self.partitions)
+        # The hold must be in place before ``_lead`` raises the apply version.
         if self._options.holds_upgrade and not is_new:
             known = self._options.apply_version
             await place_hold(self._ports.metadata, self._reached_version(), known)
@@ -116,11 +116,11 @@ class SingleNodeRuntime(Runtime):
         lost_epoch = last_unsafe_epoch(takeover.meta)
         local.leader.start_term(segment_log, announcement, on_decided, lost_epoch=lost_epoch)
 
-    # --- While it runs --------------------------------------------------------------------------
+    # --- Running --------------------------------------------------------------------------------
 
     @property
     def metas(self) -> Mapping[int, PartitionMeta]:
-        """Chains of all partitions, as this node has written them to their registers."""
+        """Each partition's chain, as this node wrote it to the partition's register."""
         return self._recovery.chains
 
     def statistics(self) -> RuntimeStatistics:
@@ -160,7 +160,7 @@ class SingleNodeRuntime(Runtime):
     # --- Closing --------------------------------------------------------------------------------
 
     async def close(self) -> None:
-        """Stops leading, flushes the tables, and closes log and tables."""
+        """Stops leading, flushes the tables, and closes the log and the tables."""
         for local in self.partitions:
             local.leader.step_down()
         await self._flush_tables()

@@ -53,12 +53,12 @@ from perdure.storage.kv_store import LmdbStore
 from perdure.storage.object_store import DirectoryStore, ObjectStore
 from perdure.storage.s3_store import S3Options, S3Store
 
-if TYPE_CHECKING:  # a single node starts sooner without them
+if TYPE_CHECKING:  # Not importing the cluster code speeds up a single node's startup.
     from perdure.node.runtime.cluster_runtime import ClusterPorts
 
 log = logger("snapshots")
 
-# Pause between the attempts of a starting node to reach the object store.
+# Retry delay while a starting node waits for the object store.
 STORE_AWAITED_RETRY_MS = 1_000
 
 
@@ -67,10 +67,10 @@ _WITH_SNAPSHOTS = (DurabilityMode.SNAPSHOT, DurabilityMode.BALANCED, DurabilityM
 
 
 def open_store(config: SnapshotsConfig) -> SealedStore | None:
-    """Returns the object store of the destination, or None without one. No request is sent yet.
+    """Returns the destination's object store, or None if none is set. Sends no requests.
 
     Raises:
-        InvalidConfiguration: the keys for the objects can't be read.
+        InvalidConfiguration: The encryption keys can't be read.
     """
     if config.destination is None:
         return None
@@ -95,10 +95,10 @@ def _open_destination(config: SnapshotsConfig, destination: str) -> ObjectStore:
 
 
 def trim_policy(config: Config) -> TrimPolicy:
-    """Returns when the log may be trimmed.
+    """Returns the log trimming policy for the configured durability mode.
 
     Raises:
-        InvalidConfiguration: the durability mode needs snapshots, and no destination is set.
+        InvalidConfiguration: The mode requires snapshots, but no destination is set.
     """
     has_snapshots = config.snapshots.destination is not None
     mode = config.worker.durability_mode
@@ -116,14 +116,13 @@ def trim_policy(config: Config) -> TrimPolicy:
 
 
 class SnapshotContext(msgspec.Struct, frozen=True):
-    """Resources of the node that snapshots use.
-
-    ``folder``: the data directory. ``envs``: tables of all opened partitions.
-    """
+    """The node resources that snapshots need."""
 
     identity: Identity
     disk: Disk
+    # The data directory.
     folder: Path
+    # The tables of every open partition.
     envs: dict[PartitionId, LmdbStore]
     clock: Clock
     entropy: Entropy
@@ -132,7 +131,7 @@ class SnapshotContext(msgspec.Struct, frozen=True):
 async def open_snapshots(
     config: Config, metadata: MetadataStore, context: SnapshotContext
 ) -> "NodeSnapshots":
-    """Prepares a node's snapshots, before its partitions are opened. None is taken yet."""
+    """Sets up snapshots without taking any. Call this before opening the partitions."""
     origin = await retry_until_available(
         lambda: read_origin(metadata),
         "the origin of the cluster",
@@ -149,7 +148,7 @@ async def open_snapshots(
 
 
 async def wait_for_store(job: Callable[[], T], destination: str | None) -> T:
-    """Runs a blocking step without which a node can't start, until the object store responds."""
+    """Runs a blocking startup step on a thread, retrying until the object store responds."""
     reason = None
     with closing(PoolExecutor("restore", 1)) as thread:
         while True:
@@ -183,7 +182,7 @@ async def _take_over_destination(
     )
     if generation is not None:
         log.info("snapshots.generation.started", destination=url, generation=generation.number)
-    # If this write is lost, the next start finds the generation and tries again.
+    # If this write is lost, the next startup finds the existing generation and retries.
     await metadata.cas(TAKEOVER_KEY, stored.version, msgspec.msgpack.encode(None))
     return False
 
@@ -198,11 +197,12 @@ def _owner_of(identity: Identity) -> SnapshotOwner:
 
 
 class NodeSnapshots:
-    """Takes snapshots in the background from ``start`` to ``stop``, and provides tables from them.
+    """A node's snapshot subsystem, which takes snapshots and provides replicas with tables.
 
-    ``origin``: the set of snapshots that the cluster was created from, if any. It provides tables,
-    too. ``scheduler``: None without a destination. ``is_copy``: True for a restored node that is
-    still read-only, and schedules no snapshots.
+    Args:
+        origin: The snapshot set that the cluster was restored from, if any. It serves as an
+            additional source of tables.
+        is_copy: True for a restored node that is still read-only, and so schedules no snapshots.
     """
 
     def __init__(
@@ -213,6 +213,7 @@ class NodeSnapshots:
         *,
         is_copy: bool = False,
     ) -> None:
+        # Set by ``start`` if a destination is configured.
         self.scheduler: SnapshotScheduler | None = None
         self.origin = origin
         self._is_copy = is_copy
@@ -230,7 +231,7 @@ class NodeSnapshots:
             self._writer = self._make_writer(self._store, destination.key_id)
 
     def add_snapshot_ports(self, ports: "ClusterPorts") -> "ClusterPorts":
-        """Adds the ports that trim the log by snapshots, and give new replicas their tables."""
+        """Adds the ports for snapshot-based log trimming and for seeding new replicas."""
         return replace(
             ports,
             trim_policy=trim_policy(self._config),
@@ -247,7 +248,7 @@ class NodeSnapshots:
     ) -> None:
         """Starts taking snapshots if a destination is set. The runtime must be open.
 
-        ``registers``: the cluster's metadata.
+        ``registers`` provides the cluster metadata that is saved with each set.
         """
         if self._writer is None:
             return
@@ -275,13 +276,13 @@ class NodeSnapshots:
             self._tasks.add(supervisor.start("snapshots", self.scheduler.run()))
 
     async def stop(self) -> None:
-        """Stops taking snapshots. One that is in progress is abandoned."""
+        """Stops taking snapshots, and abandons any snapshot in progress."""
         await self._tasks.aclose()
         if self.scheduler is not None:
             await self.scheduler.aclose()
 
     def close(self) -> None:
-        """Ends the threads. Close the runtime before: its replicas may still need tables."""
+        """Stops the threads. Close the runtime first, because its replicas may still use them."""
         self._transfer_threads.close()
         self._copy_thread.close()
 
@@ -319,7 +320,8 @@ class NodeSnapshots:
         if self._store is not None:
             sources.append(SnapshotStore(store=self._store, fingerprint=fingerprint.hex()))
         origin, count = self.origin, self._context.identity.partition_count
-        if origin is not None and len(origin.document.members) == count:  # not after a split
+        # A split makes the origin's snapshots unusable.
+        if origin is not None and len(origin.document.members) == count:
             source = msgspec.structs.replace(self._config.snapshots, destination=origin.destination)
             store = open_store(source)
             assert store is not None

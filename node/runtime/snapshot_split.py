@@ -1,7 +1,7 @@
-"""Turns a set of snapshots into a set with more partitions (``perdure snapshots split``).
+"""Repartitions a snapshot set into more partitions (``perdure snapshots split``).
 
-The new set is an ordinary one at a destination of its own, so every kind of restore works with it,
-and all nodes restore the same bytes. The source is only read.
+The output is an ordinary set at a separate destination, so it works with every kind of restore, and
+all nodes restore identical bytes. The source is never modified.
 """
 
 import hashlib
@@ -51,7 +51,7 @@ from perdure.storage.kv_store import LmdbStore, MapFull
 from perdure.storage.madvise import release_mapped_pages
 from perdure.storage.object_store import ObjectStore
 
-# Rows that `perdure snapshots split` holds in memory before it writes them.
+# How much row data a split buffers in memory before writing it.
 SPLIT_BUFFER_BYTES = 16 * MIB
 
 
@@ -60,14 +60,13 @@ Progress = Callable[[str], None]
 
 
 class SplitTarget(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the new set is stored, its number of partitions, and a folder for temporary files.
-
-    ``fingerprint``: of the cluster that will continue from the set, for a split in place.
-    """
+    """The destination and settings for a split."""
 
     store: ObjectStore
     partition_count: int
+    # The folder for temporary files.
     work_folder: Path
+    # For an in-place split, the fingerprint of the cluster that will continue from the new set.
     fingerprint: str | None = None
 
 
@@ -80,12 +79,12 @@ def split_set(
 ) -> SnapshotSet:
     """Stores a copy of a set with more partitions, and returns it.
 
-    The new set appears completely or not at all. After an interruption, call this again.
+    The new set is published atomically, so it is safe to call this again after an interruption.
 
     Raises:
         InvalidConfiguration: The new number of partitions isn't a multiple of the old one.
         DataDirectoryUnwritable: The work folder is full or can't be written.
-        SnapshotForeign: The target has other snapshots, or a later release took the set.
+        SnapshotForeign: The target has other snapshots, or the set is from a newer release.
         SnapshotDamaged: The set can't be read.
     """
     check_members(document)
@@ -154,7 +153,7 @@ def _check_space(target: SplitTarget, manifests: list[Manifest]) -> None:
 
 
 class _Job:
-    """The steps of one split. Their files are in ``folder``."""
+    """The steps of one split, which keep their working files in ``folder``."""
 
     def __init__(
         self,
@@ -209,7 +208,7 @@ class _Job:
                 _flush(store)
 
     def split(self, parent: int) -> list[SetMember]:
-        """Splits a partition, uploads its children, and deletes their files and its own."""
+        """Splits a partition, uploads its children, and deletes the local files."""
         count = self._target.partition_count
         with closing(LmdbStore(self._parent(parent))) as tables:
             split = Split(

@@ -1,4 +1,4 @@
-"""One node's part in a split in place. The design is in ``node/snapshots/DESIGN.md``.
+"""A node's side of the in-place split protocol. See ``node/snapshots/DESIGN.md``.
 
 Nodes coordinate only through the ``split`` register. A node reads it before it joins, and restarts
 whenever the split moves to another phase.
@@ -42,14 +42,14 @@ _BEAT_S = 1.0
 
 
 class SplitSteps(Protocol):
-    """The work on a node's files and on the snapshot destination. Every step can be repeated."""
+    """A split's operations on local files and the snapshot destination. All are idempotent."""
 
     async def split(self, final: SnapshotSet, partitions: int, progress: Progress) -> SnapshotSet:
         """Stores a set with more partitions, in a generation that hasn't started yet."""
         ...
 
     async def stage(self, id: str, document: SnapshotSet, progress: Progress) -> None:
-        """Prepares to replace this node's data, and leaves that data intact."""
+        """Stages the replacement for this node's data, without modifying the current data."""
         ...
 
     async def verify(self, document: SnapshotSet, progress: Progress) -> None:
@@ -61,7 +61,7 @@ class SplitSteps(Protocol):
         ...
 
     def settle(self, committed_id: str) -> None:
-        """Replaces this node's data if that split was staged here, and drops any other staging."""
+        """Swaps in the data staged for the committed split, and deletes any other staged data."""
         ...
 
 
@@ -94,7 +94,7 @@ class SplitParticipant:
         return self._started_in is not None
 
     async def before_joining(self, show: Progress) -> None:
-        """Returns once the node may open its data, which this may have replaced."""
+        """Completes any pending split work, and returns once the node may open its data."""
         while True:
             try:
                 if await self._step_before_joining(show):
@@ -106,7 +106,7 @@ class SplitParticipant:
             await asyncio.sleep(_POLL_S)
 
     async def run(self, take_set: TakeSet | None) -> None:
-        """Follows the register, and returns when the node has to restart."""
+        """Watches the register, and returns when the node has to restart."""
         changed = asyncio.Event()
         unwatch = self._registers.watch(SPLIT_KEY, lambda _: changed.set())
         try:
@@ -204,7 +204,8 @@ class SplitParticipant:
         assert state.document is not None
         registers = self._registers
         stored = await registers.scan("p/")
-        # Versions that were read before the split was done can't overwrite a running partition.
+        # Recheck the stage after reading the versions, so that a node that was frozen can't
+        # overwrite the register of a running partition.
         if stage_of(await read_split(registers)) != stage_of(state):
             return
         await self._steps.start_generation(state.document)
@@ -226,7 +227,10 @@ class SplitParticipant:
     async def _edit(
         self, state: SplitState, change: Callable[[SplitState], SplitState | None]
     ) -> bool:
-        """Changes the register if it is in the state's stage. Returns whether it still is."""
+        """Edits the register if its stage still matches ``state``.
+
+        Returns whether the stage matches after the edit.
+        """
         stage = stage_of(state)
         edited = await edit_register(
             self._registers,
@@ -242,7 +246,7 @@ class SplitParticipant:
 
 
 async def _take_final_set(take_set: TakeSet, timeout_ms: int) -> SnapshotSet:
-    """Retries, because leaders have yet to be elected after the restarts."""
+    """Takes the final snapshot set, retrying while leaders are elected after the restarts."""
     loop = asyncio.get_running_loop()
     ends_at = loop.time() + timeout_ms / 1000
     while True:

@@ -1,6 +1,6 @@
-"""The register of a split in place (``perdure cluster split``), and its transitions. Pure.
+"""The state machine for an in-place split (``perdure cluster split``), stored in a register.
 
-A transition returns the new value, or None if it doesn't apply, as ``edit_register`` expects.
+Each transition returns the new state, or None if it doesn't apply, as ``edit_register`` expects.
 """
 
 from collections.abc import Collection
@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from perdure.core.errors import MembershipRefused
 from perdure.node.snapshots.snapshot_format import SnapshotSet
 
-# A coordinator that keeps dying, perhaps because of the split, must not block calls forever.
+# A coordinator that keeps crashing, perhaps because of the split, must not block calls forever.
 COORDINATOR_STARTS_MAX = 3
 
 
@@ -115,7 +115,7 @@ def finish(state: SplitState) -> SplitState:
 
 
 def cancel(state: SplitState, reason: str) -> SplitState | None:
-    """Lets the nodes return to their old partitions, unless it is too late."""
+    """Cancels the split unless it has been committed. Nodes return to their old partitions."""
     if state.phase not in (Phase.PAUSING, Phase.SWITCHING):
         return None
     return replace(state, phase=Phase.CANCELLED, ready=(), progress=reason, document=None)

@@ -1,4 +1,4 @@
-"""Implements the steps of a split in place, on the data directory and the snapshot destination."""
+"""The I/O for an in-place split, on the data directory and the snapshot destination."""
 
 import shutil
 from collections.abc import Callable
@@ -81,7 +81,7 @@ class NodeSplitSteps:
         await self._in_thread(start)
 
     def settle(self, committed_id: str) -> None:
-        """The staged folder marks the old data as obsolete, so it is renamed last."""
+        """Swaps in the data staged for the committed split, and deletes any other staged data."""
         for staged in list(self._folder.glob(f"{_STAGED_PREFIX}*")):
             if staged.name != _STAGED_PREFIX + committed_id:
                 shutil.rmtree(staged)
@@ -93,6 +93,7 @@ class NodeSplitSteps:
                 (self._folder / name).unlink(missing_ok=True)
             sync_path(self._folder)
             failpoint("split.emptied")
+            # Rename last: after a crash, the staged folder is what marks the old data as obsolete.
             staged.replace(self._folder / PARTITIONS_FOLDER)
             sync_path(self._folder)
 
@@ -108,7 +109,7 @@ class NodeSplitSteps:
                 "partitions: choose another snapshots.destination"
             )
         delete_generation(destination, folder)  # the remains of a cancelled split
-        work_folder = self._folder / COPIES_FOLDER  # every start empties it
+        work_folder = self._folder / COPIES_FOLDER  # emptied at every startup
         work_folder.mkdir(0o700, exist_ok=True)
         target = SplitTarget(
             store=open_folder(destination, folder),
@@ -130,7 +131,10 @@ class NodeSplitSteps:
         return document
 
     def _stage(self, id: str, document: SnapshotSet, progress: Progress) -> None:
-        """A single node downloads its tables now. Cluster nodes get theirs once they are placed."""
+        """Creates the staging folder, and on a single node downloads the new tables into it.
+
+        Cluster nodes download their tables later, once partitions have been assigned to them.
+        """
         store, staged = self._store_of(document), self._folder / (_STAGED_PREFIX + id)
         staged.mkdir(0o700, exist_ok=True)
         _empty(staged)

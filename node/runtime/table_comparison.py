@@ -1,10 +1,9 @@
-"""Compares the tables of a partition's replicas, and replaces those that differ.
+"""Anti-entropy: compares the tables of a partition's replicas and repairs divergent ones.
 
-1. At intervals, and when an operator asks for it, the leader appends ``CompareTables``.
-2. Each replica flushes its tables as of this record, computes a digest, and adds it to its
-   heartbeats.
+1. The leader appends ``CompareTables``, periodically or at an operator's request.
+2. Each replica flushes its tables as of that record, and reports their digest in its heartbeats.
 3. Each node compares the digests that it receives (``cluster/protocol/table_digests.py``).
-4. A replica with wrong tables copies those of a replica with right ones. A leader hands over first.
+4. A divergent replica copies the tables from a correct one, first handing over if it is the leader.
 """
 
 import asyncio
@@ -34,23 +33,23 @@ from perdure.storage.kv_store import Snapshot
 
 log = logger("partition")
 
-# Share of the event loop's time that computing a digest may take.
+# The fraction of the event loop's time that may be spent computing a digest.
 DIGEST_SHARE = 0.1
-# How often a node looks at the reported digests.
+# How often a node checks the reported digests.
 TABLES_CHECK_MS = 1_000
-# A comparison that lacks a replica, or comes after a repair, is repeated after this time.
+# The delay before comparing again after a repair, or after a comparison that missed a replica.
 TABLES_REPEAT_MS = 600_000
-# A replica with wrong tables replaces them after this time. So all nodes learn of the difference.
+# A divergent replica delays its repair by this long, so that all nodes see the difference.
 TABLES_REPAIR_DELAY_MS = 10_000
 # How long `perdure log verify` waits for the digests of large tables.
-TABLES_COMPARISON_MS_MIN = 10_000  # until a replica without a digest gets another chance
+TABLES_COMPARISON_MS_MIN = 10_000  # the initial delay before the comparison is retried
 TABLES_COMPARISON_MS_MAX = 900_000
 
 
 class TableComparer:
-    """Compares the tables of the partitions on this node with their other replicas.
+    """Compares this node's tables with the other replicas of each partition.
 
-    ``interval_ms``: how often equal tables are compared again. None: only on request.
+    ``interval_ms`` is the time between routine comparisons, or None to compare only on request.
     """
 
     def __init__(
@@ -85,7 +84,7 @@ class TableComparer:
                 self._check(partition, replica)
 
     def result(self, partition: int) -> TablesComparison | None:
-        """Returns the latest comparison, or None while a live replica lacks the digest for it."""
+        """Returns the latest comparison, or None until every live replica has sent its digest."""
         meta = self._plane.membership.partitions.get(partition)
         return compare_replicas(self._plane.detector, partition, meta) if meta else None
 
@@ -98,14 +97,14 @@ class TableComparer:
             if self._plane.membership.me.node in comparison.wrong:
                 self._repair(partition, replica, comparison)
         elif self._is_due(partition, is_complete=comparison is not None):
-            with suppress(PerdureError):  # the log accepts nothing now
+            with suppress(PerdureError):  # The log is rejecting records; retry on the next check.
                 self._partitions[partition].leader.propose(CompareTables(), 0, _ignore)
                 self._compared_at[partition] = self._clock.monotonic()
 
     def _repair(
         self, partition: int, replica: PartitionReplica, comparison: TablesComparison
     ) -> None:
-        """Replaces the tables here, once the other nodes have seen the difference, too."""
+        """Replaces the local tables, once the other nodes have had time to see the difference."""
         age_s = self._clock.monotonic() - self._compared_at.get(partition, 0.0)
         if age_s < TABLES_REPAIR_DELAY_MS / 1000:
             return
@@ -117,7 +116,7 @@ class TableComparer:
                 self._cancel_digest(partition)
                 replica.replace_tables(comparison.right, comparison.lsn)
             case _:
-                pass  # between the two: the next check decides
+                pass  # The replica is in transition, so wait for the next check.
 
     def _hand_over(self, partition: int, to: tuple[NodeId, ...]) -> None:
         for node in to:
@@ -191,14 +190,14 @@ class TableComparer:
 async def compare_now(
     plane: ControlPlane, gateway: RoutedGateway, partition: int
 ) -> TablesComparison:
-    """Compares the tables of all replicas that are up, at the request of an operator.
+    """Compares the tables of all live replicas at an operator's request.
 
-    A replica that copies its tables from another one may skip the record for which the others
-    compute digests. So the record is repeated, after longer and longer pauses: the digests of large
-    tables take minutes, and each record restarts them.
+    A replica that is downloading tables may skip the ``CompareTables`` record, so the record is
+    retried. Retries back off exponentially, because digesting large tables takes minutes and every
+    new record restarts the computation.
 
     Raises:
-        PartitionUnavailable: the tables can't be compared now; the text has the reason.
+        PartitionUnavailable: The tables can't be compared now. The message gives the reason.
     """
     if plane.common_apply_version() < COMPARES_TABLES:
         raise PartitionUnavailable(
@@ -228,7 +227,7 @@ async def compare_now(
 
 
 async def _begin_comparison(gateway: RoutedGateway, partition: int) -> None:
-    """Appends the record for which all replicas compute digests, and waits until it is applied."""
+    """Appends ``CompareTables`` and waits until it has been applied."""
     applied: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     gateway.propose(
         CompareTables(),
@@ -240,4 +239,4 @@ async def _begin_comparison(gateway: RoutedGateway, partition: int) -> None:
 
 
 def _ignore(outcome: Outcome) -> None:
-    """The digests are the outcome."""
+    """Discards the outcome, because the results arrive as digests in heartbeats."""

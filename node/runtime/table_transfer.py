@@ -1,10 +1,9 @@
-"""Copies a partition's tables to a replica that needs records which the log no longer has.
+"""State transfer: copies a partition's tables to a replica that can't catch up from the log.
 
-The source is another node or an object store (``node/snapshots/snapshot_source.py``). Either sends
-the tables of its last flush row by row, while it continues to work. The replica deletes its own
-rows first. The row with the applied LSN is written last. So an interrupted copy has applied
-nothing. It is deleted at the next start, or the transfer is repeated before the replica applies the
-log again.
+The source is either another node, which streams the rows of its last flush while it keeps running,
+or a snapshot (``node/snapshots/snapshot_source.py``). The replica deletes its own rows first, and
+writes the row with the applied LSN last, so an interrupted copy counts as having applied nothing. A
+partial copy is deleted at the next startup, or replaced before any record is applied.
 """
 
 import asyncio
@@ -34,17 +33,17 @@ if TYPE_CHECKING:  # only clusters transfer tables
 
 log = logger("partition")
 
-# Pause after no node could provide the tables.
+# Retry delay after every source has failed.
 TABLES_RETRY_MS = 1_000
-# Timeout for the receiver to take the next chunk. Until then its source can't reuse disk pages. It
-# is long, because the receiver may have to delete large tables first.
+# How long the receiver may take to accept a chunk. The source can't reuse disk pages during a
+# transfer, but the timeout is generous because the receiver may have to delete large tables first.
 TABLES_STALL_MS = 600_000
 
 
-_FIRST, _BEYOND = b"", b"\xff"  # keys begin with the number of their table, which is lower
+_FIRST, _BEYOND = b"", b"\xff"  # Every key starts with a table number below 0xff.
 Row = tuple[bytes, bytes]
 Check = Callable[[Meta], None]
-"""Checks tables by their metadata row; raises PerdureError if they can't be used."""
+"""Validates the tables' metadata row, and raises PerdureError if they are unusable."""
 
 
 def _accept_any(meta: Meta) -> None:
@@ -67,8 +66,8 @@ class TableServer:
         try:
             lower, meta = _FIRST, snapshot.get(META_KEY)
             while rows := snapshot.scan(lower, _BEYOND, TABLES_CHUNK_ROWS, TABLES_CHUNK_BYTES):
-                # A receiver with a hanging disk keeps its session. It must not keep the snapshot,
-                # too: LMDB can't reuse the pages of a snapshot, and the file would grow.
+                # A receiver with a hung disk stays connected. Release the snapshot anyway, because
+                # LMDB can't reuse its pages and the file would keep growing.
                 timer, began = loop.call_later(stall_s, snapshot.close), loop.time()
                 try:
                     yield TablesChunk(tuple(rows))
@@ -84,11 +83,14 @@ class TableServer:
 
 
 class TableDownload:
-    """Downloads tables for a replica, if the log begins after what it has applied.
+    """Downloads a replica's tables when the log no longer reaches back to its applied LSN.
 
-    There is one per partition and process. After an interrupted download the tables remain required
-    until a download succeeds: nothing may be applied to incomplete tables. ``table_holders``: other
-    nodes with the partition's tables. ``check`` raises PerdureError for tables that can't be used.
+    An instance lives as long as the process. An interrupted download stays required until one
+    succeeds, because records must never be applied to incomplete tables.
+
+    Args:
+        table_holders: Returns the other nodes that store a partition's tables.
+        check: Raises PerdureError if the downloaded tables are unusable.
     """
 
     def __init__(
@@ -111,31 +113,31 @@ class TableDownload:
         self._lock = asyncio.Lock()  # a cancelled download may still run for a moment
 
     def require(self, first_lsn: int) -> None:
-        """Requires tables if those here end before ``first_lsn``, where the log begins."""
+        """Requires a download if the local tables don't reach ``first_lsn``, the log's start."""
         if self._processor.next_lsn < first_lsn:
             self._first_lsn = max(self._first_lsn or 0, first_lsn)
 
     def require_copy(self, sources: tuple[NodeId, ...], lsn: int) -> None:
-        """Requires the tables of one of these nodes, as of ``lsn`` or later.
+        """Requires a download of tables as of ``lsn`` or later, preferably from ``sources``.
 
-        If none of them responds, other sources are used.
+        If none of those nodes responds, other sources are used.
         """
         self._first_lsn = max(self._first_lsn or 0, lsn + 1)
         self._preferred = sources
 
     @property
     def is_required(self) -> bool:
-        """True if the tables here can't be used, or the log doesn't continue them."""
+        """True if the local tables are unusable, or too old to catch up from the log."""
         return self._first_lsn is not None
 
     async def run(self) -> None:
         """Downloads the tables, and retries until it succeeds.
 
         Raises:
-            DataDirectoryTooNew: this release can't use the tables.
+            DataDirectoryTooNew: This release can't use the tables.
         """
         async with self._quiet():
-            is_first = True  # not logged: a node that just started has no sessions yet
+            is_first = True  # Don't log the first failure: a starting node has no sessions yet.
             while self._first_lsn is not None:
                 if await self._try_sources(self._first_lsn, is_logged=not is_first):
                     self._first_lsn = None
@@ -145,10 +147,10 @@ class TableDownload:
                     await asyncio.sleep(TABLES_RETRY_MS / 1000)
 
     async def discard(self) -> None:
-        """Deletes the tables of a former replica. If it becomes one again, it starts as a new one.
+        """Deletes a former replica's tables. If it becomes a replica again, it starts empty.
 
         Raises:
-            PartitionUnavailable: the tables can't be written.
+            PartitionUnavailable: The tables can't be written.
         """
         store = self._processor.store
         self.require_copy((), store.applied_lsn)  # no records may be applied in the meantime
@@ -237,13 +239,13 @@ async def copy_tables(
     lsn_min: int,
     check: Check = _accept_any,
 ) -> None:
-    """Replaces the store's content by the tables of another node.
+    """Replaces the store's contents with another node's tables.
 
-    ``lsn_min``: the tables must have applied it. No flush may be in progress until this returns.
+    The source must have applied at least ``lsn_min``. No flush may run until this returns.
 
     Raises:
-        PerdureError: the node has no such tables, or can't be reached. If any row had arrived, the
-            store's own content is deleted.
+        PerdureError: The node is unreachable or has no suitable tables. If the transfer had already
+            started, the store's previous contents are gone.
     """
     transport, node = source
     stream = transport.stream(node, CopyTables(store.opened_meta.partition))
@@ -261,17 +263,17 @@ async def replace_tables(
     lsn_min: int,
     check: Check = _accept_any,
 ) -> None:
-    """Replaces the store's content by rows from a source; see ``copy_tables``.
+    """Replaces the store's contents with a stream of rows. See ``copy_tables``.
 
-    From the first row until the last one, the store has applied nothing. So if this is cancelled,
-    or the process stops, there is nothing to flush. A commit in progress ends before the next one
-    on the same thread.
+    The store counts as having applied nothing until the last row is written, so there is nothing to
+    flush after a cancellation or shutdown. Commits all run on one thread, so a commit left over
+    from a cancelled call finishes before the next one starts.
     """
     partition = store.opened_meta.partition
     meta: Row | None = None
     may_pack = False
     async for rows in chunks:
-        if meta is None:  # this row comes first
+        if meta is None:  # The metadata row arrives first, but is written last.
             meta = rows.pop(0)
             may_pack = _check_meta(store, meta, lsn_min, check).apply_version >= PACKED_ROWS
             store.reset()

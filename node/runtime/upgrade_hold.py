@@ -68,7 +68,7 @@ class UpgradeHold(WatchedRegister[_Hold]):
         """Ends the hold, if there is one.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: as ``edit_register``.
+            MetadataConflict, MetadataUnavailable: See ``edit_register``.
         """
         edited = await edit_register(
             self._metadata, KEY, _Hold, lambda known: _Hold(0) if known and known.version else None
@@ -94,10 +94,10 @@ def oldest_version(nodes: Iterable[NodeMeta], known: int) -> int:
 
 
 async def place_hold(metadata: MetadataStore, version: int, known: int) -> None:
-    """Holds the data at ``version``, unless it is held already or this isn't an upgrade.
+    """Holds the data at ``version``, unless it is already held or this isn't an upgrade.
 
     Raises:
-        MetadataConflict, MetadataUnavailable: as ``edit_register``.
+        MetadataConflict, MetadataUnavailable: See ``edit_register``.
     """
     if version < known:
         await edit_register(

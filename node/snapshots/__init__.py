@@ -1,1 +1,1 @@
-"""Snapshots of all partitions: when they are taken, how they are stored, and restored."""
+"""Backup and restore: scheduling, storing and restoring snapshots of all partitions."""

@@ -1,21 +1,21 @@
-"""One node's part in a snapshot of all partitions of a cluster at the same moment.
+"""A participant in the barrier protocol that takes a consistent snapshot of a cluster.
 
-The coordinator (``cluster_snapshot.py``) requests four steps from all leaders. Each step must be
-complete everywhere before the next one begins anywhere:
+The coordinator (``cluster_snapshot.py``) drives all leaders through four steps. Every leader must
+complete a step before any leader starts the next:
 
-1. *hold*: start no flush, and wait for the one in progress.
-2. *pause*: apply no more records.
+1. *hold*: block new flushes, and wait for the running flush to finish.
+2. *pause*: stop applying records.
 3. *freeze*: confirm leadership with a quorum, freeze the applied state, resume applying, and flush
-   what was frozen.
+   the frozen state.
 4. *store*: copy, upload and publish the tables.
 
-Between the last pause and the first freeze no partition applies anything, and each has exactly one
-leader. This is the moment of the snapshot. Effects follow applied records, so what the tables don't
-have has happened nowhere. And everything that was acknowledged before the snapshot was requested is
-in it.
+The snapshot captures the moment between the last pause and the first freeze, when no partition is
+applying records and each has exactly one leader. Side effects follow only from applied records, so
+a record that is missing from the snapshot has had no effect yet. The snapshot also contains every
+write that was acknowledged before it was requested.
 
-If the coordinator fails, each node resumes by itself after a timeout, and the snapshot fails. The
-coordinator verifies the result by the numbers of messages between partitions (``check_cut``).
+If the coordinator fails, each node resumes after a timeout and the snapshot fails. The coordinator
+verifies the cut against the partitions' message counters (``check_cut``).
 """
 
 import asyncio
@@ -46,8 +46,7 @@ HOLD, PAUSE, FREEZE = "hold", "pause", "freeze"
 
 
 class _Cut(msgspec.Struct, eq=False):
-    """One snapshot that this node takes part in. ``timer`` ends it if the next step doesn't
-    come."""
+    """This node's state for a snapshot in progress."""
 
     token: int
     partitions: list[LocalPartition]
@@ -55,6 +54,7 @@ class _Cut(msgspec.Struct, eq=False):
     is_paused: bool = False
     is_over: bool = False
     held: list[HeldPartition] = msgspec.field(default_factory=list[HeldPartition])
+    # Aborts the snapshot if the coordinator doesn't request the next step in time.
     timer: Timer = msgspec.field(default_factory=Timer)
 
     @property
@@ -63,7 +63,7 @@ class _Cut(msgspec.Struct, eq=False):
 
 
 class SnapshotBarrier:
-    """Carries out the steps on one node, for one snapshot at a time."""
+    """Executes the barrier steps on this node, for one snapshot at a time."""
 
     def __init__(
         self,
@@ -84,10 +84,10 @@ class SnapshotBarrier:
     async def step(
         self, token: int, step: str, partitions: Sequence[int]
     ) -> tuple[MessageCounters, ...]:
-        """Carries out one step. *freeze* returns the message counters of all partitions.
+        """Executes one step. The *freeze* step returns the partitions' message counters.
 
         Raises:
-            PerdureError: the step failed, and with it the snapshot.
+            PerdureError: The step failed, which aborts the snapshot.
         """
         try:
             if step == HOLD:
@@ -104,7 +104,7 @@ class SnapshotBarrier:
         """Stores the frozen tables, and returns the published snapshots.
 
         Raises:
-            PerdureError: not all of them could be published.
+            PerdureError: At least one snapshot couldn't be published.
         """
         cut = self._current(token)
         if len(cut.held) != len(cut.partitions):
@@ -119,12 +119,12 @@ class SnapshotBarrier:
             self._writer.is_busy = False
 
     def release(self, token: int) -> None:
-        """Ends a snapshot that failed, and resumes its partitions."""
+        """Aborts a snapshot and resumes its partitions."""
         if self._cut is not None and self._cut.token == token:
             self._end(self._cut)
 
     def close(self) -> None:
-        """Ends the snapshot in progress, and rejects all further requests."""
+        """Aborts the snapshot in progress, and rejects all further requests."""
         if self._cut is not None:
             self._end(self._cut)
         self._replies.close()
@@ -157,6 +157,7 @@ class SnapshotBarrier:
         self._check(cut)
         if not cut.is_paused:
             raise SnapshotsUnavailable("snapshot aborted: this node was paused for too long")
+        # This freezes every memtable synchronously, so applying can resume before the flushes end.
         flushed = start_all([processor.flush_held for processor in cut.processors])
         self._resume(cut)
         self._expire(cut, SNAPSHOT_KEEP_MS)
@@ -165,7 +166,7 @@ class SnapshotBarrier:
         counters: list[MessageCounters] = []
         for processor in cut.processors:
             counters.append(self._count(processor))
-            await asyncio.sleep(0)  # counting reads some rows for each partition
+            await asyncio.sleep(0)  # Yield, because each count reads rows for every partition.
         self._check(cut)
         self._release_flushes(cut)
         return tuple(counters)
@@ -178,7 +179,7 @@ class SnapshotBarrier:
         finally:
             tables.close()
 
-    # --- Inside ---------------------------------------------------------------------------------
+    # --- Private --------------------------------------------------------------------------------
 
     def _led_partition(self, partition: int) -> LocalPartition:
         local = self._partitions.get(partition)
@@ -239,7 +240,7 @@ class SnapshotBarrier:
             for processor in cut.processors:
                 processor.release_flushes()
 
-    # --- For other nodes ------------------------------------------------------------------------
+    # --- Request handlers -----------------------------------------------------------------------
 
     def _serve_step(self, _: Peer, request: CutStep, respond: Respond) -> None:
         async def work() -> CutDone:

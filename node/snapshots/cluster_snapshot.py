@@ -1,6 +1,6 @@
-"""Coordinates snapshots of all partitions of a cluster: requests each step from all leaders.
+"""The coordinator of a cluster-wide snapshot, which drives all leaders through the barrier.
 
-``cluster_barrier.py`` describes the steps, and why the result is from one moment.
+``cluster_barrier.py`` describes the steps, and explains why they produce a consistent cut.
 """
 
 import asyncio
@@ -41,10 +41,11 @@ _STEP_MS = {HOLD: SNAPSHOT_CUT_MS, PAUSE: ROUTE_REQUEST_TIMEOUT_MS, FREEZE: SNAP
 
 
 class ClusterSnapshotPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """Access to the cluster. ``barrier``: of this node."""
+    """The coordinator's dependencies."""
 
     plane: ControlPlane
     transport: Transport
+    # This node's own barrier, which is called directly rather than over the transport.
     barrier: SnapshotBarrier
     leader_of: Callable[[PartitionId], NodeId | None]
     entropy: Entropy
@@ -52,7 +53,7 @@ class ClusterSnapshotPorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterSnapshots:
-    """Coordinator of a cluster's snapshots: implements ``SnapshotCoordinator``."""
+    """Implements ``SnapshotCoordinator`` for a cluster."""
 
     def __init__(self, ports: ClusterSnapshotPorts) -> None:
         self._ports = ports
@@ -80,12 +81,13 @@ class ClusterSnapshots:
     async def take(
         self, pinned: frozenset[str], read_registers: ReadRegisters
     ) -> tuple[list[SetMember], dict[str, Versioned]]:
-        """Takes snapshots of all partitions at one moment; returns them and the registers.
+        """Takes and publishes a consistent snapshot of every partition.
 
-        They are published already. While leaders change, this retries for a few seconds.
+        Returns the snapshots and the metadata registers. If leaders are changing, this retries for
+        a few seconds.
 
         Raises:
-            PerdureError: a step failed, and there is no set.
+            PerdureError: A step failed, so no set was taken.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + SNAPSHOT_LEADER_WAIT_MS / 1000
@@ -113,7 +115,8 @@ class ClusterSnapshots:
                 await self._step(leaders, token, step)
             counters = await self._step(leaders, token, FREEZE)
             check_cut(counters)
-            # Read after that moment, so that it has all deployments of the invocations in the set.
+            # Read the registers after the cut, so that they include every deployment that the set's
+            # invocations use.
             registers = await read_registers()
             members = await self._on_all(leaders, lambda node, _: self._store(node, token, pinned))
         except BaseException:  # bulkhead: resumes all nodes, then raises the error again
@@ -143,7 +146,7 @@ class ClusterSnapshots:
         leaders: Mapping[NodeId, Sequence[int]],
         request_node: Callable[[NodeId, Sequence[int]], Awaitable[Sequence[T]]],
     ) -> list[T]:
-        """Returns the results of all nodes. If one fails, the others are cancelled."""
+        """Calls all leaders concurrently and joins their results. A failure cancels the rest."""
         requests = [
             asyncio.ensure_future(request_node(node, partitions))
             for node, partitions in leaders.items()

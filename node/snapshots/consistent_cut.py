@@ -1,11 +1,12 @@
-"""Consistent cuts: the tables of several partitions at the same moment.
+"""Consistent cuts, which capture the tables of several partitions at the same moment.
 
-Partitions send each other numbered messages. If they were restored from different moments, one
-could have messages that their sender will number again, or lack messages that it has acknowledged.
+Partitions exchange numbered messages. If they were restored from different moments, a sender could
+reuse numbers that the receiver has already seen, or a receiver could lose messages that it had
+acknowledged.
 
-On a single node, flushes are held until none is in progress. Then everything applied is frozen in
-one turn of the event loop. In a cluster all leaders pause for it (``cluster_barrier.py``), and the
-message numbers verify the result.
+A single node holds flushes until none is running, and then freezes all partitions in one event loop
+iteration. In a cluster, all leaders pause instead (``cluster_barrier.py``), and the message
+counters are used to verify the cut.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ _SEQUENCES, _OUTBOX = bytes([TableId.SEQUENCES]), bytes([TableId.OUTBOX])
 
 
 class HeldPartition(msgspec.Struct, frozen=True):
-    """A partition's tables at one moment. ``lsn``: the last record applied to them."""
+    """A partition's tables, pinned as of the applied record ``lsn``."""
 
     partition: PartitionId
     lsn: int
@@ -36,11 +37,11 @@ class HeldPartition(msgspec.Struct, frozen=True):
 
 
 async def take_cut(processors: Sequence[Processor], hold: Hold) -> list[HeldPartition]:
-    """Holds the tables of all partitions as they are now.
+    """Flushes and pins the tables of the given partitions, all as of the same moment.
 
     Raises:
-        SnapshotsUnavailable: a partition can't be flushed.
-        PartitionUnavailable: a partition is halted.
+        SnapshotsUnavailable: A partition can't be flushed.
+        PartitionUnavailable: A partition is halted.
     """
     for processor in processors:
         processor.check_available()
@@ -59,16 +60,15 @@ async def take_cut(processors: Sequence[Processor], hold: Hold) -> list[HeldPart
 
 
 class MessageCounters(msgspec.Struct, frozen=True, array_like=True):
-    """Numbers of a partition's messages at ``lsn``, in tuples with an entry for each partition.
-
-    ``sent``: the last message sent to it. ``waiting``: the first one in the outbox, or the next
-    number if the outbox is empty. ``received``: the last message received from it.
-    """
+    """A partition's message sequence numbers at ``lsn``. Tuples are indexed by peer partition."""
 
     partition: int
     lsn: int
+    # The last message sent to each peer.
     sent: tuple[int, ...]
+    # The first message still in the outbox, or the next sequence number if there is none.
     waiting: tuple[int, ...]
+    # The last message received from each peer.
     received: tuple[int, ...]
 
 
@@ -96,11 +96,11 @@ def _sequence(tables: Snapshot, counter: bytes) -> int:
 def check_cut(partitions: Sequence[MessageCounters]) -> None:
     """Checks that partitions with these counters can be restored together.
 
-    Each sent message must be received or still in the outbox, and no received message may be
-    unknown to its sender.
+    Every sent message must have been received or still be in the outbox, and every received message
+    must have been sent.
 
     Raises:
-        SnapshotsUnavailable: the tables are not from the same moment.
+        SnapshotsUnavailable: The cut is inconsistent.
     """
     for source in partitions:
         for target in partitions:
@@ -119,11 +119,11 @@ def check_cut(partitions: Sequence[MessageCounters]) -> None:
 
 
 def hold_all(processors: Sequence[Processor], hold: Hold) -> list[HeldPartition]:
-    """Holds the tables of all partitions as last flushed, or of none if one fails."""
+    """Pins the last flushed state of every partition. If one fails, all pins are released."""
     held: list[HeldPartition] = []
     try:
         for processor in processors:
-            processor.check_available()  # if it was halted meanwhile, it was not flushed
+            processor.check_available()  # A partition that has halted since wasn't flushed.
             lsn = processor.store.durable_lsn
             held.append(HeldPartition(processor.partition, lsn, hold(processor.partition)))
     except BaseException:  # bulkhead: releases the held tables, then raises the error again
@@ -134,12 +134,12 @@ def hold_all(processors: Sequence[Processor], hold: Hold) -> list[HeldPartition]
 
 
 async def all_called(starts: Sequence[Callable[[Callable[[], None]], None]]) -> None:
-    """Starts all in this turn of the event loop, and waits until each has called back."""
+    """Starts all operations in one event loop iteration, and waits for all their callbacks."""
     await start_all(starts).wait()
 
 
 def start_all(starts: Sequence[Callable[[Callable[[], None]], None]]) -> asyncio.Event:
-    """Starts all at once. The returned event is set when each has called back."""
+    """Starts all operations now, and returns an event that is set once all have called back."""
     waiting = len(starts)
     done = asyncio.Event()
 

@@ -1,6 +1,7 @@
-"""Deletes the generations that a cluster has replaced: after a week, or for an erasure.
+"""Deletes superseded generations, after a week or when an erasure requires it.
 
-Nothing is deleted until the cluster has saved a set of its own. Calls block, and can be repeated.
+Nothing is deleted until the current generation has saved a set. These functions block and are
+idempotent.
 """
 
 import re
@@ -44,10 +45,10 @@ def prune_expired(own: OwnGeneration, now_ms: int) -> None:
 
 
 def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
-    """Deletes the other generations, and returns True once none of them holds erased data.
+    """Deletes other generations that may hold erased data. Returns True once none is left.
 
-    ``lsns``: by partition, the record before which the data was erased. Manually pinned sets
-    remain, and don't count: see ``read_erased_pins``.
+    ``lsns`` maps each partition to the LSN before which data was erased. Manually pinned sets are
+    retained and don't affect the result. See ``read_erased_pins``.
     """
     own.check_newest()
     current, destination = own.find(), own.destination
@@ -82,7 +83,7 @@ def delete_generation(destination: ObjectStore, folder: str) -> bool:
     """
     store = open_folder(destination, folder)
     count = 0
-    # The sets go first. After that none can be pinned, so the second pass sees every pin.
+    # Delete the sets first. None can be pinned after that, so the second pass sees every pin.
     for prefix in (SETS_PREFIX, "p/"):
         for key in _snapshot_keys(store, prefix):
             store.delete(key)
@@ -94,7 +95,7 @@ def delete_generation(destination: ObjectStore, folder: str) -> bool:
 
 
 def _snapshot_keys(store: ObjectStore, *prefixes: str) -> list[str]:
-    """Returns the sets and snapshots that no manual pin needs, or those below ``prefixes``."""
+    """Lists the set and snapshot objects that no manual pin needs, optionally by prefix."""
     listed = (item.key for each in prefixes or (SETS_PREFIX, "p/") for item in store.list(each))
     keys = [key for key in listed if _SNAPSHOT_KEY.fullmatch(key)]
     pinned = read_pinned_keys(store)
@@ -116,9 +117,9 @@ def _is_clean(
 ) -> bool:
     """Returns True if the erasure was already complete in the generation that was restored.
 
-    Restored tables still record their last erasure, however long ago that was. LSNs are comparable
-    only up to the restored set, where the two histories part. After a split, a partition continues
-    the LSNs of its parent.
+    Restored tables still record their last erasure, however old it is. LSNs are comparable only up
+    to the restored set, where the two histories diverge. After a split, a partition continues its
+    parent's LSNs.
     """
     if generation.fingerprint != current.source:
         return False

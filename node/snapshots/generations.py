@@ -1,4 +1,4 @@
-"""The generations of a destination: one for each cluster that has taken snapshots there.
+"""Generations, which give each cluster that has used a destination a separate namespace.
 
 ```
 cluster.json, p/, sets/             generation 1 (``snapshot_format.py``)
@@ -6,7 +6,7 @@ generations/<number>.json           starts generation 2, 3, …; written once an
 g/<fingerprint>-<partitions>/       the objects of that generation, in the same layout
 ```
 
-Only the newest generation may be written to. Calls block.
+Only the newest generation is writable. Functions that access the store block.
 """
 
 from collections.abc import Iterator
@@ -34,24 +34,22 @@ FOLDERS_PREFIX = "g/"
 
 
 class Generation(Document, frozen=True, kw_only=True):
-    """One cluster's part of a destination. The first has only a number and a fingerprint.
-
-    ``folder``: the prefix of its objects. ``previous``: the fingerprint of the generation before.
-    ``source`` and ``source_lsns``: the fingerprint of the set that the cluster was restored from,
-    and the LSN of each partition in that set.
-    """
+    """One cluster's namespace in a destination. Generation 1 has only a number and fingerprint."""
 
     number: int
+    # The key prefix of this generation's objects.
     folder: str = ""
+    # The fingerprint of the previous generation.
     previous: str = ""
     created_ms: int = 0
+    # The fingerprint of the set that the cluster was restored from, and its LSN per partition.
     source: str = ""
     source_lsns: tuple[int, ...] = ()
 
 
 def read_generations(destination: ObjectStore) -> list[Generation]:
     """Returns all generations, newest first, including those whose objects have been deleted."""
-    # Listings may lack the latest writes, so the numbers are tried in turn.
+    # Listings may be stale, so probe the numbers in sequence instead.
     later: list[Generation] = []
     while (generation := _read_generation(destination, len(later) + 2)) is not None:
         later.insert(0, generation)
@@ -62,15 +60,15 @@ def read_generations(destination: ObjectStore) -> list[Generation]:
 
 
 def folder_of(owner: SnapshotOwner) -> str:
-    """Returns the prefix of a cluster's objects, unless it owns the first generation."""
+    """Returns a cluster's key prefix, which applies to every generation but the first."""
     return f"{FOLDERS_PREFIX}{owner.fingerprint}-{owner.partition_count}/"
 
 
 def open_folder(destination: ObjectStore, folder: str) -> ObjectStore:
-    """Returns the objects of one generation, as if they had the destination to themselves."""
+    """Returns a view of the destination that is rooted at a generation's folder."""
     if isinstance(destination, SealedStore):
-        # Names are part of the seal. Leaving the folder out makes it a destination in its own
-        # right, which earlier releases can read.
+        # Encryption authenticates object names. Excluding the folder from them makes it a
+        # standalone destination, which earlier releases can read.
         return destination.over(_Folder(destination.inner, folder))
     return _Folder(destination, folder)
 
@@ -92,13 +90,13 @@ def start_generation(
     source: SnapshotSet | None,
     now_ms: int,
 ) -> Generation:
-    """Makes ``owner`` the successor of ``newest``, which can't write from then on.
+    """Starts a generation for ``owner`` after ``newest``, which becomes read-only.
 
-    All nodes of a cluster may call this concurrently, and repeat it.
+    This is idempotent, and all nodes of a cluster may call it concurrently.
 
     Raises:
-        SnapshotForeign: another cluster was first.
-        ObjectStoreUnavailable: the outcome is unknown.
+        SnapshotForeign: Another cluster started the generation first.
+        ObjectStoreUnavailable: The outcome is unknown.
     """
     proposed = Generation(
         fingerprint=owner.fingerprint,
@@ -109,7 +107,7 @@ def start_generation(
         source=source.fingerprint if source is not None else "",
         source_lsns=tuple(each.snapshot.lsn for each in source.members) if source else (),
     )
-    # Not encrypted: it holds no data, and has to outlive every key.
+    # This document isn't encrypted, because it holds no user data and must outlive every key.
     plain = destination.inner if isinstance(destination, SealedStore) else destination
     with suppress(ConditionFailed, Contended):
         plain.put(_key_of(proposed.number), encode(proposed), ABSENT)
@@ -126,10 +124,10 @@ def start_generation(
 
 
 class OwnGeneration:
-    """Implements ``ObjectStore`` over a cluster's own generation, which it finds on first use.
+    """An ``ObjectStore`` scoped to a cluster's own generation, which is located on first use.
 
-    Every call raises ``SnapshotForeign`` if the destination belongs to other clusters. Writes and
-    deletions also do once a later generation has started.
+    Every method raises ``SnapshotForeign`` if the cluster has no generation in a destination that
+    is already in use. Writes and deletions also raise it once a later generation has started.
     """
 
     def __init__(self, destination: ObjectStore, owner: SnapshotOwner) -> None:

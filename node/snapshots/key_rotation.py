@@ -1,6 +1,6 @@
-"""Moves a destination's documents to the current encryption key, and finds the keys still in use.
+"""Key rotation: re-encrypts a destination's documents, and finds the keys still in use.
 
-Calls block. See "Key rotation" in DESIGN.md.
+These functions block. See "Key rotation" in DESIGN.md.
 """
 
 from collections.abc import Iterator
@@ -21,7 +21,7 @@ from perdure.storage.encrypted_store import SealedStore
 from perdure.storage.object_store import ObjectStore
 
 INDEX = "the destination's index"
-"""What the operator is told about ``cluster.json`` and ``latest.json``."""
+"""How ``cluster.json`` and ``latest.json`` are described to operators."""
 
 
 def reencrypt_documents(store: ObjectStore) -> int:
@@ -38,7 +38,7 @@ def reencrypt_documents(store: ObjectStore) -> int:
 
 
 def find_needed_keys(destination: SealedStore) -> dict[str, list[str]]:
-    """Returns what needs each key, by key id. The keys themselves may be missing."""
+    """Maps each key id in use to the sets and snapshots that need it, even for missing keys."""
     needed: dict[str, dict[str, None]] = {}
     for position, generation in enumerate(_generations(destination)):
         for key, user in _objects_in_use(generation, is_newest=position == 0):
@@ -48,9 +48,9 @@ def find_needed_keys(destination: SealedStore) -> dict[str, list[str]]:
 
 
 def _objects_in_use(store: SealedStore, *, is_newest: bool) -> Iterator[tuple[str, str]]:
-    """Yields the keys of documents and manifests, each with what needs it.
+    """Yields the object key of each document and manifest, with a description of its user.
 
-    A snapshot's data always has the same encryption key as its manifest.
+    Data objects are skipped, because they always share their manifest's encryption key.
     """
     in_sets = set[str]()
     for key in _document_keys(store):

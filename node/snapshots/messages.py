@@ -1,4 +1,4 @@
-"""Messages between nodes that take a set of snapshots together."""
+"""The RPC messages that nodes exchange to take a snapshot set."""
 
 from perdure.cluster.protocol.message_codec import Message, Request
 from perdure.node.snapshots.consistent_cut import MessageCounters
@@ -6,8 +6,9 @@ from perdure.node.snapshots.snapshot_format import SetMember
 
 
 class CutDone(Message, frozen=True, tag=0x040D):
-    """Response to ``CutStep``. ``counters``: one per partition, after the step *freeze*."""
+    """Response to ``CutStep``."""
 
+    # One entry per partition after the *freeze* step, and empty otherwise.
     counters: tuple[MessageCounters, ...] = ()
 
 
@@ -26,14 +27,15 @@ class CutStored(Message, frozen=True, tag=0x040F):
 
 
 class StoreCut(Request[CutStored], frozen=True, tag=0x0410):
-    """Requests to store the frozen tables. ``pinned``: ids of snapshots that belong to a set."""
+    """Asks a leader to upload and publish its frozen tables."""
 
     token: int
+    # The ids of snapshots that belong to a set and must stay published.
     pinned: tuple[str, ...]
 
 
 class ReleaseCut(Message, frozen=True, tag=0x0411):
-    """Ends a cut that failed, so that the receiver resumes."""
+    """Aborts a cut, so that the receiver resumes."""
 
     token: int
 

@@ -1,7 +1,8 @@
-"""Finds the packs that no snapshot needs. Calls block.
+"""Garbage collection for packs: finds the packs that no snapshot needs.
 
-The result stays true forever, so it may be acted on after any delay. That depends on the order of
-the requests here: see "Pruning packs" in DESIGN.md.
+A pack that is reported as unused can never be used again, so it is safe to delete after any delay.
+That guarantee depends on the order of the requests here (see "Pruning packs" in DESIGN.md). These
+functions block.
 """
 
 from collections.abc import Generator
@@ -31,7 +32,7 @@ def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> l
     """Returns the keys of packs that no snapshot uses, and that no later one can use.
 
     Raises:
-        PerdureError: a manifest can't be read, so its packs are unknown.
+        PerdureError: A manifest can't be read, so its packs are unknown.
     """
     listed = list(store.list(packs_prefix(partition)))
     latest = read_latest(store, partition, fingerprint) if listed else None

@@ -1,6 +1,7 @@
-"""Maintains the pins of a node's destination: for operators, for upgrades and for erasures.
+"""Adds and removes pins in response to operators, upgrades and erasures.
 
-Every node does this on its own, without locks. ``pins.py`` has the decisions and the requests.
+Every node does this independently, without locks. The policy and the storage operations are in
+``pins.py``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,13 +21,14 @@ from perdure.storage.object_store import ObjectStore
 log = logger("snapshots")
 
 NEWEST = "newest"
-"""Stands for the name of the newest set."""
+"""An alias for the name of the newest set."""
 
 
 class PinKeeper:
-    """The pins of one node. ``known``: those of its own generation, as last read."""
+    """Maintains the destination's pins on behalf of one node."""
 
     def __init__(self, repository: SnapshotRepository, clock: Clock) -> None:
+        # The pins in this cluster's generation, as of the last read.
         self.known: list[Pin] = []
         self._repository = repository
         self._fingerprint = repository.owner.fingerprint
@@ -37,7 +39,7 @@ class PinKeeper:
         """Pins a set of any generation until it is unpinned.
 
         Raises:
-            PerdureError: there is no such set, or it can't be restored.
+            PerdureError: There is no such set, or it can't be restored.
         """
         store, document = await self._repository.call(partial(self._find, name))
         now_ms = self._clock.now_ms()
@@ -54,7 +56,7 @@ class PinKeeper:
         """Removes all pins of a set, and returns the set.
 
         Raises:
-            PerdureError: there is no such set, or the store can't be used.
+            PerdureError: There is no such set, or the store can't be used.
         """
         store, document = await self._repository.call(partial(self._find, name))
         found = await self._repository.call(lambda _: pins.read_pins(store, document.fingerprint))

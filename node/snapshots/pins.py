@@ -1,6 +1,6 @@
 """Pins, which exempt snapshot sets from retention: what to pin, and how pins are stored.
 
-Functions that take a store block, and can be repeated. See "Pins" in DESIGN.md.
+Functions that take a store are blocking and idempotent. See "Pins" in DESIGN.md.
 """
 
 import re
@@ -42,10 +42,10 @@ UPGRADE_PIN_MS = 7 * 24 * 3_600_000
 
 
 def sets_to_pin(recent: Sequence[SnapshotSet], software: str) -> list[SnapshotSet]:
-    """Returns the last set before each upgrade, unless it has had its automatic pin.
+    """Returns the last set before each upgrade, unless it has already been pinned automatically.
 
-    ``recent``: newest first. An upgrade has two steps that a rollback may have to undo: the new
-    release starts, and the apply version rises.
+    ``recent`` must be sorted newest first. An upgrade has two steps that a rollback may have to
+    undo: starting the new release, and raising the apply version.
     """
     newest = {_era(document): document for document in reversed(recent)}
     apply_version = max((version for _, version in newest), default=0)
@@ -57,7 +57,7 @@ def sets_to_pin(recent: Sequence[SnapshotSet], software: str) -> list[SnapshotSe
 
 
 def lapsed_pins(pins: Sequence[Pin], now_ms: int) -> list[Pin]:
-    """Returns the automatic pins that have expired, or that a newer set has taken over."""
+    """Returns the automatic pins that have expired or been superseded by a newer set's pin."""
     automatic = sorted((pin for pin in pins if pin.kind == "upgrade"), key=lambda pin: pin.name)
     newest = {_era(pin): pin for pin in automatic}
     return [
@@ -71,7 +71,7 @@ def holds_erased_data(pin: Pin, lsns: Mapping[int, int]) -> bool:
 
 
 def _era(document: SnapshotSet) -> tuple[tuple[int, ...], int]:
-    # Release 0.6.0 doesn't record the apply version, and knows none above this one.
+    # Release 0.6.0 doesn't record the apply version, so assume the highest that it supports.
     versions = (member.snapshot.apply_version for member in document.members)
     return _release(document.software), max(INCREMENTAL_SNAPSHOTS, *versions)
 
@@ -87,7 +87,7 @@ def read_pins(store: ObjectStore, fingerprint: str) -> list[Pin]:
     """Returns all pins of a generation.
 
     Raises:
-        SnapshotForeign: a pin belongs to another cluster.
+        SnapshotForeign: A pin belongs to another cluster.
     """
     pins = (_read_pin(store, item.key, fingerprint) for item in list(store.list(PINS_PREFIX)))
     return [pin for pin in pins if pin is not None]
@@ -97,7 +97,7 @@ def make_pin(store: ObjectStore, document: SnapshotSet, kind: PinKind, now_ms: i
     """Returns a pin for a set, without saving it.
 
     Raises:
-        PerdureError: a manifest can't be read, so the set can't be restored.
+        PerdureError: A manifest can't be read, so the set can't be restored.
     """
     is_automatic = kind == "upgrade"
     if is_automatic:
@@ -117,7 +117,7 @@ def save_pin(store: ObjectStore, pin: Pin) -> None:
     """Saves a pin, unless the set already has one of this kind.
 
     Raises:
-        SnapshotNotFound: the set was deleted first.
+        SnapshotNotFound: The set was deleted first.
     """
     key = pin_key(pin.name, pin.kind)
     try:
@@ -125,7 +125,7 @@ def save_pin(store: ObjectStore, pin: Pin) -> None:
     except ConditionFailed:
         return
     failpoint("snapshot.pin.written")
-    # The snapshots are safe only if some document has named them without interruption.
+    # The snapshots are safe only if some document has referenced them at all times.
     others = {set_key(pin.name), *(pin_key(pin.name, kind) for kind in PIN_KINDS)} - {key}
     if all(store.get(other) is None for other in sorted(others)):
         store.delete(key)

@@ -1,8 +1,8 @@
-"""Decides when a snapshot is due, how it is published, and which ones may be deleted. Pure.
+"""The snapshot policy: when a snapshot is due, how it is published, and what may be deleted.
 
-Only a ``Publication`` changes ``latest.json``: it reads the file, decides, and writes if the file
-is still unchanged. In the end the file names this snapshot, or one that is at least as new (I-25).
-After a lost response the file is read again, because the write may have happened or not.
+``latest.json`` is changed only by a ``Publication``, a compare-and-set loop written as a state
+machine without I/O. When it succeeds, the file lists either this snapshot or one that is at least
+as new (I-25). After a lost response it rereads the file, because the write may have succeeded.
 """
 
 from collections.abc import Iterable
@@ -20,25 +20,25 @@ from perdure.core.retry import Backoff
 from perdure.node.snapshots.snapshot_format import Latest, Retained, parse_snapshot_key
 from perdure.storage.object_store import ListedObject
 
-# --- When -----------------------------------------------------------------------------------------
+# --- Scheduling -----------------------------------------------------------------------------------
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits after which a snapshot is due: time or records since the last one. None: no limit."""
+    """The elapsed time or record count that triggers a snapshot. None disables a trigger."""
 
     interval_ms: int | None
     records: int | None
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """Changes of a partition since its last snapshot. ``new_records`` excludes announcements."""
+    """A partition's progress since its last snapshot. ``new_records`` excludes announcements."""
 
     new_records: int
     since_ms: int
 
 
 def is_due(policy: SnapshotPolicy, progress: Progress) -> bool:
-    """Returns True if a snapshot is due. Without new records it never is."""
+    """Returns whether a snapshot is due. An unchanged partition never needs one."""
     if progress.new_records <= 0:
         return False
     if policy.records is not None and progress.new_records >= policy.records:
@@ -50,64 +50,62 @@ def is_due(policy: SnapshotPolicy, progress: Progress) -> bool:
 
 
 class Read(msgspec.Struct, frozen=True):
-    """Step: read ``latest.json`` after ``delay_ms``, then call ``on_read``."""
+    """Tells the caller to read ``latest.json`` after ``delay_ms``, then call ``on_read``."""
 
     delay_ms: int = 0
 
 
 class Write(msgspec.Struct, frozen=True):
-    """Step: write ``latest.json`` if it still has this ``etag``. None: if it doesn't exist yet.
+    """Tells the caller to write ``latest.json`` conditionally.
 
-    Then call ``on_written``, ``on_failed`` if the condition failed, or ``on_unclear`` if the
-    response was lost.
+    The caller then calls ``on_written`` on success, ``on_failed`` if the condition failed, or
+    ``on_unclear`` if the response was lost.
     """
 
     document: Latest
+    # The ETag that the file must still have, or None if it must not exist yet.
     etag: str | None
 
 
 class Published(msgspec.Struct, frozen=True):
-    """End: the snapshot is named in ``latest.json``.
-
-    ``evicted``: snapshots that it replaced, to be deleted after a while.
-    """
+    """The snapshot is now listed in ``latest.json``."""
 
     latest: Latest
+    # The snapshots that it displaced, which can be deleted after a grace period.
     evicted: tuple[Retained, ...]
 
 
 class Superseded(msgspec.Struct, frozen=True):
-    """End: a snapshot at least as new was published. This one never will be, and can be deleted."""
+    """A snapshot at least as new was published first, so this one can be deleted."""
 
     latest: Latest
 
 
 class Outdated(msgspec.Struct, frozen=True):
-    """End: the snapshot's base is no longer the newest, so the packs they share may be deleted.
+    """The snapshot can never be published, because its base is no longer the newest.
 
-    The snapshot was not published and never will be.
+    The packs that it shares with its base may be deleted at any time.
     """
 
 
 class GaveUp(msgspec.Struct, frozen=True):
-    """End: too many attempts. The snapshot may be published or not, so it must not be deleted."""
+    """Retries are exhausted. The snapshot may have been published, so it must not be deleted."""
 
 
 PublicationStep = Read | Write | Published | Superseded | Outdated | GaveUp
 
 
 class Publication(msgspec.Struct, kw_only=True):
-    """Publishes one snapshot in ``latest.json``, step by step.
-
-    ``retain``: number of snapshots to keep. ``pinned``: ids of others to keep, because a set names
-    them. ``base``: id of the snapshot whose packs this one uses, which must still be the newest.
-    """
+    """The state machine that publishes one snapshot in ``latest.json``."""
 
     fingerprint: str
     partition: int
     snapshot: Retained
+    # The number of recent snapshots to retain.
     retain: int
+    # The ids of additional snapshots to retain because a set references them.
     pinned: frozenset[str] = frozenset()
+    # The id of the snapshot whose packs this one reuses. It must still be the newest.
     base: str | None = None
     _rounds: int = 0
     _backoff: Backoff = msgspec.field(
@@ -120,7 +118,7 @@ class Publication(msgspec.Struct, kw_only=True):
         return Read()
 
     def on_read(self, stored: tuple[Latest, str] | None) -> PublicationStep:
-        """Continues with the content and tag of ``latest.json``, or None if it doesn't exist."""
+        """Returns the next step, given the file's content and ETag, or None if it is missing."""
         latest, etag = stored if stored is not None else (None, None)
         known = latest.retained if latest is not None else ()
         if latest is not None and any(item.id == self.snapshot.id for item in known):
@@ -136,15 +134,15 @@ class Publication(msgspec.Struct, kw_only=True):
         return Write(document, etag)
 
     def on_written(self, document: Latest) -> PublicationStep:
-        """Continues after a successful write."""
+        """Completes the publication after a successful write."""
         return Published(document, self._evicted_without(document.retained))
 
     def on_failed(self) -> PublicationStep:
-        """Retries at once after a conflict with another writer, a limited number of times."""
+        """Retries immediately after losing to another writer, up to the retry limit."""
         return self._next_round(0)
 
     def on_unclear(self) -> PublicationStep:
-        """Reads the file again after a delay, because a response was lost or writers collided."""
+        """Retries with backoff after a lost response or contention in the store."""
         return self._next_round(self._backoff.next_delay_ms())
 
     def _next_round(self, delay_ms: int) -> PublicationStep:
@@ -210,13 +208,14 @@ def find_orphans(
     now_ms: int,
     pinned: frozenset[str] = frozenset(),
 ) -> list[tuple[int, str]]:
-    """Returns LSN and id of snapshots that can be deleted, because they can no longer be published.
+    """Returns the LSN and id of each unreferenced snapshot that can never be published.
 
-    ``latest`` must be read after the objects were listed. ``pinned``: ids in sets, which are kept.
+    A snapshot that is no newer than the latest published one would be rejected as superseded, so it
+    is safe to delete. The minimum age only avoids disturbing an upload in progress. Newer snapshots
+    are retained until a later one is published.
 
-    A snapshot that isn't newer than the latest published one can't be published any longer: its
-    publication would find that it is superseded. The minimum age only protects an upload in
-    progress. Newer snapshots are kept until a later one is published.
+    ``latest`` must have been read after the objects were listed. ``pinned`` holds the ids of the
+    snapshots that belong to sets.
     """
     if latest is None:
         return []

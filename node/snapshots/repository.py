@@ -1,8 +1,8 @@
-"""Stores snapshots in an object store, and publishes and deletes them there.
+"""The snapshot repository, which uploads, publishes and deletes snapshots in an object store.
 
-Each request runs on a thread and is retried if possible. Other nodes may change anything between
-two requests, and ``policy.py`` decides what to do then. If the process dies, an upload leaves a
-complete or an incomplete snapshot. Both are deleted later, unless the complete one is published.
+Each request runs on a thread, and is retried where that is safe. Other nodes may modify the store
+between any two requests, and ``policy.py`` resolves the resulting conflicts. If the process dies
+during an upload, the unpublished objects are garbage-collected later.
 """
 
 import asyncio
@@ -91,28 +91,28 @@ _TRIES_MAX = 4
 
 
 class RepositoryPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """Resources of a repository. ``threads``: runs several requests at the same time.
-
-    ``key_id``: identifies the key with which ``store`` encrypts new objects, if any.
-    """
+    """A repository's dependencies."""
 
     store: ObjectStore
+    # A thread pool for concurrent requests.
     threads: Executor
     clock: Clock
     entropy: Entropy
+    # Identifies the key that ``store`` uses to encrypt new objects. Empty without encryption.
     key_id: str = ""
     sizes: ChunkSizes = ChunkSizes()
 
 
 class Upload(msgspec.Struct, frozen=True):
-    """A complete, unpublished snapshot. ``base``: id of the snapshot whose packs it uses."""
+    """A snapshot that has been uploaded but not yet published."""
 
     snapshot: Retained
+    # The id of the snapshot whose packs it reuses, if any.
     base: str | None = None
 
 
 class SnapshotRepository:
-    """The snapshots below one prefix. ``retain``: how many of each partition are kept."""
+    """The snapshots under one prefix, of which the newest ``retain`` per partition are kept."""
 
     def __init__(self, ports: RepositoryPorts, owner: SnapshotOwner, retain: int) -> None:
         self.owner = owner
@@ -125,16 +125,16 @@ class SnapshotRepository:
         """Marks the prefix as owned by this cluster.
 
         Raises:
-            SnapshotForeign: it belongs to another cluster.
+            SnapshotForeign: The prefix belongs to another cluster.
         """
         await self._retry(partial(claim_prefix, self._ports.store, self.owner))
 
     async def call(self, job: Callable[[ObjectStore], T]) -> T:
-        """Runs a repeatable job on the store, in a thread and with retries."""
+        """Runs an idempotent job against the store on a thread, with retries."""
         return await self._retry(partial(job, self._ports.store))
 
     async def test(self) -> str | None:
-        """Returns what is wrong with the object store's guarantees, or None if they hold."""
+        """Tests the store's conditional writes. Returns a description of any defect, or None."""
         ports = self._ports
         return await StoreSelfTest(ports.store, ports.threads, ports.entropy).find_fault()
 
@@ -144,10 +144,10 @@ class SnapshotRepository:
         return await self._retry(job)
 
     async def upload(self, image: TableImage) -> Upload:
-        """Uploads an image as a complete snapshot, which isn't published yet.
+        """Uploads an image as a complete snapshot, without publishing it.
 
-        Remains of failed uploads are deleted first. Otherwise they would fill the store, because
-        uploads are retried twice a minute.
+        Leftovers from failed uploads are deleted first. Uploads are retried twice a minute, so the
+        leftovers would otherwise fill the store.
         """
         store = self._ports.store
         while self._failed_uploads:
@@ -165,12 +165,11 @@ class SnapshotRepository:
     async def publish(
         self, partition: int, upload: Upload, pinned: frozenset[str] = frozenset()
     ) -> Published | Superseded:
-        """Publishes an uploaded snapshot, unless one that is at least as new is published.
+        """Publishes an uploaded snapshot, unless it has been superseded.
 
         Raises:
-            ObjectStoreUnavailable: the outcome is unknown. The snapshot may be published later, or
-                never.
-            SnapshotsUnavailable: another snapshot was published during the upload.
+            ObjectStoreUnavailable: The outcome is unknown, and the write may still take effect.
+            SnapshotsUnavailable: Another snapshot was published during the upload.
         """
         snapshot = upload.snapshot
         publication = Publication(
@@ -212,9 +211,9 @@ class SnapshotRepository:
         await self._retry(job)
 
     async def collect(self, partition: int, pinned: frozenset[str] = frozenset()) -> int:
-        """Deletes unpublished snapshots of earlier processes, and returns their number.
+        """Deletes orphaned snapshots and unused packs. Returns the number of snapshots deleted.
 
-        ``pinned``: ids in sets, which are kept.
+        ``pinned`` holds the ids of snapshots that belong to sets and must be retained.
         """
         store = self._ports.store
         listed = await self._retry(partial(list_snapshot_objects, store, partition))
@@ -226,10 +225,10 @@ class SnapshotRepository:
         return len(orphans)
 
     async def delete_before(self, partition: int, lsn: int) -> bool:
-        """Deletes replaced snapshots without a grace period, while any object predates ``lsn``.
+        """Deletes superseded snapshots without a grace period, if any object predates ``lsn``.
 
-        Returns True once there is no such object. Snapshots that are newer than all saved sets are
-        kept, because another node may be about to save a set that names them.
+        Returns True once no such object is left. Snapshots newer than every saved set are retained,
+        because another node may be about to save a set that references them.
         """
         store = self._ports.store
         has_older = partial(has_objects_before, store, partition, lsn)
@@ -254,19 +253,19 @@ class SnapshotRepository:
         return await self._retry(partial(prune_erased, store, lsns))
 
     async def delete_expired_generations(self) -> None:
-        """Deletes the generations that were replaced long ago. A failure postpones that."""
+        """Deletes expired generations. Failures are logged and left for the next run."""
         store = self._ports.store
         if isinstance(store, OwnGeneration):
             try:
                 await self._retry(partial(prune_expired, store, self._ports.clock.now_ms()))
-            except PerdureError as error:  # new snapshots matter more
+            except PerdureError as error:  # This must not block new snapshots.
                 log.warning("snapshots.generation.retained", reason=str(error))
 
     async def prune_packs(self, partition: int) -> None:
-        """Deletes the packs that no snapshot needs. An unreadable manifest postpones that.
+        """Deletes the packs that no snapshot needs. Does nothing if a manifest is unreadable.
 
         Raises:
-            ObjectStoreUnavailable: some unused packs may be left.
+            ObjectStoreUnavailable: Some unused packs may remain.
         """
         store = self._ports.store
         try:
@@ -275,23 +274,23 @@ class SnapshotRepository:
         except ObjectStoreUnavailable:
             raise
         except PerdureError as error:
-            # New snapshots must continue: they replace the one that can't be read.
+            # Don't block new snapshots, which will replace the unreadable one.
             log.warning("snapshots.pruning.postponed", partition=partition, reason=str(error))
             return
         for key in unused:
             await self._retry(partial(store.delete, key))
 
     async def save_set(self, document: SnapshotSet) -> None:
-        """Saves a set. Its snapshots must be published before."""
+        """Saves a set, whose snapshots must already be published."""
         await self._retry(partial(put_set, self._ports.store, document))
 
     async def withdraw_if_overtaken(self, document: SnapshotSet) -> None:
-        """Deletes a set that was just saved, if another node has saved a later state meanwhile.
+        """Deletes a newly saved set if another node has saved a later one in the meantime.
 
-        ``delete_before`` may then have deleted its snapshots.
+        In that case, ``delete_before`` may already have deleted this set's snapshots.
 
         Raises:
-            SnapshotsUnavailable: the set was deleted.
+            SnapshotsUnavailable: The set was deleted.
         """
         lsns = {member.partition: member.snapshot.lsn for member in document.members}
         members = (member for each in await self.sets() for member in each.members)
@@ -362,14 +361,14 @@ class SnapshotRepository:
             return await self._retry(
                 partial(read_manifest, self._ports.store, partition, newest, fingerprint)
             )
-        except (SnapshotDamaged, ObjectStoreRefused) as error:  # or its key was removed
+        except (SnapshotDamaged, ObjectStoreRefused) as error:  # damaged, or its key was removed
             log.error("snapshots.damaged", partition=partition, lsn=newest.lsn, reason=str(error))
             return None
 
     async def _find_reusable(self, base: Manifest) -> list[Pack]:
         ports, partition = self._ports, base.partition
         if base.key_id != ports.key_id or not base.packs:
-            return []  # after a key rotation, no new snapshot may need the old key
+            return []  # After a key rotation, new snapshots must not depend on the old key.
         # A pack that someone has deleted is uploaded again, or all later snapshots would lack it.
         prefix = packs_prefix(partition)
         keys = await self._retry(lambda: {item.key for item in ports.store.list(prefix)})
@@ -410,7 +409,7 @@ class SnapshotRepository:
         return publication.on_written(step.document)
 
     async def _retry(self, job: Callable[[], T]) -> T:
-        """Runs a repeatable job, with a few retries."""
+        """Runs an idempotent job, retrying transient failures with exponential backoff."""
         delay_ms = PUBLISH_RETRY_INITIAL_MS
         for _ in range(_TRIES_MAX):
             try:

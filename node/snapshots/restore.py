@@ -1,8 +1,8 @@
-"""Creates a node's data directory from a set of snapshots, after its disk was lost.
+"""Restores a single node's data directory from a snapshot set.
 
-The result is a new cluster with the old state. It has its own fingerprint, and its log begins after
-the snapshots. So it can't be confused with remains of the old cluster, even if they still run. A
-restore never writes to the destination: the node takes that over later (``takeover.py``).
+The result is a new cluster with the old state, whose log starts after the snapshots. It gets a new
+fingerprint, so it can't be confused with any nodes of the old cluster that are still running. A
+restore never writes to the destination. The node takes it over later (see ``takeover.py``).
 """
 
 import asyncio
@@ -62,19 +62,18 @@ _LOCK = "LOCK"
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):
-    """The data directory to create. ``folder`` must be empty or not exist.
+    """The data directory to create."""
 
-    ``takeover``: which destinations the node may take over.
-    """
-
+    # This must be empty or not exist yet.
     folder: Path
     cluster: str
     node: str
+    # The destinations that the restored node may take over.
     takeover: Takeover | None = None
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """A set and its generation. ``store``: the objects of that generation."""
+    """A snapshot set, its generation, and a store scoped to that generation."""
 
     store: ObjectStore
     generation: Generation
@@ -82,11 +81,11 @@ class Backup(msgspec.Struct, frozen=True):
 
 
 def find_backup(destination: ObjectStore, name: str | None) -> Backup:
-    """Returns the set of this name in any generation, or the newest one.
+    """Finds a set by name in any generation, or the newest set if ``name`` is None.
 
     Raises:
-        SnapshotNotFound: there is none.
-        SnapshotDamaged, SnapshotForeign: it can't be read.
+        SnapshotNotFound: There is no such set.
+        SnapshotDamaged, SnapshotForeign: The set can't be read.
     """
     generations = read_generations(destination)
     if not generations:
@@ -106,15 +105,15 @@ def find_backup(destination: ObjectStore, name: str | None) -> Backup:
 
 
 def find_set(destination: ObjectStore, name: str | None) -> SnapshotSet:
-    """Returns only the document of ``find_backup``."""
+    """Like ``find_backup``, but returns only the set's document."""
     return find_backup(destination, name).document
 
 
 def check_members(document: SnapshotSet) -> None:
-    """Checks that a set has all partitions.
+    """Checks that a set covers every partition.
 
     Raises:
-        SnapshotDamaged: some are missing.
+        SnapshotDamaged: A partition is missing.
     """
     partitions = [member.partition for member in document.members]
     if not partitions or partitions != list(range(len(partitions))):
@@ -127,7 +126,7 @@ def verify_set(
     """Downloads a whole set and checks it.
 
     Raises:
-        SnapshotDamaged, SnapshotForeign: the set can't be restored.
+        SnapshotDamaged, SnapshotForeign: The set can't be restored.
     """
     check_members(document)
     for member in document.members:
@@ -145,13 +144,13 @@ def restore(
     entropy: Entropy,
     progress: Callable[[SetMember], None],
 ) -> None:
-    """Creates the data directory completely, or not at all.
+    """Atomically creates a data directory from a snapshot set.
 
     Raises:
-        DataDirectoryForeign: the folder has data already.
-        DataDirectoryLocked: another process uses the folder.
-        DataDirectoryUnwritable: there is no space, or no permission to write.
-        SnapshotDamaged, SnapshotForeign: the set can't be restored.
+        DataDirectoryForeign: The folder already contains data.
+        DataDirectoryLocked: Another process is using the folder.
+        DataDirectoryUnwritable: The disk is full, or permission was denied.
+        SnapshotDamaged, SnapshotForeign: The set can't be restored.
     """
     check_members(document)
     folder = target.folder.absolute()
@@ -159,7 +158,7 @@ def restore(
     partial = folder.with_name(folder.name + ".restoring")
     lock = lock_folder(partial)
     try:
-        _empty(partial)  # remains of an interrupted restore
+        _empty(partial)  # Clear anything left by an interrupted restore.
         fingerprint = f"{entropy.bits(128):032x}"
         for member in document.members:
             _restore_partition(store, document, member, partial, bytes.fromhex(fingerprint))
@@ -175,7 +174,7 @@ def restore(
         sync_path(folder.parent)
     except OSError as error:
         with suppress(OSError):
-            _empty(partial)  # or the disk would stay full
+            _empty(partial)  # Don't leave the disk full.
         raise DataDirectoryUnwritable(
             f"{folder} can't be written: {error.strerror or error}. Nothing was restored; free "
             "some space if the disk is full, or choose another --base-dir"
@@ -188,7 +187,7 @@ def check_empty(folder: Path) -> None:
     """Checks that a restore into ``folder`` would overwrite nothing.
 
     Raises:
-        DataDirectoryForeign: the folder has data.
+        DataDirectoryForeign: The folder has data.
     """
     if folder.exists() and any(path.name != _LOCK for path in folder.iterdir()):
         raise DataDirectoryForeign(
@@ -198,7 +197,7 @@ def check_empty(folder: Path) -> None:
 
 
 def partition_registers(document: SnapshotSet) -> dict[str, bytes]:
-    """Returns the registers of a set's partitions: their logs begin after the snapshots."""
+    """Returns partition registers whose logs start right after the set's snapshots."""
     registers: dict[str, bytes] = {}
     for member in document.members:
         chain = msgspec.structs.replace(
@@ -232,7 +231,7 @@ def _restore_partition(
 async def _write_registers(
     document: SnapshotSet, target: Target, partial: Path, fingerprint: str
 ) -> None:
-    """Writes the metadata: cluster, registers of the set, and logs that begin after the tables."""
+    """Writes the set's saved registers, plus new ones for the cluster and its partitions."""
     metadata = FileMetadata(open_disk(partial))
     cluster = ClusterMeta(
         CLUSTER_FORMAT_VERSION, target.cluster, fingerprint, len(document.members)

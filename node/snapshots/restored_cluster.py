@@ -1,9 +1,9 @@
-"""Forms a cluster from a set of snapshots of another cluster or node (``cluster.restore-from``).
+"""Bootstraps a new cluster from a snapshot set (``cluster.restore-from``).
 
-Only the state is taken over. The new cluster has its own fingerprint, so that remains of the old
-one can't join it. Its logs begin after the snapshots. All its registers are written in one entry,
-including the set. Each replica then finds that its log begins after its empty tables, and gets the
-tables from the set. So no node has to hold all partitions.
+The new cluster inherits the state but gets a new fingerprint, so surviving nodes of the old cluster
+can't join it. Its registers, including a copy of the set's document, are written in one entry, with
+logs that start after the snapshots. Each replica then finds a gap between its empty tables and the
+log, and downloads the tables from the set. No node therefore has to hold every partition.
 """
 
 import msgspec
@@ -17,18 +17,17 @@ from perdure.node.snapshots.takeover import Takeover
 
 
 class RestoredFrom(msgspec.Struct, frozen=True):
-    """Value of the register ``origin``. ``document``: the set without its registers.
-
-    ``folder`` is where the set's generation is stored in ``destination``.
-    """
+    """The value of the ``origin`` register, which identifies the set that was restored."""
 
     destination: str
+    # The set, without its registers.
     document: SnapshotSet
+    # The folder of the set's generation within ``destination``.
     folder: str = ""
 
 
 async def read_origin(metadata: MetadataStore) -> RestoredFrom | None:
-    """Returns the set that the cluster was formed from, or None."""
+    """Returns the set that the cluster was restored from, if any."""
     stored = await metadata.get(ORIGIN_KEY)
     return msgspec.msgpack.decode(stored.value, type=RestoredFrom) if stored is not None else None
 
@@ -40,9 +39,9 @@ def restored_registers(
     folder: str = "",
     takeover: Takeover | None = None,
 ) -> dict[str, Versioned]:
-    """Returns the registers of a new cluster with the state of a set.
+    """Returns the initial registers for a cluster restored from a set.
 
-    ``settings``: the cluster's settings. The number of partitions comes from the set.
+    The cluster uses ``settings``, except that the partition count comes from the set.
     """
     bare: SnapshotSet = msgspec.structs.replace(document, registry=b"", registers=None)
     cluster: ClusterMeta = msgspec.structs.replace(settings, partition_count=len(document.members))

@@ -1,7 +1,7 @@
-"""Splits a partition's rows into chunks, and finds those that a snapshot has to upload. Pure.
+"""Content-defined chunking and deduplication of rows, for incremental snapshots.
 
-A *row chunk* holds the rows of a key range. A *pack* is an object with the row chunks that one
-snapshot added. Later snapshots refer to a pack for as long as enough of its chunks are unchanged.
+A *row chunk* holds the rows in a key range. A *pack* is an object containing the row chunks that
+one snapshot added. Later snapshots reference a pack as long as enough of its chunks are unchanged.
 """
 
 import hashlib
@@ -15,8 +15,8 @@ from perdure.core.errors import SnapshotDamaged
 from perdure.core.limits import KIB, MIB
 from perdure.node.snapshots.snapshot_format import Chunk, Pack
 
-# Average size of a row chunk in an incremental snapshot: what a changed row costs to upload. Chunks
-# grow with the tables, so that a manifest lists about ``SNAPSHOT_ROW_CHUNKS_TARGET`` at most.
+# Bounds on the average chunk size, which is also the upload cost of one changed row. Chunks grow
+# with the tables, to keep a manifest near ``SNAPSHOT_ROW_CHUNKS_TARGET`` chunks at most.
 SNAPSHOT_ROW_CHUNK_BYTES_MIN = 16 * KIB
 SNAPSHOT_ROW_CHUNK_BYTES_MAX = 1 * MIB
 SNAPSHOT_ROW_CHUNKS_TARGET = 16_384
@@ -37,7 +37,7 @@ _CHUNK_FACTOR_MAX = 8
 
 
 class ChunkSizes(msgspec.Struct, frozen=True, kw_only=True):
-    """Sizes before compression. Simulations use smaller ones."""
+    """Chunk and pack sizes before compression. Simulations use smaller values."""
 
     chunk_bytes_min: int = SNAPSHOT_ROW_CHUNK_BYTES_MIN
     pack_bytes: int = SNAPSHOT_PACK_BYTES
@@ -45,7 +45,7 @@ class ChunkSizes(msgspec.Struct, frozen=True, kw_only=True):
     def chunk_bytes(self, tables_bytes: int, previous: int) -> int:
         """Returns the average chunk size for tables of this size.
 
-        Another size moves the boundaries, so ``previous`` is kept unless it is far off.
+        Changing the size moves the chunk boundaries, so ``previous`` is kept unless it is far off.
         """
         ideal = min(tables_bytes // SNAPSHOT_ROW_CHUNKS_TARGET, SNAPSHOT_ROW_CHUNK_BYTES_MAX)
         ideal = max(ideal, self.chunk_bytes_min)
@@ -55,9 +55,9 @@ class ChunkSizes(msgspec.Struct, frozen=True, kw_only=True):
 def split_rows(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
     """Groups sorted rows into chunks of ``chunk_bytes`` on average.
 
-    Whether a row ends a chunk depends on its own key and size, not on its position. So inserts and
-    deletes elsewhere don't move a boundary. A large row is a chunk of its own, and no chunk spans
-    two tables, which the first byte of a key identifies.
+    Whether a row ends a chunk depends on its key and size rather than its position, so inserts and
+    deletes elsewhere don't move the boundary. A large row gets its own chunk. No chunk spans two
+    tables, which are identified by the first byte of the key.
     """
     chunk: list[Row] = []
     table = size = 0
@@ -80,10 +80,10 @@ def split_rows(rows: Iterable[Row], chunk_bytes: int) -> Iterator[list[Row]]:
 
 
 def reusable_packs(packs: Sequence[Pack], pack_bytes: int) -> list[Pack]:
-    """Returns the packs of a snapshot that the next one may refer to.
+    """Returns the packs that the next snapshot may reuse.
 
-    The chunks of the others are uploaded again. That frees packs that are mostly obsolete, and
-    merges small packs once there are enough of a similar size.
+    Chunks in the remaining packs are uploaded again. This frees mostly obsolete packs, and merges
+    small packs once enough of them have a similar size.
     """
     reusable: list[Pack] = []
     tiers = defaultdict[int, list[Pack]](list)
@@ -115,12 +115,10 @@ class _Usage(msgspec.Struct):
 
 
 class Packer:
-    """Collects the row chunks of one snapshot, and keeps those that ``reusable`` packs lack.
-
-    ``next_key``: where ``read`` continues, or None after the last row.
-    """
+    """Builds a snapshot's packs from the row chunks that aren't already in ``reusable`` packs."""
 
     def __init__(self, reusable: Sequence[Pack], chunk_bytes: int, pack_bytes: int) -> None:
+        # Where the next ``read`` must start, or None after the last row.
         self.next_key: bytes | None = b""
         self._chunk_bytes = chunk_bytes
         self._pack_bytes = pack_bytes
@@ -175,7 +173,7 @@ def unpack_rows(pack: Pack, content: bytes) -> list[Row]:
     """Returns the rows that a snapshot uses from the content of a pack.
 
     Raises:
-        SnapshotDamaged: the pack can't be decoded, or lacks a chunk.
+        SnapshotDamaged: The pack can't be decoded, or lacks a chunk.
     """
     missing = set(_digests(pack))
     rows: list[Row] = []

@@ -1,7 +1,7 @@
-"""Which registers a set of snapshots has, and what a new cluster gets from them. Pure.
+"""Selects the metadata registers that are saved in a snapshot set and restored from it.
 
-A set has every register but those in ``LEFT_OUT``. So a new one is saved, unless it is listed there
-with its reason.
+Every register is saved unless it is listed in ``LEFT_OUT`` with a reason, so a newly added register
+can't be forgotten.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -35,7 +35,7 @@ LEFT_OUT = {
     sessions.KEY: "it has secrets: with a stolen set, no browser can sign in",
     ruleset.KEY: "it has a secret, and the partitions' tables have the rules",
 }
-"""Registers that a set doesn't have, and why. A ``/`` at the end stands for all below it."""
+"""The registers that are excluded from sets, and why. A trailing ``/`` matches a prefix."""
 
 
 PORTS_CLOSED = (
@@ -43,19 +43,20 @@ PORTS_CLOSED = (
     "keys and rules. On a node's machine, create keys with `perdure auth create`, or open the "
     "ports with `perdure auth open ingress admin`"
 )
-"""What operators have to know after the restore of a set without ``registers``."""
+"""The warning for operators after restoring a set that has no ``registers``."""
 
 
 def registers_to_save(registers: Mapping[str, Versioned]) -> tuple[bytes, dict[str, bytes]]:
-    """Returns what a set has of the metadata: the registry, and all other registers."""
+    """Returns the metadata to save in a set: the registry, and the other registers by key."""
     saved = {key: each.value for key, each in registers.items() if _is_saved(key)}
     return saved.pop(registry_store.KEY, msgspec.msgpack.encode(Registry())), saved
 
 
 def registers_to_restore(document: SnapshotSet) -> dict[str, bytes]:
-    """Returns the registers that a new cluster gets from a set.
+    """Returns the registers that a new cluster inherits from a set.
 
-    A set of an earlier release doesn't say which ports were closed. So both are closed.
+    Sets from earlier releases don't record which ports required authentication, so both ports
+    require it after the restore.
     """
     saved = document.registers
     if saved is None:

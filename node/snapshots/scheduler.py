@@ -1,17 +1,17 @@
-"""Takes snapshots of the partitions: when they are due, and when an operator requests one.
+"""The snapshot scheduler, which takes snapshots when they are due or an operator requests one.
 
-They are taken as a *set*: of all partitions at the same moment, with the registry. One set is
-enough to restore everything. In a cluster one node coordinates the others
-(``SnapshotCoordinator``). If no set succeeds for long, each leader takes snapshots of its own
-partitions, so that replicas can start from them. Problems with the object store never affect the
-partitions. They are logged, counted, and retried.
+Snapshots are taken as a *set*: every partition at the same moment, plus the metadata. One set is
+enough to restore everything. In a cluster, one node coordinates the others
+(``SnapshotCoordinator``). If sets keep failing, each leader snapshots its partitions individually,
+so that new replicas can still be seeded. Object store failures are logged, counted and retried, and
+never affect the partitions.
 
 The destination is in one of four states:
 
-- Unknown: it was not reached yet.
+- Unknown: it hasn't been reached yet.
 - Unusable: it rejects requests, or belongs to another cluster. No snapshots are taken.
-- Unsound: the store lacks a guarantee. Snapshots are taken, but the log is not trimmed after them.
-- Sound: the log is trimmed after snapshots.
+- Unsound: it failed the self-test. Snapshots are taken, but don't allow the log to be trimmed.
+- Sound: snapshots allow the log to be trimmed.
 """
 
 import asyncio
@@ -46,13 +46,13 @@ log = logger("snapshots")
 
 # How often a node checks whether a snapshot is due.
 SNAPSHOT_CHECK_MS = 1_000
-# Without a snapshot set for this many intervals, leaders take snapshots of single partitions.
+# After this many intervals without a set, leaders snapshot their partitions individually.
 SNAPSHOT_ALONE_FACTOR = 2
-# How often a node reads which snapshot sets other nodes have taken.
+# How often a node checks for sets that other nodes have taken.
 SNAPSHOT_SETS_READ_MS = 60_000
-# Pause after a failed snapshot.
+# Retry delay after a failed snapshot.
 OBJECT_STORE_RETRY_MS = 30_000
-# How often it is tested that the store respects conditional writes. Some stores ignore conditions.
+# How often to test the store's conditional writes, which some stores silently ignore.
 OBJECT_STORE_TEST_MS = 24 * 3_600_000
 
 
@@ -60,11 +60,11 @@ NO_DESTINATION = "no destination is set: set snapshots.destination and restart t
 
 
 class SnapshotCoordinator(Protocol):
-    """Takes sets of snapshots in a cluster."""
+    """Takes snapshot sets across a cluster."""
 
     @property
     def is_responsible(self) -> bool:
-        """True if this node takes the sets that are due."""
+        """True if this node is responsible for taking the scheduled sets."""
         ...
 
     def applied(self) -> Mapping[int, int]:
@@ -74,67 +74,62 @@ class SnapshotCoordinator(Protocol):
     async def take(
         self, pinned: frozenset[str], read_registers: ReadRegisters
     ) -> tuple[list[SetMember], dict[str, Versioned]]:
-        """Takes snapshots of all partitions at one moment; returns them and the registers.
+        """Takes and publishes a consistent snapshot of every partition.
 
-        They are published already.
+        Returns the snapshots and the metadata registers.
 
         Raises:
-            PerdureError: there is no set, for this reason.
+            PerdureError: The set couldn't be taken.
         """
         ...
 
 
 class SnapshotSchedulerPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """Access to the node. ``processors``: returns those of the partitions that it leads now.
-
-    ``read_registers``: returns all registers of the metadata. ``coordinator``: None on a single
-    node.
-    """
+    """The scheduler's dependencies."""
 
     writer: SnapshotWriter
+    # Returns the processors of the partitions that this node currently leads.
     processors: Callable[[], Sequence[Processor]]
+    # Returns all metadata registers.
     read_registers: ReadRegisters
     clock: Clock
     entropy: Entropy
+    # None on a single node.
     coordinator: SnapshotCoordinator | None = None
 
 
 class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """State of a node's snapshots.
-
-    ``is_sound``: True if the store keeps its guarantees, None if that is unknown. ``newest_ms``:
-    time of the newest set. ``archived``: by partition, the LSN up to which snapshots replace the
-    log.
-    """
+    """The status of a node's snapshots."""
 
     destination: str
+    # Whether the store passed its self-test, or None if that isn't known yet.
     is_sound: bool | None
     fault: str | None
     is_taking: bool
     sets_taken: int
     failures: int
     last_failure: str | None
+    # When the newest set was taken.
     newest_ms: int | None
     stored_bytes: int
+    # Each partition's archived LSN, up to which snapshots can replace its log.
     archived: dict[int, int]
 
 
 class SnapshotScheduler:
-    """Schedules the snapshots of one node. ``destination``: the setting, for display.
-
-    ``sets``: all that exist, pinned or not, newest first.
-    """
+    """Schedules one node's snapshots. ``destination`` is used only for display."""
 
     def __init__(
         self, ports: SnapshotSchedulerPorts, policy: SnapshotPolicy, destination: str
     ) -> None:
         self.destination = destination
+        # All existing sets, including pinned ones, newest first.
         self.sets: list[SnapshotSet] = []
         self._ports = ports
         self._writer = ports.writer
         self._repository = ports.writer.ports.repository
         self.pins = PinKeeper(self._repository, ports.clock)
-        self._blocked: tuple[dict[int, int], list[str]] | None = None  # an erasure, by these pins
+        self._blocked: tuple[dict[int, int], list[str]] | None = None  # an erasure and its blockers
         self._policy = policy
         self._applied_at_start: dict[int, int] = {}
         self._started_at = self._taken_at = ports.clock.monotonic()
@@ -148,7 +143,7 @@ class SnapshotScheduler:
         self._lock = asyncio.Lock()
         self._requests: set[asyncio.Task[SnapshotSet]] = set()
 
-    # --- For others -----------------------------------------------------------------------------
+    # --- Public interface -----------------------------------------------------------------------
 
     async def run(self) -> None:
         """Takes snapshots when they are due, until cancelled."""
@@ -168,10 +163,10 @@ class SnapshotScheduler:
             await asyncio.sleep(pause_ms / 1000)
 
     async def create(self) -> SnapshotSet:
-        """Takes a set now. It is completed even if the caller stops waiting.
+        """Takes a set now. The work continues even if the caller is cancelled.
 
         Raises:
-            PerdureError: there is no set, for this reason.
+            PerdureError: The set couldn't be taken.
         """
         task = asyncio.ensure_future(self._create())
         self._requests.add(task)
@@ -184,11 +179,11 @@ class SnapshotScheduler:
         return self._repository.retain
 
     async def delete_before(self, lsns: Mapping[int, int]) -> bool:
-        """Deletes replaced snapshots now. Returns True if none predates its partition's LSN.
+        """Deletes superseded snapshots for an erasure. Returns True once none predates ``lsns``.
 
         Raises:
-            ErasedDataPinned: only manually pinned sets are left.
-            PerdureError: the object store can't be used.
+            ErasedDataPinned: The erased data remains only in manually pinned sets.
+            PerdureError: The object store is unusable.
         """
         pinned = await self.pins.holding_erased(lsns)
         if self._blocked != (lsns, pinned):  # a pin may stay for months: don't repeat the work
@@ -220,12 +215,12 @@ class SnapshotScheduler:
             task.exception()  # already recorded; the caller may be gone
 
     def archived_lsn(self, partition: int) -> int | None:
-        """Returns the LSN up to which snapshots replace the partition's log, or None.
+        """Returns the LSN up to which snapshots can replace a partition's log.
 
-        None means that there are no snapshots, or that the store is unsound. Otherwise all retained
-        snapshots have the records up to this LSN, or all retained sets do. Sets matter for an idle
-        partition: it retains an old snapshot without limit, even if no set uses that. Pins
-        have no effect on it.
+        Returns None if there are no snapshots or the store is unsound. Otherwise, the LSN is
+        covered by every retained snapshot or by every retained set, whichever is higher. The second
+        case matters for an idle partition, which retains an old snapshot indefinitely even if no
+        set uses it. Pins don't affect the result.
         """
         latest = self._writer.latest.get(partition)
         if latest is None or not self._is_sound:
@@ -258,14 +253,14 @@ class SnapshotScheduler:
 
     @property
     def problem(self) -> str | None:
-        """The reason why snapshots fail, or why the log isn't trimmed after them."""
+        """Why snapshots are failing or don't allow log trimming, or None if all is well."""
         return self._fault or (self._last_failure if self._tested_at is None else None)
 
     async def aclose(self) -> None:
         """Cancels requested snapshots. Unpublished uploads are deleted later."""
         await cancel_and_wait(*self._requests)
 
-    # --- Looking --------------------------------------------------------------------------------
+    # --- Scheduling -----------------------------------------------------------------------------
 
     async def _take_due(self) -> None:
         async with self._lock:
@@ -303,8 +298,8 @@ class SnapshotScheduler:
         partition, applied = processor.partition, processor.store.applied_lsn
         latest = self._writer.latest.get(partition)
         archived = latest.newest_lsn if latest is not None else 0
-        # This process's own announcement is not a change. Those of earlier processes can't be
-        # recognized, so an idle partition gets at most one extra snapshot per start.
+        # This process's leader announcement doesn't count as a change. Announcements by earlier
+        # processes can't be told apart, so an idle partition may get one extra snapshot per start.
         announced = int(archived < self._applied_at_start.get(partition, 0))
         if latest is None:
             since_ms = self._age_ms(self._started_at)
@@ -313,9 +308,9 @@ class SnapshotScheduler:
         return is_due(policy or self._policy, Progress(applied - archived - announced, since_ms))
 
     def _is_set_incomplete(self) -> bool:
-        """Returns True if a published snapshot belongs to no set.
+        """Returns True if a published snapshot is newer than the latest set.
 
-        It can't be restored, and nothing else would start a new set.
+        Such a snapshot can't be restored on its own, and nothing else would trigger a new set.
         """
         if self._policy.interval_ms is None and self._policy.records is None:
             return False
@@ -338,8 +333,8 @@ class SnapshotScheduler:
     def _since_ms(self, created_ms: int) -> int:
         """Returns the age of a snapshot.
 
-        If it is from the future because the clock was set back, this is the time since the last one
-        taken here. Otherwise no snapshot would be due until then.
+        If the clock was set back and the timestamp is in the future, this falls back to the time
+        since this node's last snapshot. Otherwise, none would be due until the clock caught up.
         """
         since_ms = self._ports.clock.now_ms() - created_ms
         return since_ms if since_ms >= 0 else self._age_ms(self._taken_at)
@@ -350,7 +345,7 @@ class SnapshotScheduler:
     # --- The destination ------------------------------------------------------------------------
 
     async def _prepare(self) -> None:
-        """Once a day, claims the prefix, reads the sets, tests the store and tidies it."""
+        """Runs daily maintenance: claims the prefix, reads the sets, tests and cleans the store."""
         repository = self._repository
         if self._tested_at is not None and self._age_ms(self._tested_at) < OBJECT_STORE_TEST_MS:
             return
@@ -388,7 +383,7 @@ class SnapshotScheduler:
         if isinstance(error, ObjectStoreRefused | SnapshotForeign):
             self._is_sound, self._fault = False, error.message
         if str(error) != self._last_failure:
-            # A problem that lasts is logged once.
+            # Log a persistent failure only once.
             log.error("snapshots.failed", destination=self.destination, reason=str(error))
         self._last_failure = str(error)
 
@@ -397,7 +392,7 @@ class SnapshotScheduler:
     async def _take(self, reason: str) -> SnapshotSet:
         ports, owner = self._ports, self._repository.owner
         began = ports.clock.monotonic()
-        # Names of sets sort by time, so it must grow even if the clock was set back.
+        # Sets are ordered by this timestamp, so it must increase even if the clock was set back.
         newest_ms = self.sets[0].created_ms if self.sets else 0
         created_ms = max(ports.clock.now_ms(), newest_ms + 1)
         if ports.coordinator is None:
@@ -423,8 +418,7 @@ class SnapshotScheduler:
         return document
 
     async def _take_local(self) -> tuple[list[SetMember], dict[str, Versioned]]:
-        """Takes snapshots of this node's partitions at one moment; returns them and the
-        registers."""
+        """Does the work of ``SnapshotCoordinator.take`` on a single node."""
         held = await take_cut(self._ports.processors(), self._writer.ports.hold)
         try:
             registers = await self._ports.read_registers()
@@ -443,7 +437,8 @@ class SnapshotScheduler:
     async def _check_retained(self, members: Sequence[SetMember]) -> None:
         """Checks that the snapshots of a new set are still published.
 
-        One that is replaced later is deleted only after a while, and not if a saved set names it.
+        A snapshot that is superseded after this check is safe: it is deleted only after a grace
+        period, and only if no saved set references it.
         """
         for member in members:
             latest = await self._repository.latest(member.partition)
@@ -455,7 +450,7 @@ class SnapshotScheduler:
                 )
 
     async def _take_late_partitions(self) -> None:
-        """Takes snapshots of led partitions for which no set has succeeded for long."""
+        """Snapshots partitions individually if sets have been failing for too long."""
         interval_ms, records = self._policy.interval_ms, self._policy.records
         late_policy = SnapshotPolicy(
             interval_ms=interval_ms * SNAPSHOT_ALONE_FACTOR if interval_ms is not None else None,
@@ -480,10 +475,10 @@ class SnapshotScheduler:
         log.info("snapshots.taken.alone", partition=processor.partition, lsn=held[0].lsn)
 
     async def _retire_sets(self) -> frozenset[str]:
-        """Deletes the sets that the next one replaces. One is always kept, as the next may fail.
+        """Deletes old sets to make room for the next, but keeps at least one in case that fails.
 
-        Returns the snapshots that stay published. Those of older, pinned sets don't, or the log
-        couldn't be trimmed.
+        Returns the ids of the snapshots that must stay published. This excludes older pinned sets,
+        which would otherwise prevent log trimming.
         """
         kept = max(1, self._repository.retain - 1)
         await self.pins.update(self._recent)

@@ -1,8 +1,8 @@
-"""Single steps of writing, reading, checking, listing and restoring snapshots in an object store.
+"""Blocking primitives for writing, reading, listing and restoring snapshots in an object store.
 
-Calls block. ``node/snapshots/policy.py`` decides about their order, and about conflicts with other
-nodes. All data is verified: a document contains the checksums of the objects that it refers to, and
-the fingerprint of its cluster (I-23).
+``policy.py`` determines their order and resolves conflicts with other nodes. Everything that is
+read is verified: each document contains its cluster's fingerprint (I-23) and the checksums of the
+objects that it references.
 """
 
 import threading
@@ -59,14 +59,15 @@ log = logger("snapshots")
 
 _COMPRESSION_LEVEL = 1
 _SAVED_SHARE_MIN = 0.1
-# Several chunks are sent at once, but compressed one at a time. So a snapshot uses at most one CPU
-# core of the node.
+# Chunks are uploaded concurrently but compressed one at a time, so that a snapshot uses at most one
+# CPU core.
 _compressing = threading.Lock()
 
 
 class SnapshotOwner(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster that takes snapshots. ``fingerprint``: 32 hex digits."""
+    """The cluster that a snapshot belongs to."""
 
+    # The cluster's fingerprint, as 32 hex digits.
     fingerprint: str
     cluster: str
     partition_count: int
@@ -80,7 +81,7 @@ def claim_prefix(store: ObjectStore, owner: SnapshotOwner) -> None:
     """Reserves the prefix for this cluster, unless it is reserved already.
 
     Raises:
-        SnapshotForeign: the prefix belongs to another cluster.
+        SnapshotForeign: The prefix belongs to another cluster.
     """
     document = ClusterDocument(fingerprint=owner.fingerprint, name=owner.cluster)
     stored = store.get(CLUSTER_KEY)
@@ -98,7 +99,7 @@ def claim_prefix(store: ObjectStore, owner: SnapshotOwner) -> None:
 
 
 def chunk_ranges(size: int) -> list[tuple[int, int]]:
-    """Returns offset and size of each chunk of an image."""
+    """Returns the offset and size of each chunk of an image."""
     length = max(SNAPSHOT_CHUNK_BYTES_MIN, -(-size // SNAPSHOT_CHUNKS_TARGET))
     length = min(length, SNAPSHOT_CHUNK_BYTES_MAX)
     return [(start, min(length, size - start)) for start in range(0, size, length)]
@@ -156,10 +157,10 @@ def make_manifest(
 
 
 def put_manifest(store: ObjectStore, manifest: Manifest) -> Retained:
-    """Writes the manifest and reads it back. After that, the snapshot is complete.
+    """Completes a snapshot by writing its manifest and reading it back.
 
     Raises:
-        SnapshotDamaged: the store returns different content.
+        SnapshotDamaged: The store returned different content.
     """
     key = manifest_key(manifest.partition, manifest.lsn, manifest.id)
     content = encode(manifest)
@@ -187,17 +188,14 @@ def retained_of(manifest: Manifest, content: bytes) -> Retained:
 
 
 def put_set(store: ObjectStore, document: SnapshotSet) -> None:
-    """Writes a snapshot set. If it exists already, nothing changes."""
+    """Writes a snapshot set's document, unless it already exists."""
     with suppress(ConditionFailed):
         store.put(set_key(document.name), encode(document), ABSENT)
 
 
 def delete_snapshot(store: ObjectStore, partition: int, lsn: int, id: str) -> None:
-    """Deletes a snapshot, its manifest first.
-
-    So a partly deleted snapshot never looks complete. Its packs remain, because other snapshots may
-    use them (``pack_pruning.py``).
-    """
+    """Deletes a snapshot, but not its packs, which may be shared (see ``pack_pruning.py``)."""
+    # Delete the manifest first, so that a partly deleted snapshot never looks complete.
     store.delete(manifest_key(partition, lsn, id))
     failpoint("snapshot.manifest.deleted")
     for item in list(store.list(snapshot_prefix(partition, lsn, id))):
@@ -216,7 +214,7 @@ def delete_upload(store: ObjectStore, partition: int, lsn: int, id: str) -> None
 
 
 def read_owner(store: ObjectStore) -> ClusterDocument | None:
-    """Returns the document that says which cluster the prefix belongs to."""
+    """Returns the document that identifies the prefix's owner, or None if it is unclaimed."""
     stored = store.get(CLUSTER_KEY)
     return decode(stored.content, ClusterDocument, CLUSTER_KEY) if stored is not None else None
 
@@ -225,7 +223,7 @@ def decode_latest(content: bytes, partition: int, fingerprint: str) -> Latest:
     """Decodes and checks the ``latest.json`` of a partition.
 
     Raises:
-        SnapshotDamaged, SnapshotForeign: the document is invalid, or belongs to another cluster.
+        SnapshotDamaged, SnapshotForeign: The document is invalid, or belongs to another cluster.
     """
     key = latest_key(partition)
     latest = decode(content, Latest, key)
@@ -248,7 +246,7 @@ def read_manifest(
     """Returns the manifest of a snapshot.
 
     Raises:
-        SnapshotDamaged, SnapshotForeign: the manifest is missing, invalid, or belongs to another
+        SnapshotDamaged, SnapshotForeign: The manifest is missing, invalid, or belongs to another
             snapshot.
     """
     key = manifest_key(partition, retained.lsn, retained.id)
@@ -271,7 +269,7 @@ def get_chunk(store: ObjectStore, manifest: Manifest, number: int) -> bytes:
     """Returns the uncompressed bytes of one chunk.
 
     Raises:
-        SnapshotDamaged: the chunk is missing or has changed.
+        SnapshotDamaged: The chunk is missing or has changed.
     """
     key = chunk_key(manifest.partition, manifest.lsn, manifest.id, number)
     return _get_data(store, key, manifest.chunks[number])
@@ -311,11 +309,10 @@ def get_image(store: ObjectStore, manifest: Manifest) -> Iterator[ImagePart]:
 def install_snapshot(
     store: ObjectStore, partition: int, retained: Retained, fingerprint: str, folder: Path
 ) -> Meta:
-    """Writes the tables of a snapshot into ``folder``, durably. The folder must not exist.
+    """Durably writes a snapshot's tables to ``folder``, which must not exist.
 
     Raises:
-        SnapshotDamaged, SnapshotForeign: the snapshot can't be used. The folder is not created
-            then.
+        SnapshotDamaged, SnapshotForeign: The snapshot is unusable. The folder isn't created.
     """
     manifest = read_usable_manifest(store, partition, retained, fingerprint)
     return install_tables(
@@ -332,7 +329,7 @@ def read_usable_manifest(
     """Returns the manifest of a snapshot whose tables this release can read.
 
     Raises:
-        SnapshotDamaged, SnapshotForeign: the manifest or the tables can't be used.
+        SnapshotDamaged, SnapshotForeign: The manifest or the tables can't be used.
     """
     manifest = read_manifest(store, partition, retained, fingerprint)
     if not STORE_FORMAT_OLDEST <= manifest.tables_format <= STORE_FORMAT_VERSION:
@@ -345,10 +342,10 @@ def read_usable_manifest(
 
 
 def check_tables(manifest: Manifest, meta: Meta) -> None:
-    """Checks that tables are those that the manifest describes.
+    """Checks that the tables' metadata matches the manifest.
 
     Raises:
-        SnapshotDamaged: they are not. The message says which they are.
+        SnapshotDamaged: The cluster, partition, LSN or epoch differs.
     """
     actual = (meta.fingerprint.hex(), meta.partition, meta.applied_lsn, meta.applied_epoch)
     expected = (manifest.fingerprint, manifest.partition, manifest.lsn, manifest.epoch)
@@ -367,7 +364,7 @@ def read_set(store: ObjectStore, name: str, fingerprint: str) -> SnapshotSet | N
     """Returns the snapshot set with this name, or None.
 
     Raises:
-        SnapshotDamaged, SnapshotForeign: the set can't be read.
+        SnapshotDamaged, SnapshotForeign: The set can't be read.
     """
     # A pin stands in for the set's own document, which a node of release 0.6.0 may have deleted.
     damage: SnapshotDamaged | None = None
@@ -385,7 +382,7 @@ def read_set(store: ObjectStore, name: str, fingerprint: str) -> SnapshotSet | N
 
 
 def list_sets(store: ObjectStore, fingerprint: str) -> Iterator[SnapshotSet]:
-    """Yields all readable snapshot sets, newest first. The latest may be missing."""
+    """Yields all readable sets, newest first. A stale listing may omit the most recent."""
     names = {name for item in store.list(SETS_PREFIX) if (name := parse_set_key(item.key))}
     for name in sorted(names, reverse=True):
         try:

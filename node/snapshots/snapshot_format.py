@@ -1,4 +1,4 @@
-"""Documents and keys of snapshots in the object store.
+"""The storage format of snapshots: their documents and object keys.
 
 ```
 cluster.json                                which cluster owns this prefix; written once
@@ -6,12 +6,12 @@ p/<partition>/latest.json                   published snapshots; changed by comp
 p/<partition>/s/<lsn>-<id>/manifest.json    describes a snapshot; written once, last
 p/<partition>/s/<lsn>-<id>/data.<k>         format 1: chunks of a snapshot's file; written once
 p/<partition>/packs/<lsn>-<id>.<k>          format 2: rows that snapshots share; written once
-sets/<time>-<id>.json                       one snapshot of each partition, of the same moment
+sets/<time>-<id>.json                       one snapshot of each partition, from the same moment
 sets/0-pin-<time>-<id>.<kind>.json          a copy of that document, which pins the set
 ```
 
-Documents are JSON. Unknown fields are ignored, so that fields can be added. Numbers in keys have
-leading zeros, so keys sort by number.
+Documents are JSON, and unknown fields are ignored for forward compatibility. Numbers in keys are
+zero-padded, so that keys sort numerically.
 """
 
 import hashlib
@@ -28,7 +28,7 @@ SNAPSHOT_FORMAT_VERSION = 2
 CLUSTER_KEY = "cluster.json"
 SETS_PREFIX = "sets/"
 PINS_PREFIX = "sets/0-pin-"
-"""Release 0.6.0 takes pins for sets. This prefix sorts first, so they count as the oldest."""
+"""Release 0.6.0 mistakes pins for sets. This prefix sorts first, so they count as the oldest."""
 
 PinKind = Literal["manual", "upgrade"]
 PIN_KINDS: tuple[PinKind, ...] = ("manual", "upgrade")
@@ -37,51 +37,43 @@ D = TypeVar("D", bound="Document")
 
 
 class Document(msgspec.Struct, frozen=True, kw_only=True):
-    """Fields of all documents. ``fingerprint`` of the cluster: 32 hex digits (I-23)."""
+    """The fields common to all documents."""
 
     format: int = 1
+    # The owning cluster's fingerprint, as 32 hex digits (I-23).
     fingerprint: str
 
 
 class ClusterDocument(Document, frozen=True, kw_only=True):
-    """Names the cluster that owns the prefix."""
+    """Identifies the cluster that owns the prefix."""
 
     name: str
 
 
 class Chunk(msgspec.Struct, frozen=True):
-    """An object with data: a part of the file with a partition's tables, or a pack.
-
-    ``sha256`` and ``stored_size`` are those of the stored object. ``encoding`` is ``zlib`` or
-    ``none``.
-    """
+    """Describes a data object: either a slice of a partition's table file, or a pack."""
 
     size: int
+    # The size and checksum of the object after compression.
     stored_size: int
     sha256: str
+    # Either ``zlib`` or ``none``.
     encoding: str
 
 
 class Pack(msgspec.Struct, frozen=True):
-    """An object with row chunks, and those of them that a snapshot uses (``row_chunks.py``).
-
-    ``digests``: of the used chunks, concatenated. ``used_size``: their uncompressed size.
-    """
+    """A pack of row chunks, and the subset that a snapshot uses. See ``row_chunks.py``."""
 
     name: str
     stored: Chunk
+    # The uncompressed size of the chunks in use.
     used_size: int
+    # The concatenated digests of the chunks in use.
     digests: bytes
 
 
 class Manifest(Document, frozen=True, kw_only=True):
-    """Describes a snapshot: the tables of a partition with all records up to ``lsn`` applied.
-
-    ``tables_format`` is the format of the rows. ``size`` is the size of the file with the tables.
-    In format 1, that file consists of all ``chunks`` in order. In format 2, the rows are in
-    ``packs``, split at an average of ``row_chunk_bytes``. ``key_id`` identifies the key that
-    encrypts all these packs, and is empty without encryption.
-    """
+    """Describes a snapshot: a partition's tables with all records up to ``lsn`` applied."""
 
     id: str
     cluster: str
@@ -91,34 +83,39 @@ class Manifest(Document, frozen=True, kw_only=True):
     epoch: int
     created_ms: int
     software: str
+    # The format version of the rows.
     tables_format: int
+    # The size of the table file.
     size: int
+    # In format 1, the table file is the concatenation of these chunks.
     chunks: tuple[Chunk, ...]
+    # In format 2, the rows are stored in packs, in chunks averaging ``row_chunk_bytes``.
     packs: tuple[Pack, ...] = ()
     row_chunk_bytes: int = 0
+    # Identifies the key that encrypts all the packs. Empty without encryption.
     key_id: str = ""
     apply_version: int = 0
 
 
 class Retained(msgspec.Struct, frozen=True):
-    """A snapshot as listed in ``latest.json``. ``size``: stored bytes of its chunks or packs.
-
-    ``apply_version``: of its tables, or 0 if a release before 0.7.0 has written the document.
-    """
+    """A snapshot's entry in ``latest.json``."""
 
     id: str
     lsn: int
     epoch: int
     created_ms: int
+    # The stored size of the snapshot's chunks or packs.
     size: int
     manifest_sha256: str
+    # The tables' apply version, or 0 if the document was written by a release before 0.7.0.
     apply_version: int = 0
 
 
 class Latest(Document, frozen=True, kw_only=True):
-    """The published snapshots of a partition, newest first. ``version`` grows by one."""
+    """The contents of ``latest.json``: a partition's published snapshots, newest first."""
 
     partition: int
+    # Incremented by every write.
     version: int
     retained: tuple[Retained, ...]
 
@@ -128,7 +125,7 @@ class Latest(Document, frozen=True, kw_only=True):
 
     @property
     def archived_lsn(self) -> int:
-        """LSN of the oldest listed snapshot: every listed one contains the records up to it."""
+        """The LSN of the oldest listed snapshot, which every listed snapshot therefore covers."""
         return self.retained[-1].lsn if self.retained else 0
 
 
@@ -140,11 +137,7 @@ class SetMember(msgspec.Struct, frozen=True):
 
 
 class SnapshotSet(Document, frozen=True, kw_only=True):
-    """Snapshots of all partitions at one moment, and registers: a complete backup.
-
-    ``registers``: all others that a new cluster gets (``saved_registers.py``). None: an earlier
-    release has taken the set. ``was_pinned``: it has had its automatic pin, and gets no other.
-    """
+    """A complete backup: a consistent snapshot of every partition, plus the metadata."""
 
     id: str
     cluster: str
@@ -152,7 +145,10 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
     software: str
     members: tuple[SetMember, ...]
     registry: bytes
+    # The saved registers other than the registry (see ``saved_registers.py``). None in sets from
+    # earlier releases.
     registers: dict[str, bytes] | None = None
+    # True once the set has been pinned automatically, so that it isn't pinned again.
     was_pinned: bool = False
 
     @property
@@ -162,24 +158,22 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
 
 
 class Pin(SnapshotSet, frozen=True, kw_only=True):
-    """A copy of a set's document that keeps the set until ``expires_ms``, or indefinitely.
-
-    ``oldest_lsns``: by partition, the lowest LSN for which an object of the set was uploaded.
-    """
+    """A copy of a set's document that retains the set until ``expires_ms``, or indefinitely."""
 
     kind: PinKind
     expires_ms: int | None
+    # For each partition, the lowest LSN at which any of the set's objects was uploaded.
     oldest_lsns: tuple[int, ...]
 
 
 def pin_of(pins: Sequence[Pin], name: str) -> Pin | None:
-    """Returns the pin that keeps a set the longest, if it has any."""
+    """Returns a set's longest-lasting pin, or None if it isn't pinned."""
     own = (pin for pin in pins if pin.name == name)
     return min(own, key=lambda pin: pin.kind != "manual", default=None)
 
 
 def encode(document: Document) -> bytes:
-    """Returns a document in its stored form."""
+    """Serializes a document as indented JSON."""
     return msgspec.json.format(msgspec.json.encode(document), indent=2)
 
 
@@ -187,8 +181,8 @@ def decode(content: bytes, kind: type[D], key: str) -> D:
     """Decodes a document. ``key`` is for error messages.
 
     Raises:
-        SnapshotForeign: a later release wrote the document.
-        SnapshotDamaged: the document can't be read.
+        SnapshotForeign: A later release wrote the document.
+        SnapshotDamaged: The document can't be read.
     """
     try:
         version = msgspec.json.decode(content, type=Document).format
@@ -206,7 +200,7 @@ def check_owner(document: Document, fingerprint: str, key: str) -> None:
     """Checks that a document belongs to this cluster (I-23).
 
     Raises:
-        SnapshotForeign: it doesn't. The message has both fingerprints.
+        SnapshotForeign: The document has a different fingerprint.
     """
     if document.fingerprint != fingerprint:
         raise SnapshotForeign(
@@ -216,7 +210,7 @@ def check_owner(document: Document, fingerprint: str, key: str) -> None:
 
 
 def sha256(content: bytes) -> str:
-    """Returns a checksum in the form that documents use."""
+    """Returns a hex-encoded SHA-256 checksum, as stored in documents."""
     return hashlib.sha256(content).hexdigest()
 
 
@@ -239,7 +233,6 @@ def snapshot_prefix(partition: int, lsn: int, id: str) -> str:
 
 
 def manifest_key(partition: int, lsn: int, id: str) -> str:
-    """Returns the key of a snapshot's manifest."""
     return snapshot_prefix(partition, lsn, id) + "manifest.json"
 
 
@@ -259,17 +252,14 @@ def pack_name(lsn: int, id: str, number: int) -> str:
 
 
 def pack_key(partition: int, name: str) -> str:
-    """Returns the key of a pack."""
     return packs_prefix(partition) + name
 
 
 def set_key(name: str) -> str:
-    """Returns the key of a snapshot set."""
     return f"{SETS_PREFIX}{name}.json"
 
 
 def pin_key(name: str, kind: PinKind) -> str:
-    """Returns the key of a set's pin."""
     return f"{PINS_PREFIX}{name}.{kind}.json"
 
 
@@ -283,7 +273,7 @@ def parse_set_key(key: str) -> str | None:
 
 
 def parse_snapshot_key(key: str) -> tuple[int, str] | None:
-    """Returns LSN and id of the snapshot that an object belongs to, or None."""
+    """Returns the LSN and id of the snapshot that an object belongs to, or None."""
     parts = key.split("/")
     if len(parts) != 5 or parts[0] != "p" or parts[2] != "s":
         return None
@@ -291,7 +281,7 @@ def parse_snapshot_key(key: str) -> tuple[int, str] | None:
 
 
 def parse_pack_key(key: str) -> tuple[int, str] | None:
-    """Returns LSN and id of the snapshot that uploaded a pack, or None for other objects."""
+    """Returns the LSN and id of the snapshot that uploaded a pack, or None for other objects."""
     parts = key.split("/")
     if len(parts) != 4 or parts[0] != "p" or parts[2] != "packs":
         return None

@@ -1,8 +1,8 @@
-"""Provides tables from snapshots to replicas that need records which the log no longer has.
+"""Seeds replicas from snapshots when they can't catch up from the log.
 
-A source is the cluster's own destination, or that of the cluster from which this one was restored.
-Tables get the fingerprint of this cluster on the way. A snapshot is downloaded and checked
-completely before its rows are returned, in the same format as from another node.
+Snapshots come from the cluster's own destination, or from the set that it was restored from. A
+snapshot is downloaded and verified in full before any row is returned. The rows have the same
+format as a transfer from another node, with the fingerprint rewritten to this cluster's.
 """
 
 import asyncio
@@ -40,15 +40,15 @@ T = TypeVar("T")
 
 
 class Unpacked(Protocol):
-    """Tables of a downloaded snapshot. All methods can run on any thread."""
+    """The tables of a downloaded snapshot. Methods may be called from any thread."""
 
     @property
     def meta(self) -> Meta:
-        """Metadata that the tables have about themselves."""
+        """The tables' metadata row."""
         ...
 
     def scan(self, lower: bytes, rows_max: int, bytes_max: int) -> list[Row]:
-        """Returns rows in the order of their keys, starting at ``lower``."""
+        """Returns rows in key order, starting at ``lower``."""
         ...
 
     def discard(self) -> None:
@@ -61,18 +61,16 @@ Unpack = Callable[[int, Iterator[ImagePart]], Unpacked]
 
 
 class SnapshotStore(msgspec.Struct, frozen=True, kw_only=True):
-    """An object store with snapshots. ``fingerprint``: of their cluster, 32 hex digits.
-
-    ``document``: the set that this cluster was restored from. None: all published snapshots are
-    used.
-    """
+    """An object store from which snapshots can be downloaded."""
 
     store: ObjectStore
+    # The fingerprint of the cluster that took the snapshots, as 32 hex digits.
     fingerprint: str
+    # The set that this cluster was restored from, or None to use any published snapshot.
     document: SnapshotSet | None = None
 
     def retained(self, partition: int) -> Sequence[Retained]:
-        """Returns the partition's snapshots, best first. This call blocks."""
+        """Returns the partition's snapshots, newest first. This call blocks."""
         if self.document is not None:
             members = self.document.members
             return [item.snapshot for item in members if item.partition == partition]
@@ -81,10 +79,11 @@ class SnapshotStore(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SnapshotSource:
-    """Provides tables to the replicas of one node, from several sources in order of preference.
+    """Provides a node's replicas with tables, trying each of ``sources`` in order.
 
-    ``fingerprint``: of the node's cluster. ``free_bytes``: of the disk on which snapshots are
-    unpacked.
+    Args:
+        fingerprint: The fingerprint of this node's cluster.
+        free_bytes: Returns the free space on the disk where snapshots are unpacked.
     """
 
     def __init__(
@@ -102,12 +101,11 @@ class SnapshotSource:
         self._free_bytes = free_bytes
 
     async def rows(self, partition: int, lsn_min: int) -> AsyncGenerator[list[Row], None]:
-        """Yields all rows of tables that have applied ``lsn_min``, in ascending order of their
-        keys.
+        """Yields the rows of a snapshot at ``lsn_min`` or later, in key order.
 
         Raises:
-            SnapshotNotFound: there is no such snapshot.
-            PerdureError: there is one, but it can't be used.
+            SnapshotNotFound: No snapshot is recent enough.
+            PerdureError: A snapshot exists but is unusable.
         """
         image = await self._find(partition, lsn_min)
         try:
@@ -143,7 +141,7 @@ class SnapshotSource:
         )
 
     async def _get(self, source: SnapshotStore, partition: int, retained: Retained) -> Unpacked:
-        # A download can't be stopped. If it is cancelled, its result is deleted afterwards.
+        # A download can't be interrupted, so on cancellation we delete its result afterwards.
         fetching = submit_to_executor(
             self._threads, partial(self._fetch, source, partition, retained)
         )
@@ -163,7 +161,7 @@ class SnapshotSource:
     def _fetch(self, source: SnapshotStore, partition: int, retained: Retained) -> Unpacked:
         manifest = read_usable_manifest(source.store, partition, retained, source.fingerprint)
         if self._free_bytes() - manifest.size < DISK_FREE_BYTES_MIN:
-            # It would fill the disk, and the log could not be written, at each attempt.
+            # Otherwise every retry would fill the disk and block writes to the log.
             raise SnapshotsUnavailable(
                 f"there is not enough disk space for a snapshot of partition {partition}, which "
                 f"takes {manifest.size // MIB + 1} MiB"

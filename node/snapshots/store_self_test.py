@@ -1,8 +1,8 @@
-"""Tests the conditional writes of an object store, which publishing snapshots relies on.
+"""Tests an object store's conditional writes, which publishing a snapshot relies on.
 
-Some stores ignore conditions, and some respect them only if writers come one at a time. Others
-allow one write a second per object, and reject more. So the test writes again after a pause, and
-judges by the object that it finds: a response may be lost although the object was written.
+Some stores ignore conditions, and some enforce them only when writes don't race. Others allow just
+one write per second to each object, so the test retries after a delay. It judges each write by
+reading the object back, because a write can succeed even though its response is lost.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ _ROUNDS_MAX = 8
 
 
 class StoreSelfTest:
-    """One test of a store. ``threads`` runs several requests at the same time."""
+    """A single run of the test. ``threads`` must be able to run requests concurrently."""
 
     def __init__(self, store: ObjectStore, threads: Executor, entropy: Entropy) -> None:
         self._store = store
@@ -43,10 +43,10 @@ class StoreSelfTest:
         self._written = 0
 
     async def find_fault(self) -> str | None:
-        """Returns what the store does wrong, or None.
+        """Returns a description of the store's defect, or None if it passes.
 
         Raises:
-            ObjectStoreUnavailable, ObjectStoreRefused: the test could not be run.
+            ObjectStoreUnavailable, ObjectStoreRefused: The test couldn't be run.
         """
         delete = partial(self._repeat, partial(self._store.delete, self._key))
         try:
@@ -71,9 +71,9 @@ class StoreSelfTest:
         return None
 
     async def _race(self, condition: Condition, before: StoredObject | None) -> StoredObject | str:
-        """Lets several writers write under a condition that only the first of them meets.
+        """Races several conditional writes, of which only one should succeed.
 
-        Returns the object that one of them has written, or the fault of the store.
+        Returns the winner's object, or a description of the store's defect.
         """
         has_rejected_all = False
         for _ in range(_ROUNDS_MAX):
@@ -110,7 +110,7 @@ class StoreSelfTest:
         )
 
     async def _put(self, condition: Condition) -> str | Exception:
-        """Writes a new content. Returns the object's tag, or why there is none."""
+        """Writes unique content. Returns the new ETag, or the exception if the write failed."""
         self._written += 1
         content = b"content %d" % self._written
         try:

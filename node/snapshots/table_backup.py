@@ -1,8 +1,8 @@
-"""Copies a partition's tables to a file while the node runs, and installs such a file.
+"""Online backup of a partition's tables to a file, and installation of such a file.
 
-``LmdbTableBackup`` pins the last commit, and its ``copy`` writes that state into a folder. The
-applied LSN is read from the copy itself, never from memory. tests/sim/table_backup.py has the
-implementation for simulations.
+``LmdbTableBackup`` pins the last commit, and its ``copy`` method writes that state to a folder. The
+applied LSN is read from the copy itself, never from memory. The simulator's implementation is in
+tests/sim/table_backup.py.
 """
 
 import os
@@ -27,7 +27,7 @@ ImagePart = bytes | list[Row]
 
 
 class TableImage(Protocol):
-    """A partition's tables, as bytes and as rows. ``meta`` is read from the tables."""
+    """A copy of a partition's tables, readable as bytes or rows, with its own metadata."""
 
     @property
     def meta(self) -> Meta: ...
@@ -53,20 +53,20 @@ class TableBackup(Protocol):
 
     @property
     def size(self) -> int:
-        """Number of bytes that a copy needs."""
+        """The disk space needed for a copy, in bytes."""
         ...
 
     def copy(self) -> TableImage:
-        """Copies the state into an image and releases it. Call this once, on any thread.
+        """Copies the state to an image and releases it. Call this once, from any thread.
 
         Raises:
-            SnapshotDamaged: the copy doesn't have the tables of a partition.
-            OSError: the disk is full or failed.
+            SnapshotDamaged: The copy doesn't contain valid tables.
+            OSError: The disk is full or has failed.
         """
         ...
 
     def release(self) -> None:
-        """Releases the state without a copy. Further calls do nothing."""
+        """Releases the state without copying it. This is idempotent."""
         ...
 
 
@@ -115,11 +115,11 @@ class LmdbTableBackup:
 
 
 class UnpackedTables:
-    """Tables of an image, installed in their own folder to be read row by row.
+    """An image's tables, installed in a temporary folder so that their rows can be scanned.
 
-    Raises, when it is made:
-        SnapshotDamaged: the image doesn't have the tables of a partition.
-        OSError: the disk is full or failed.
+    Raises:
+        SnapshotDamaged: The image doesn't contain valid tables.
+        OSError: The disk is full or has failed.
     """
 
     def __init__(self, parts: Iterable[ImagePart], folder: Path) -> None:
@@ -145,11 +145,11 @@ class UnpackedTables:
 def read_meta(folder: Path, entry_count: int | None = None) -> Meta:
     """Returns the metadata row of the tables in a folder.
 
-    ``entry_count`` is the number of entries that the file must have. None means that all entries
-    are counted.
+    ``entry_count`` is the number of entries that the file must contain. If it is None, the entries
+    are counted instead.
 
     Raises:
-        SnapshotDamaged: the folder doesn't have the tables of a partition.
+        SnapshotDamaged: The folder doesn't contain valid tables.
     """
     raw = read_value(folder, META_KEY, entry_count)
     if raw is None:
@@ -172,13 +172,13 @@ def install_tables(
     *,
     may_pack: bool = False,
 ) -> Meta:
-    """Writes an image into ``folder``, durably and atomically. The folder must not exist.
+    """Durably and atomically writes an image to ``folder``, which must not exist.
 
-    ``check`` may raise an error to reject the tables. Then the folder is not created. Without
-    ``may_pack``, rows are stored in the layout that earlier releases can read.
+    ``check`` can reject the tables by raising, in which case the folder isn't created. Unless
+    ``may_pack`` is set, rows are stored in the layout that earlier releases can read.
 
     Raises:
-        SnapshotDamaged: the image doesn't have the tables of a partition.
+        SnapshotDamaged: The image doesn't contain valid tables.
     """
     partial = folder.with_name(folder.name + ".partial")
     shutil.rmtree(partial, ignore_errors=True)

@@ -1,8 +1,8 @@
-"""A digest of all rows of a partition's tables, to compare replicas.
+"""A digest of a partition's tables, for comparing replicas.
 
-Releases that run side by side may write a row differently: the later one adds fields, which are
-empty until the apply version allows their use. So empty fields at the end of a struct don't count.
-The metadata row doesn't count either, because it has the format that a release writes.
+During an upgrade, replicas may encode the same row differently: the newer release appends fields,
+which stay empty until the apply version allows their use. The digest therefore ignores trailing
+empty fields. It also ignores the metadata row, whose format number depends on the release.
 """
 
 import hashlib
@@ -14,16 +14,16 @@ from perdure.core.limits import KIB
 from perdure.engine.tables.meta import META_KEY
 from perdure.storage.kv_store import Snapshot
 
-# Digests are computed on the event loop, so they are computed in small chunks.
+# Digests are computed on the event loop, so keep each chunk small.
 DIGEST_CHUNK_ROWS = 256
 DIGEST_CHUNK_BYTES = 256 * KIB
 
 
-_BEYOND = b"\xff"  # keys begin with the number of their table, which is lower
+_BEYOND = b"\xff"  # Every key starts with a table number below 0xff.
 
 
 class TableDigest:
-    """Reads a snapshot chunk by chunk. The caller closes the snapshot."""
+    """Hashes a snapshot incrementally. The caller is responsible for closing the snapshot."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
@@ -31,10 +31,10 @@ class TableDigest:
         self._lower = META_KEY + b"\0"
 
     def read_chunk(self) -> bool:
-        """Adds some rows. Returns False once there are no more.
+        """Hashes the next chunk of rows. Returns False once there are none left.
 
         Raises:
-            PartitionUnavailable: the tables were closed.
+            PartitionUnavailable: The tables were closed.
         """
         rows = self._snapshot.scan(self._lower, _BEYOND, DIGEST_CHUNK_ROWS, DIGEST_CHUNK_BYTES)
         if not rows:
@@ -51,11 +51,11 @@ class TableDigest:
 
 
 def normalize_row(value: bytes) -> bytes:
-    """Returns an encoded row without the empty fields at the end of its structs."""
+    """Re-encodes a row without the trailing empty fields of its structs."""
     try:
         return msgspec.msgpack.encode(_strip(msgspec.msgpack.decode(value)))
     except msgspec.MsgspecError:
-        return value  # damaged, and so different from the row of other replicas
+        return value  # A damaged row is hashed as is, so that it shows up as a difference.
 
 
 def _strip(value: Any) -> Any:

@@ -1,8 +1,8 @@
-"""Decides whether a restored cluster may take over a destination, and does so.
+"""The takeover of a snapshot destination by a restored cluster.
 
-A restore only reads. It notes the *head* of each destination that the new cluster may take over,
-and the first start that isn't read-only begins a generation there, provided that the head hasn't
-moved. Calls block.
+A restore doesn't write to the destination. It only records the *head* of each destination that the
+new cluster may take over. The first writable startup then begins a new generation there, provided
+that the head hasn't moved. Functions that access the store block.
 """
 
 import msgspec
@@ -29,23 +29,22 @@ class Head(msgspec.Struct, frozen=True):
     set_name: str
 
     def covers(self, other: "Head") -> bool:
-        """Returns True if ``other`` has nothing newer. It may have less: listings can lag."""
+        """Returns whether ``other`` is this head or, because listings can lag, an older one."""
         is_same = (other.fingerprint, other.generation) == (self.fingerprint, self.generation)
         return is_same and other.set_name <= self.set_name
 
 
 class Takeover(msgspec.Struct, frozen=True):
-    """Value of the register ``takeover`` until the cluster has a destination, and None after that.
+    """The value of the ``takeover`` register, which is cleared once the takeover is done."""
 
-    ``source``: the restored set, without its registers. ``heads``: what the cluster may replace.
-    """
-
+    # The restored set, without its registers.
     source: SnapshotSet
+    # The destination heads that the cluster may supersede.
     heads: tuple[Head, ...] = ()
 
 
 class Survey(msgspec.Struct, frozen=True):
-    """What a destination holds: its generations, newest first, and its newest set."""
+    """A destination's generations, newest first, and its newest set."""
 
     generations: list[Generation]
     newest: SnapshotSet | None
@@ -59,7 +58,7 @@ class Survey(msgspec.Struct, frozen=True):
         return Head(generation.fingerprint, generation.number, name)
 
     def newer_than(self, document: SnapshotSet) -> SnapshotSet | None:
-        """Returns the newest set, if restoring ``document`` would leave it behind."""
+        """Returns the newest set if it is newer than ``document``, otherwise None."""
         newest = self.newest
         if newest is None or newest.name == document.name:
             return None
@@ -69,20 +68,20 @@ class Survey(msgspec.Struct, frozen=True):
 
 
 def survey(destination: ObjectStore) -> Survey:
-    """Reads what a destination holds."""
+    """Reads a destination's generations and its newest set."""
     generations = read_generations(destination)
     sets = (document for _, document in list_all_sets(destination, generations))
     return Survey(generations, next(sets, None))
 
 
 def plan_takeover(document: SnapshotSet, replaced: list[Survey]) -> Takeover:
-    """Returns the permission for a cluster restored from ``document`` to replace these."""
+    """Authorizes a cluster restored from ``document`` to take over the surveyed destinations."""
     bare: SnapshotSet = msgspec.structs.replace(document, registry=b"", registers=None)
     return Takeover(bare, tuple(dict.fromkeys(each.head for each in replaced if each.head)))
 
 
 def describe_loss(document: SnapshotSet, newer: SnapshotSet) -> str:
-    """Says what is lost by restoring ``document`` although ``newer`` exists."""
+    """Describes the data loss from restoring ``document`` instead of ``newer``."""
     gap_s = (newer.created_ms - document.created_ms) // 1000
     later = f"{format_duration(gap_s * 1000)} after" if gap_s > 0 else "after"
     return (
@@ -92,10 +91,12 @@ def describe_loss(document: SnapshotSet, newer: SnapshotSet) -> str:
 
 
 def check_nothing_newer(document: SnapshotSet, found: Survey, url: str, advice: str) -> None:
-    """Checks that a destination holds no newer set. ``advice`` may refer to it as ``{newer}``.
+    """Checks that a destination holds no set newer than ``document``.
+
+    ``advice`` is appended to the error, with ``{newer}`` replaced by the newer set's name.
 
     Raises:
-        NewerSnapshotsExist: it does.
+        NewerSnapshotsExist: The destination holds a newer set.
     """
     if (newer := found.newer_than(document)) is not None:
         raise NewerSnapshotsExist(
@@ -107,12 +108,12 @@ def check_nothing_newer(document: SnapshotSet, found: Survey, url: str, advice: 
 def take_over(
     destination: ObjectStore, takeover: Takeover, owner: SnapshotOwner, now_ms: int
 ) -> Generation | None:
-    """Starts the cluster's generation and returns it, or None if the destination is empty.
+    """Starts and returns the cluster's generation. Returns None if the destination is empty.
 
-    All nodes of the cluster may call this concurrently, and repeat it.
+    This is idempotent, and all nodes of the cluster may call it concurrently.
 
     Raises:
-        SnapshotForeign: the destination has changed since the restore, or wasn't part of it.
+        SnapshotForeign: The destination has changed since the restore, or wasn't part of it.
     """
     found = survey(destination)
     head = found.head

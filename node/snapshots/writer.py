@@ -1,8 +1,8 @@
-"""Copies the tables of partitions that this node leads, and publishes them as snapshots.
+"""The snapshot writer, which copies and publishes the partitions that this node leads.
 
-Tables are copied in the background, one partition at a time, then uploaded and published. Replaced
-snapshots are deleted after a while. A partition that has not changed since its last snapshot is not
-copied. ``scheduler.py`` decides when snapshots are taken.
+Tables are copied in the background, one partition at a time, and then uploaded and published.
+Unchanged partitions are skipped, and superseded snapshots are deleted after a grace period.
+``scheduler.py`` decides when to take snapshots.
 """
 
 import asyncio
@@ -28,37 +28,37 @@ SNAPSHOT_PRUNE_MS = 15 * 60_000
 
 
 class SnapshotWriterPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """Resources of a snapshot writer.
-
-    ``hold``: holds a partition's tables as they are now. ``copy_thread``: copies tables, one at a
-    time. ``free_bytes``: of the disk for the copies. ``reserve_bytes``: the part of it that copies
-    must leave free. ``on_archived``: gets a partition's archived LSN. ``is_single_node``: True if
-    no other node publishes snapshots of this cluster.
-    """
+    """A snapshot writer's dependencies."""
 
     repository: SnapshotRepository
+    # Pins the current state of a partition's tables.
     hold: Hold
+    # Copies tables, one partition at a time.
     copy_thread: Executor
+    # Returns the free space on the disk that holds the copies.
     free_bytes: Callable[[], int]
+    # Returns how much of that space the copies must leave free.
     reserve_bytes: Callable[[], int]
     clock: Clock
+    # Called with a partition's archived LSN.
     on_archived: Callable[[PartitionId, int], None] = lambda _partition, _lsn: None
+    # True if no other node publishes snapshots for this cluster.
     is_single_node: bool = True
 
 
 def pinned_by(sets: Sequence[SnapshotSet]) -> frozenset[str]:
-    """Returns the ids of all snapshots that the sets name."""
+    """Returns the ids of all snapshots that the sets reference."""
     return frozenset(member.snapshot.id for document in sets for member in document.members)
 
 
 class SnapshotWriter:
-    """Writes the snapshots of one node. ``latest``: the published ones of partitions that it has
-    led."""
+    """Writes one node's snapshots."""
 
     def __init__(self, ports: SnapshotWriterPorts) -> None:
         self.ports = ports
+        # The published snapshots of each partition that this node has led.
         self.latest: dict[int, Latest] = {}
-        self.is_busy = False  # during a cluster's snapshot, and that of a single partition
+        self.is_busy = False  # True during a cluster-wide or single-partition snapshot.
         self._loaded_epochs: dict[int, int] = {}
         self._rejection: SnapshotForeign | None = None
         self._evicted: list[tuple[float, int, Retained]] = []
@@ -66,14 +66,10 @@ class SnapshotWriter:
         self._prune_at = 0.0
 
     async def load_latest(self, led: Sequence[Processor]) -> list[Processor]:
-        """Reads the published snapshots of partitions that are new here, or had another leader
-        since.
-
-        Returns these partitions.
+        """Reloads ``latest`` for partitions with a new leader epoch, and returns those.
 
         Raises:
-            SnapshotForeign: a snapshot is newer than this node, although no other one could take
-                it.
+            SnapshotForeign: This is a single node, but a snapshot is ahead of its tables.
         """
         if self._rejection is not None:
             raise self._rejection
@@ -90,10 +86,11 @@ class SnapshotWriter:
         return fresh
 
     def _check_ours(self, processor: Processor, latest: Latest) -> None:
-        """Checks that a single node is not older than its own snapshots.
+        """Checks that a single node isn't behind its own snapshots.
 
-        If it is, its data directory was replaced by an older copy. The refusal is final: once the
-        node reaches the same LSN again, the snapshots would be taken for its present state.
+        That would mean that its data directory was replaced with an older copy. The error is
+        permanent, because once the node reached the same LSN again, the old snapshots would be
+        mistaken for its current state.
         """
         if latest.newest_lsn > processor.store.applied_lsn:
             self._rejection = SnapshotForeign(
@@ -105,7 +102,7 @@ class SnapshotWriter:
             raise self._rejection
 
     def forget(self) -> None:
-        """Has all published snapshots read again, because the store may have changed."""
+        """Makes the next ``load_latest`` reload everything, in case the store has changed."""
         self._loaded_epochs.clear()
 
     async def copy(self, held: Sequence[HeldPartition]) -> dict[int, TableImage]:
@@ -138,12 +135,12 @@ class SnapshotWriter:
         images: dict[int, TableImage],
         pinned: frozenset[str],
     ) -> list[SetMember]:
-        """Uploads and publishes the copies; returns the snapshots of all held partitions.
+        """Uploads and publishes the copies, and returns a snapshot for every held partition.
 
-        All copies are deleted, even after an error.
+        The local copies are always deleted, even after an error.
 
         Raises:
-            PerdureError: not all snapshots could be published.
+            PerdureError: At least one snapshot couldn't be published.
         """
         members: list[SetMember] = []
         try:
@@ -158,7 +155,7 @@ class SnapshotWriter:
 
     async def delete_evicted(self) -> None:
         """Deletes replaced snapshots after a grace period, and the packs that only they used."""
-        # After a failure this is retried. After a restart, ``collect`` deletes what is left.
+        # Failures are retried on the next call. After a restart, ``collect`` deletes the rest.
         with suppress(ObjectStoreUnavailable):
             await self._delete_snapshots()
             await self._prune_packs()
@@ -170,7 +167,7 @@ class SnapshotWriter:
         named: frozenset[str] | None = None
         while self._evicted and self._evicted[0][0] <= now:
             _, partition, evicted = self._evicted[0]
-            if named is None:  # another node may have saved a set that names it
+            if named is None:  # Another node may have saved a set that references the snapshot.
                 named = pinned_by(await self.ports.repository.sets())
             if evicted.id not in named:
                 await self.ports.repository.delete(partition, evicted)
@@ -187,9 +184,9 @@ class SnapshotWriter:
             self._unpruned.remove(partition)
 
     def _check_free_space(self, waiting: Sequence[HeldPartition]) -> None:
-        """Checks the free space before anything is written.
+        """Checks that the copies will fit without using the disk reserve.
 
-        If copies used the node's reserve, it would refuse new work until they are uploaded.
+        Otherwise, the node would reject new work until they had been uploaded.
         """
         needed, free = sum(item.tables.size for item in waiting), self.ports.free_bytes()
         reserve = self.ports.reserve_bytes()
@@ -201,7 +198,7 @@ class SnapshotWriter:
             )
 
     async def _copy_one(self, item: HeldPartition) -> TableImage:
-        # A copy can't be stopped. Its thread reads the tables, so they are released when it ends.
+        # A copy can't be interrupted, and releases its tables itself when it finishes.
         copying = submit_to_executor(self.ports.copy_thread, item.tables.copy)
         try:
             return await asyncio.shield(copying)
@@ -233,7 +230,7 @@ class SnapshotWriter:
         return upload.snapshot
 
     def _accept_other(self, item: HeldPartition, latest: Latest) -> Retained:
-        """Returns the snapshot that another node has published, if it is of the same record."""
+        """Adopts a snapshot that another node published, provided that it has the same LSN."""
         newest = latest.retained[0]
         if self.ports.is_single_node:
             raise SnapshotForeign(

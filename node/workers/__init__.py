@@ -1,1 +1,1 @@
-"""Programs whose processes connect to the server, which then calls their handlers."""
+"""Workers: processes that connect to the server, which then calls their handlers."""

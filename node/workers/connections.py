@@ -1,7 +1,7 @@
-"""The processes that this node can call, and the regular check of their credentials.
+"""Tracks the workers connected to this node, and periodically reauthenticates them.
 
-A key can be revoked, a token expires, rules change. So each process is asked for its credentials
-every minute, over its own connection: the node keeps none of them.
+Keys can be revoked, tokens expire and access rules change. The node therefore requests each
+worker's credentials again at intervals over the existing connection, and never stores them.
 """
 
 import asyncio
@@ -36,15 +36,11 @@ _CREDENTIALS = b"/credentials"
 _OK = 200
 
 Admit = Callable[[Exchange], None]
-"""Raises PerdureError if the caller of a request may not connect a program."""
+"""Authorizes a worker's request to connect, and raises PerdureError if it isn't allowed."""
 
 
 class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """A process as it describes itself, and since when it is connected.
-
-    ``is_relayed``: to another node, which passes its connections on. ``is_reserve``: it was started
-    beside that node, so this one calls it only if it has no process of its own.
-    """
+    """A worker's self-reported identity, and how and when it connected."""
 
     id: str
     machine: str
@@ -52,27 +48,31 @@ class WorkerInfo(msgspec.Struct, frozen=True, kw_only=True):
     deployment: str
     caller: str
     since_ms: int
+    # True if another node relays the worker's connections.
     is_relayed: bool = False
+    # True if the relaying node supervises the worker. This node uses it only as a fallback.
     is_reserve: bool = False
     is_supervised: bool = False  # by this node
     is_draining: bool = False
     pid_namespace: str = ""
-    zone: str = ""  # empty if it is unknown
-    relay_node: int = 0  # the node that passes its connections on
-    relay_zone: str = ""  # of that node
+    zone: str = ""  # empty if unknown
+    relay_node: int = 0  # the node that relays its connections
+    relay_zone: str = ""  # the relaying node's zone
     has_heartbeat: bool = False  # it sends heartbeats while its event loop is blocked
 
     def effective_zone(self, node_zone: str) -> str:
-        """Returns its zone, or else the zone of the node that it connected to."""
+        """Returns the worker's zone, defaulting to the zone of the node that it connected to."""
         return self.zone or (self.relay_zone if self.is_relayed else node_zone)
 
 
 class ConnectedWorkers:
-    """Takes the connections of processes, and closes those that may no longer connect.
+    """Accepts workers' connections, and closes them when they are no longer authorized.
 
-    ``headers`` returns what processes should know, which is sent to them with each check.
-    ``on_connection`` is called with the id of a process for each of its connections.
-    ``zone`` is this node's zone, or empty. ``are_heartbeats_forwarded``: see ``Liveness``.
+    Args:
+        headers: Returns the headers that are sent to a worker with each credential check.
+        on_connection: Called with the worker's id for each new connection.
+        zone: This node's zone, or an empty string.
+        are_heartbeats_forwarded: See ``Liveness``.
     """
 
     def __init__(
@@ -90,16 +90,16 @@ class ConnectedWorkers:
         self._connections: dict[str, list[ClientConnection]] = {}  # oldest first
         self._connected_workers: dict[str, WorkerInfo] = {}
         self._by_host: dict[str, dict[str, WorkerInfo]] = {}
-        self._departed: dict[str, tuple[WorkerInfo, bool]] = {}  # with whether it said goodbye
+        self._departed: dict[str, tuple[WorkerInfo, bool]] = {}  # True for a graceful shutdown
         self._checks = TaskSet()
         self._liveness = Liveness(are_heartbeats_forwarded, self._on_silent)
-        self._silent: set[str] = set()  # departed, because they showed no sign of life
+        self._silent: set[str] = set()  # workers that were dropped by the liveness check
         self.crash_loops = CrashLoops()
         self.on_new: Callable[[WorkerInfo], None] = _ignore
-        """Called with each process that connects."""
+        """Called with each newly connected worker."""
 
     def all(self) -> list[WorkerInfo]:
-        """Returns the processes that have a connection now, those that came first at the start."""
+        """Returns the connected workers, oldest first, and marks the others as departed."""
         for id, connections in list(self._connections.items()):
             if all(each.is_closed for each in connections):
                 worker, is_orderly = self._connected_workers[id], self.has_said_goodbye(id)
@@ -119,21 +119,22 @@ class ConnectedWorkers:
         return list(self._connected_workers.values())
 
     def departed(self) -> list[str]:
-        """Returns the ids of the processes that had no connection left when ``all`` last ran."""
+        """Returns the ids of the workers that had disconnected as of the last call to ``all``."""
         return [*self._departed]
 
     def find(self, id: str) -> WorkerInfo | None:
-        """Returns a process that is connected, or was until recently."""
+        """Returns a connected or recently departed worker by id."""
         return self._departed[id][0] if id in self._departed else self._connected_workers.get(id)
 
     def has_capacity(self, id: str) -> bool:
-        """Returns whether a request can be sent to a process now."""
+        """Returns whether a request can be sent to a worker now."""
         return any(each.has_capacity() for each in self._connections.get(id, ()))
 
     def taking_work(self, deployment: str, host: str = "") -> list[str]:
-        """Returns the processes of a deployment that get new attempts, on one host or on all.
+        """Returns a deployment's workers that accept new attempts, optionally on one host.
 
-        Those that miss pings, and after them the reserve, count only if there are no others.
+        Only the best available group is returned. Responsive workers come before those that miss
+        pings, and within each group, fallback workers come last.
         """
         ranked: dict[tuple[bool, bool], list[str]] = {}
         for id, worker in self._on_host(host).items():
@@ -142,11 +143,11 @@ class ConnectedWorkers:
         return ranked[min(ranked)] if ranked else []
 
     def deployments_on(self, host: str) -> set[str]:
-        """Returns the deployments that can get new attempts on a host, or on any if it is empty."""
+        """Returns the deployments with available workers on a host. An empty name matches any."""
         return {each.deployment for each in self._on_host(host).values() if self._takes_work(each)}
 
     def is_any_full(self, host: str) -> bool:
-        """Returns whether a process on a host takes no work only until one of its streams ends."""
+        """Returns whether a worker on the host is unavailable only for lack of free streams."""
         return any(
             not connection.is_retired() and not connection.is_draining
             for id, worker in self._on_host(host).items()
@@ -162,20 +163,20 @@ class ConnectedWorkers:
         return any(each.has_capacity() and not each.is_draining for each in connections)
 
     def is_distant(self, worker: WorkerInfo) -> bool:
-        """Returns whether requests to a process are known to leave this node's zone."""
+        """Returns whether requests to a worker are known to leave this node's zone."""
         return bool(self.zone) and not {worker.zone, worker.relay_zone} <= {self.zone, ""}
 
     def is_responsive(self, id: str) -> bool:
-        """Returns whether a process is connected and answers pings."""
+        """Returns whether a worker is connected and responds to pings."""
         connections = self._connections.get(id, ())
         return any(each.is_responsive and not each.is_closed for each in connections)
 
     def unresponsive(self) -> list[WorkerInfo]:
-        """Returns the processes that are connected, but don't answer pings."""
+        """Returns the workers that are connected but don't respond to pings."""
         return [each for each in self.all() if not self.is_responsive(each.id)]
 
     def has_said_goodbye(self, id: str) -> bool:
-        """Returns whether a process has shut down in order: its last connection had a GOAWAY."""
+        """Returns whether a worker shut down gracefully, with a GOAWAY on its last connection."""
         if id in self._departed:
             return self._departed[id][1]
         connections = self._connections.get(id)
@@ -202,9 +203,10 @@ class ConnectedWorkers:
     def take(
         self, worker: WorkerInfo, origin: Origin, transport: asyncio.Transport, admit: Admit | None
     ) -> bool:
-        """Uses a connection of a process. Returns whether it is the first one.
+        """Adopts a worker's connection. Returns True if the worker wasn't already connected.
 
-        ``admit`` None: its credentials can't change, because the kernel names its user.
+        ``admit`` rechecks the worker's credentials. It is None if the kernel identifies the
+        worker's user, which can't change.
         """
         is_new = worker.id not in {each.id for each in self.all()}
         if is_new:
@@ -238,7 +240,7 @@ class ConnectedWorkers:
         return is_new
 
     def inform(self) -> None:
-        """Sends the headers to all processes now, because they have changed."""
+        """Pushes changed headers to all workers, without waiting for the next check."""
         for worker in self.all():
             usable = (each for each in self._connections[worker.id] if each.can_open())
             if (connection := next(usable, None)) is not None:
@@ -250,7 +252,7 @@ class ConnectedWorkers:
     async def _request_credentials(
         self, connection: ClientConnection
     ) -> WholeResponse | StreamFailure | None:
-        """Asks a process for its credentials. Returns None if it doesn't answer in time."""
+        """Requests a worker's credentials. Returns None on timeout."""
 
         def send(listener: StreamListener) -> RequestStream:
             stream = RequestStream((b"GET", _CREDENTIALS, self._headers()), listener)
@@ -264,10 +266,7 @@ class ConnectedWorkers:
             return None
 
     def close_removed(self, deployments: Container[str]) -> None:
-        """Closes the connections of processes whose deployment was removed: they announce it again.
-
-        ``deployments``: those that are registered.
-        """
+        """Disconnects workers that aren't in ``deployments``, so that they register again."""
         for worker in self.all():
             if worker.deployment not in deployments:
                 for connection in list(self._connections[worker.id]):
@@ -280,18 +279,18 @@ class ConnectedWorkers:
         peer: Responder,
         admit: Admit,
     ) -> None:
-        """Asks for credentials again and again, until the connection is closed or refused."""
+        """Rechecks credentials periodically, until they are rejected or the connection closes."""
         while True:
             await asyncio.sleep(CONNECTED_CHECK_MS / 1000)
             if connection.is_retired() and connection.stream_count == 0:
                 return
             response = await self._request_credentials(connection)
             if not isinstance(response, WholeResponse) or response.status != _OK:
-                continue  # the connection is closing, or has no room: keep-alive notices more
+                continue  # The connection is closing or full. Keep-alive detects dead ones.
             try:
                 admit(_exchange(peer, response.headers))
             except (IssuerUnavailable, TooManyRequests):
-                continue  # this says nothing about the caller
+                continue  # The check itself failed, so the credentials may still be valid.
             except PerdureError as error:
                 log.warning(
                     "handlers.disconnected",
@@ -305,18 +304,18 @@ class ConnectedWorkers:
 
 
 def _is_remote(worker: WorkerInfo) -> bool:
-    """Returns whether no node supervises a process."""
+    """Returns whether a worker runs independently, rather than under a node's supervision."""
     return not worker.is_supervised and not worker.is_reserve
 
 
 def _ignore(worker: WorkerInfo) -> None:
-    """Does nothing: each process has a line in the log."""
+    """The default ``on_new`` callback. New workers are already logged elsewhere."""
 
 
 class _Peer:
-    """The process at the other end, for what its connection says about it.
+    """Exposes the peer details of a worker's connection for authentication.
 
-    A connection that another node passes on says something about that node only.
+    A relayed connection exposes none, because they would describe the relaying node.
     """
 
     is_http2 = False
@@ -329,5 +328,5 @@ class _Peer:
 
 
 def _exchange(peer: Responder, headers: Headers) -> Exchange:
-    """Returns a request as the process would send it now."""
+    """Builds a synthetic request from a worker's current credentials, to pass to ``Admit``."""
     return Exchange(peer, RequestHead(0, b"GET", b"/", headers, False))

@@ -1,14 +1,14 @@
-"""Finds workers that keep crashing. Pure.
+"""Crash loop detection for workers.
 
-A node sees its own workers exit. Of other workers it only sees that a connection breaks without a
-goodbye, and that a new process of the same program then connects from the same machine.
+A node sees its own workers exit. For a remote worker, it infers a crash when the connection breaks
+without a graceful shutdown and a new process of the same deployment connects from the same machine.
 """
 
 from typing import NamedTuple
 
 from perdure.core.limits import DEPARTED_WORKERS_MAX
 
-# This many crashes of a worker, each within this time of the last one, are a crash loop.
+# A crash loop is this many crashes, each within ``CRASH_LOOP_MS`` of the previous one.
 CRASH_LOOP_CRASHES = 3
 CRASH_LOOP_MS = 120_000
 
@@ -27,7 +27,7 @@ class Streak(NamedTuple):
 
 
 class CrashLoops:
-    """Counts crashes in a row. Several workers that die at the same time aren't a loop."""
+    """Counts consecutive crashes. Several workers dying together don't count as a loop."""
 
     def __init__(self) -> None:
         self._streaks: dict[str, Streak] = {}  # by name, or by the id of the latest replacement
@@ -42,17 +42,17 @@ class CrashLoops:
         }
 
     def on_exit(self, name: str, machine: str, cause: str, now_ms: int) -> None:
-        """Called when one of the node's own workers has exited. Its replacement has its name."""
+        """Records the exit of a supervised worker, whose replacement will have the same name."""
         self._count(name, name, f"{name} on {machine}", cause, now_ms)
 
     def on_lost(self, id: str, crash_site: CrashSite) -> None:
-        """Called when another worker has disconnected without a goodbye."""
+        """Records that a remote worker disconnected without shutting down gracefully."""
         self._lost[id] = crash_site
         if len(self._lost) > DEPARTED_WORKERS_MAX:
             del self._lost[next(iter(self._lost))]
 
     def on_connected(self, id: str, crash_site: CrashSite, now_ms: int) -> None:
-        """Called when another worker connects, for the first time or after it was lost."""
+        """Records a remote worker's connection, and counts a crash if it replaces a lost worker."""
         if self._lost.pop(id, None) is not None:
             return
         former = next(

@@ -1,7 +1,7 @@
-"""Decides who may run a program's services, beyond having the program's name. Pure.
+"""Service ownership: decides which workers may run a program's services.
 
-Two programs can have the same name, such as ``main``. Their deployments therefore also record the
-credentials that own them and, for Django, the project.
+The program's name isn't enough, because unrelated programs can share a name such as ``main``.
+Deployments therefore also record the credentials that own them and, for Django, the project.
 """
 
 from collections.abc import Callable, Iterable
@@ -15,10 +15,10 @@ from perdure.node.registry.model import Deployment, Registry
 from perdure.node.registry.versions import PROGRAM
 
 OWNER, PROJECT = "perdure.program-owner", "perdure.program-project"
-"""Metadata of deployments.
+"""Keys in a deployment's metadata.
 
-The owner is a caller's name. It is empty until a worker connects with credentials. Programs that
-release 0.5.0 registered have none and never get one, because their workers may use several keys.
+The owner is a caller's name, and is empty until a worker connects with credentials. Programs
+registered under release 0.5.0 never get an owner, because their workers may use several keys.
 """
 
 
@@ -32,7 +32,7 @@ class Claimant:
         self.name = "" if caller.name.startswith("socket/") else caller.name
 
     def may_serve(self, deployment: Deployment, services: Iterable[str]) -> bool:
-        """Returns whether the owner of a deployment leaves room for this caller."""
+        """Returns whether the deployment's ownership allows this caller to run ``services``."""
         owner = deployment.metadata.get(OWNER)
         if owner is None or owner == self.name or self._is_vacant(owner):
             return True
@@ -44,7 +44,7 @@ class Claimant:
         """Checks that this caller may connect a worker to a deployment.
 
         Raises:
-            Conflict: other credentials own it.
+            Conflict: The deployment is owned by other credentials.
         """
         if not self.may_serve(deployment, deployment.services):
             raise Conflict(describe_owner(next(iter(deployment.services)), deployment))
@@ -69,7 +69,7 @@ class Claimant:
 
 
 def is_other_project(deployment: Deployment, project: str) -> bool:
-    """Returns whether a deployment and a worker name different projects. Either may name none."""
+    """Returns whether a deployment and a worker both specify a project, and the two differ."""
     return bool(project) and deployment.metadata.get(PROJECT, project) != project
 
 

@@ -1,8 +1,8 @@
-"""Programs that connect by themselves: their addresses, and the services that belong to them. Pure.
+"""Registration of programs whose workers connect to the server.
 
-A version of a program is a deployment. Its address names no place, but leads to the processes that
-are connected. A service belongs to the program that was first with it: another one may only import
-its handlers, to call them.
+Each version of a program is a deployment with a synthetic address, which routes to its connected
+workers. The first program to register a service owns it, so another program can import the
+service's handlers to call them without taking it over.
 """
 
 import re
@@ -34,42 +34,39 @@ _ID_BYTES = 16
 
 
 class Announcement(msgspec.Struct, frozen=True, kw_only=True):
-    """A program with its manifest.
-
-    ``replaces``: it takes over services of other deployments. ``project`` tells apart programs that
-    always have the same name, as Django's do. ``is_beside``: a node has started the worker, so the
-    operator has chosen this project, even if it had another name before.
-    """
+    """A worker's registration request: its program's name, version and manifest."""
 
     name: str
     version: str
     sdk: str = ""
+    # Whether to take over services that belong to other deployments.
     replaces: bool = False
+    # Distinguishes programs that always have the same name, such as Django projects.
     project: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    # True if a node started the worker. The operator then chose this project explicitly, so it is
+    # accepted even if its name has changed.
     is_beside: bool = False
     manifest: msgspec.Raw
 
 
 class Announced(msgspec.Struct, frozen=True):
-    """The deployment of a program's version, and what it may serve.
-
-    ``elsewhere``: services that stay with other deployments, and the addresses of these.
-    ``supports_sticky`` tells this release from 0.5.0, which would ignore that option.
-    """
+    """The response to a registration: the version's deployment and the services it may run."""
 
     deployment: str
     services: tuple[str, ...]
+    # Maps each service that stays with another deployment to that deployment's address.
     elsewhere: dict[str, str]
+    # Distinguishes this release from 0.5.0, which would silently ignore the sticky option.
     supports_sticky: bool = True
 
 
 def uri_of(announcement: Announcement, *variant: str) -> str:
-    """Returns the address of a version: a host of its own, as connections are kept by host.
+    """Returns a version's address. Each gets its own host, since connections are pooled by host.
 
     ``variant`` distinguishes deployments with the same name and version.
 
     Raises:
-        BadRequest: the name or the version can't be used.
+        BadRequest: The name or version is invalid.
     """
     name, version = announcement.name, announcement.version
     if not _NAME.fullmatch(name):
@@ -81,9 +78,9 @@ def uri_of(announcement: Announcement, *variant: str) -> str:
 
 
 def id_of(uri: str) -> str:
-    """Returns the id of a version. It follows from the address.
+    """Derives a version's deployment id from its address.
 
-    So what is in flight finds a version that was removed and comes back.
+    The id is deterministic, so in-flight invocations can find a removed version if it returns.
     """
     return format_deployment_id(int.from_bytes(sha256(uri.encode()).digest()[:_ID_BYTES]))
 
@@ -91,7 +88,7 @@ def id_of(uri: str) -> str:
 def find_owners(
     registry: Registry, announcement: Announcement, claimant: Claimant, names: set[str]
 ) -> dict[str, str]:
-    """Returns the services that belong to others, with the ids of their deployments."""
+    """Maps each of the named services that has a different owner to its deployment's id."""
     if announcement.replaces:
         return {}
     project = "" if announcement.is_beside else announcement.project
@@ -107,16 +104,15 @@ def find_owners(
 def announce(
     registry: Registry, announcement: Announcement, claimant: Claimant, candidate: Candidate
 ) -> Registered:
-    """Registers a version of a program, with those services that are its own.
+    """Registers a version of a program with the services that it owns.
 
-    The services of a deployment never change, because any of its workers may receive any of its
-    calls. A known name and version with other services, or with other options for them, becomes a
-    separate deployment.
+    A deployment's services never change, because any of its workers may receive any of its calls. A
+    known name and version with different services or options becomes a separate deployment.
 
     Raises:
-        BadRequest: it has no services.
-        Conflict: all its services belong to others.
-        ServiceTypeChanged: a service would change its type.
+        BadRequest: The program declares no services.
+        Conflict: All of its services have other owners.
+        ServiceTypeChanged: A service would change its type.
     """
     declared = {each.name: with_digest(each) for each in candidate.discovered.services}
     if not declared:
@@ -162,7 +158,7 @@ def _has_declarations(known: Deployment, own: set[str], declared: dict[str, Serv
 def _rejoin(
     registry: Registry, known: Deployment, project: str, declared: dict[str, Service]
 ) -> Registered:
-    """Returns a known deployment, with the project and digests that older releases didn't store."""
+    """Reuses a known deployment, backfilling the project and digests if they are missing."""
     metadata = {PROJECT: project, **known.metadata} if project else known.metadata
     services = {
         name: replace(service, digest=declared[name].digest)

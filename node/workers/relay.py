@@ -1,8 +1,8 @@
-"""Processes that are connected to one node of a cluster and called by all.
+"""Relays worker connections, so that a worker connected to one node can serve the whole cluster.
 
-A process asks the node that it reaches for a connection to another one. That node joins the two
-byte by byte. So a process serves all partitions, wherever they are led, even if it reaches only one
-node or a load balancer.
+A worker asks whichever node it reaches for a connection to another node, and the first node proxies
+the bytes. The worker can then serve every partition's leader, even if it can reach only one node or
+a load balancer.
 """
 
 import asyncio
@@ -20,16 +20,13 @@ from perdure.web.codec_interface import Headers
 from perdure.web.relay import Relay
 
 NODE, NODES = b"x-perdure-node", b"x-perdure-nodes"
-"""Headers that name the node that uses a connection, and all that a process should reach."""
+"""Headers that identify the node using a connection, and all nodes a worker should connect to."""
 
 
 class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
-    """Asks a node to use a connection of a process, whose credentials the sender has checked.
+    """Asks a node to accept a relayed connection from a worker that the sender has authorized.
 
-    Its protobuf message is called ``TakeProcess``.
-
-    ``is_local``: the process runs as the user of the sender's node, and has none. ``is_reserve``:
-    as for ``WorkerInfo``.
+    The corresponding protobuf message is called ``TakeProcess``.
     """
 
     deployment: str
@@ -37,7 +34,9 @@ class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
     machine: str
     pid: int
     caller: str
+    # True if the worker runs as the sending node's user, and so needs no credentials.
     is_local: bool
+    # See ``WorkerInfo``.
     is_reserve: bool
     pid_namespace: str = ""
     is_draining: bool = False
@@ -53,11 +52,14 @@ class WorkerHeartbeat(Message, frozen=True, tag=0x0424):
 
 
 Accept = Callable[[WorkerInfo, bool], Take]
-"""Returns what uses the connection of a process, or raises PerdureError. The flag: ``is_local``."""
+"""Given a worker and ``is_local``, returns a callback that adopts its connection.
+
+Raises PerdureError if the worker is rejected.
+"""
 
 
 class OtherNodes:
-    """Connects processes that this node reaches to the others, and the other way round."""
+    """Relays this node's workers to other nodes, and accepts the workers that they relay."""
 
     def __init__(
         self,
@@ -78,11 +80,11 @@ class OtherNodes:
         transport.on_session(self._on_session)
 
     def headers(self) -> Headers:
-        """Returns the headers from which a process learns where it is needed."""
+        """Returns the headers that tell a worker which nodes to connect to."""
         return self._headers(self._transport.me.node)
 
     def find(self, name: str) -> NodeId | None:
-        """Returns the other node that a process has asked for, or None."""
+        """Resolves the node id that a worker requested. None if it is unknown or is this node."""
         matches = (node for node in self._workers() if str(node) == name)
         return next((node for node in matches if node != self._transport.me.node), None)
 
@@ -93,12 +95,12 @@ class OtherNodes:
         is_local: bool,
         upgrade: Callable[[Headers], asyncio.Transport | None],
     ) -> None:
-        """Joins a process with another node.
+        """Relays a worker's connection to another node.
 
-        ``upgrade`` returns the connection of the process, or None if it has gone.
+        ``upgrade`` returns the worker's upgraded connection, or None if it has disconnected.
 
         Raises:
-            PerdureError: the other node can't be reached, or doesn't take it.
+            PerdureError: The other node is unreachable or rejected the worker.
         """
         request = RelayWorker(
             deployment=worker.deployment,
@@ -126,7 +128,7 @@ class OtherNodes:
                 self._transport.send(node, WorkerHeartbeat(deployment, worker_id))
 
     def watch(self, on_change: Callable[[], None]) -> None:
-        """Calls a function when other nodes than before lead partitions."""
+        """Calls ``on_change`` whenever the set of nodes that can lead partitions changes."""
         known = self._workers()
 
         def compare() -> None:
@@ -142,7 +144,7 @@ class OtherNodes:
         return [(NODE, b"%d" % node), (NODES, workers.encode())]
 
     def _workers(self) -> list[NodeId]:
-        """Returns the nodes that lead partitions, or may do so."""
+        """Returns the nodes whose role allows them to lead partitions."""
         membership = self._membership()
         roles = {node: membership.nodes[node].roles for node in membership.members()}
         return [node for node, node_roles in roles.items() if NodeRole.WORKER in node_roles]
@@ -171,6 +173,6 @@ class OtherNodes:
         self.on_heartbeat(heartbeat.deployment, heartbeat.process)
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
-        """Lets processes reconnect if the other node was restarted or cut off."""
+        """Closes the relays to a node whose session was lost, so that the workers reconnect."""
         if not is_up:
             self._relay.close(peer.node)

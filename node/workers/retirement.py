@@ -1,6 +1,6 @@
-"""Versions of programs go by themselves after a day in which nothing needed them. Pure.
+"""Garbage collection of program versions that have been unused for a day.
 
-A process of such a version may still come back: it registers again, under the same id.
+If a worker of a removed version returns, it registers again under the same deployment id.
 """
 
 from collections.abc import Container
@@ -15,16 +15,16 @@ VERSION_KEPT_MS = 86_400_000
 
 
 def find_unserving(registry: Registry) -> set[str]:
-    """Returns the versions of programs that are the latest of no service. Only these ever go."""
+    """Returns the candidates for removal: versions that aren't the latest for any service."""
     programs = {id for id, deployment in registry.deployments.items() if is_program(deployment)}
     return programs - set(registry.latest.values())
 
 
 def retire_versions(registry: Registry, needed: Container[str], now_ms: int) -> Registry:
-    """Notes since when versions aren't needed, and removes those for which that is a day.
+    """Records when versions became unused, and removes those unused for ``VERSION_KEPT_MS``.
 
-    ``needed``: deployments with processes or unfinished invocations. Returns the same registry if
-    nothing changes.
+    ``needed`` contains the deployments that have workers or unfinished invocations. Returns the
+    same registry object if nothing changed.
     """
     unserving = find_unserving(registry)
     kept = dict(registry.deployments)

@@ -1,7 +1,7 @@
-"""Keeps the latest revision of each service on the version that receives its calls. Pure.
+"""Keeps each service's latest revision pointing at the version that receives its calls.
 
-Pools, limits, batching and schedules are read from the latest revision. After a rollback, of code
-or of settings, that revision has no workers, so an older one stands in for it.
+Pools, limits, batching and schedules are read from the latest revision. After a rollback of code or
+settings, that revision has no workers, so an older one stands in for it.
 """
 
 from collections.abc import Container
@@ -50,7 +50,7 @@ def _follow(
 
 
 def _can_replace(version: Deployment, latest: Deployment, name: str) -> bool:
-    """The latest revision also determines a service's owner and type, which must not change."""
+    """Returns whether a version can become the latest without changing the owner or type."""
     return (
         name in version.services
         and version.services[name].type is latest.services[name].type

@@ -1,7 +1,7 @@
-"""The workers of a node, as its invokers see them: who is here, and who may still come back.
+"""The invokers' view of a node's workers: which are present, expected back, or gone.
 
-Implements ``invoker.interfaces.Workers``. Services inside the node's own process count as a
-worker with an empty id, which is always present.
+This implements ``invoker.interfaces.Workers``. Services in the node's own process count as a worker
+with an empty id, which is always present.
 """
 
 import asyncio
@@ -101,7 +101,7 @@ class Workers:
                 response = await self._request(self.describe(id, ""), "POST", RESERVE_PATH, body)
         except TimeoutError:
             return False
-        # 0.6.0 responds with 404, so its offer is all that there is to go by.
+        # Workers on 0.6.0 don't support reservations and respond with 404, so trust their offer.
         return isinstance(response, WholeResponse) and response.status in (200, 404)
 
     def release_slot(self, id: str, invocation: InvocationId) -> None:
@@ -144,7 +144,7 @@ class Workers:
         return not known.has_capacity(worker.id) and not known.has_said_goodbye(worker.id)
 
     def send_freeze_limits(self) -> None:
-        """Called when the registry has changed, and with it perhaps a handler's timeouts."""
+        """Resends all freeze limits after a registry change, which may have changed timeouts."""
         for worker in self.processes.all() if self.processes is not None else ():
             self._run(self._send_freeze_limit(worker.id))
 
@@ -187,7 +187,7 @@ class Workers:
         self._is_listening.set()
 
     def on_connected(self, id: str) -> None:
-        """Called for each new connection of a worker, which may have been cut off until now."""
+        """Handles a new connection from a worker, which may be returning after an outage."""
         self._absent_since.pop(id, None)
         self._run(self._request_claims(id, self._subscribers))
         self._run(self._send_freeze_limit(id))
@@ -204,7 +204,7 @@ class Workers:
             slots.close()
 
     def _track_slots(self, id: str) -> None:
-        """Starts to count a worker's slots, and forgets those of workers that have left."""
+        """Starts tracking a worker's slots, and stops tracking workers that have left."""
         assert self.processes is not None
         present = {each.id: each for each in self.processes.all()}
         if (worker := present.get(id)) is None:
@@ -218,7 +218,7 @@ class Workers:
         for name, slots in [*self._slots.items()]:
             for gone in slots.workers.keys() - present.keys():
                 slots.remove(gone)
-            if is_new and name != deployment:  # a new version may take over what is waiting
+            if is_new and name != deployment:  # A new version may take the queued invocations.
                 asyncio.get_running_loop().call_soon(slots.release_all)
             if not slots.workers:
                 del self._slots[name]
@@ -233,9 +233,9 @@ class Workers:
             return {}
 
     async def _send_freeze_limit(self, id: str) -> None:
-        """Tells a worker when its supervisor is to replace it if it freezes.
+        """Tells a worker how long it may be frozen before its supervisor replaces it.
 
-        Any of its handlers may be the one that holds the GIL, so the longest timeouts apply.
+        Any of its handlers could be holding the GIL, so the longest timeouts apply.
         """
         worker, catalogue = self.describe(id, ""), self._catalogue()
         if (deployment := catalogue.registry.deployments.get(worker.deployment)) is None:
@@ -251,7 +251,7 @@ class Workers:
         await self._request(worker, "POST", FREEZE_LIMIT_PATH, b"%d" % limit_ms)
 
     async def _isolate(self, deployment: str, machine: str) -> IsolatedWorker | None:
-        """Has a worker start an isolated one, and waits for its connection: see ``Isolate``."""
+        """Asks a worker to spawn an isolated worker, and waits for it. See ``Isolate``."""
         assert self.processes is not None, "a worker has died"
         usable = [
             self.describe(each, deployment) for each in self.processes.taking_work(deployment)
@@ -284,7 +284,7 @@ class Workers:
             exit_report = msgspec.json.decode(response.body, type=IsolatedExit)
         except msgspec.DecodeError:
             return None
-        self._absent_since[id] = -math.inf  # nothing has to wait for it to come back
+        self._absent_since[id] = -math.inf  # It has exited, so skip the grace period.
         return exit_report
 
     def _has_exited(self, worker: Worker) -> bool:
@@ -304,14 +304,14 @@ class Workers:
         self._poll_later()
 
     def _wake(self) -> None:
-        """Starts what waits for a worker that has come back, or never will."""
+        """Wakes the attempts whose worker has either returned or is now considered gone."""
         for key in [*self._waiting]:
             if self.state_of(*key) is not WorkerState.ABSENT:
                 for queued in self._waiting.pop(key):
                     queued.start()
 
     async def _collect_claims(self, on_claims: OnClaims) -> None:
-        """Asks all workers for their steps, and waits a moment for the answers."""
+        """Asks all workers for their running steps, and waits briefly for the responses."""
         await self._is_listening.wait()
         connected = self.processes.all() if self.processes is not None else []
         requests = {
@@ -332,7 +332,7 @@ class Workers:
         return WorkerState.ABSENT in (self.state_of(each, CONNECTED_RETURN_MS) for each in expected)
 
     def _is_stranded(self, id: str) -> bool:
-        """Returns whether a worker belongs to a dead node, its only way to reach this one."""
+        """Returns whether a worker can reach this node only through a node that has died."""
         worker = self.processes.find(id) if self.processes is not None else None
         return worker is not None and worker.is_reserve and self.is_node_dead(worker.relay_node)
 
@@ -360,7 +360,7 @@ class Workers:
             await asyncio.sleep(WORKER_POLL_MS / 1000)
 
     async def _request_stop(self, worker: Worker, invocation: InvocationId) -> bool:
-        """Returns False if the connection broke before the worker answered."""
+        """Asks a worker to stop steps. Returns False if the connection broke before a response."""
         request = self._run(self._request(worker, "POST", STOP_PATH, invocation))
         while not request.done():
             if not self.is_responsive(worker.id):
