@@ -74,4 +74,5 @@ def _of_expiry(name: str, expiry: CertificateExpiry) -> Problem:
         what = f"{file} expired on {date}: new connections that use it are rejected"
         return Problem(Severity.CRITICAL, what, _RENEW)
     days = expiry.left_ms // _DAY_MS
-    return Problem(Severity.WARNING, f"{file} expires in {days} days, on {date}", _RENEW)
+    what = f"{file} expires in {days} day{'s' * (days != 1)}, on {date}"
+    return Problem(Severity.WARNING, what, _RENEW)

@@ -238,9 +238,10 @@ def _of_replicas(status: ClusterStatus) -> Iterator[Problem]:
     replica_count = status.cluster.partition_replicas
     few = [part.partition for part in status.partitions if _usable_replicas(part) < replica_count]
     if few:
+        nodes = "no node has" if replica_count == 1 else f"fewer than {replica_count} nodes have"
         yield Problem(
             Severity.WARNING,
-            f"{list_partitions(few)}: fewer than {replica_count} nodes have usable tables",
+            f"{list_partitions(few)}: {nodes} usable tables",
             (
                 "wait for the tables to be copied. A node that has been dead for "
                 f"{format_duration(REPLICA_REPAIR_MS)} is replaced automatically"

@@ -102,9 +102,10 @@ def _of_view(status: ClusterStatus) -> Iterator[Problem]:
             CLOCK_ADVICE,
         )
     for key, left_ms in status.findings.expiring_keys.items():
+        days = left_ms // _DAY_MS
         yield Problem(
             Severity.WARNING,
-            f"the API key {key} expires in {left_ms // _DAY_MS} days",
+            f"the API key {key} expires in {days} day{'s' * (days != 1)}",
             f"rotate it with `perdure auth roll {key}`, and give the new key to its clients",
         )
 
@@ -121,7 +122,7 @@ def _of_this_node(status: ClusterStatus, name: str) -> Iterator[Problem]:
         yield Problem(
             Severity.CRITICAL,
             f"{name} has rejected records from a second writer of a log segment, "
-            f"{status.pin_conflicts} times",
+            f"{status.pin_conflicts} time{'s' * (status.pin_conflicts != 1)}",
             "this is a bug, because the metadata assigned one segment to two nodes: keep all data "
             "directories, and report it",
         )
@@ -175,7 +176,8 @@ def _of_voters(status: ClusterStatus) -> Iterator[Problem]:
     if voters and reached < needed:
         yield Problem(
             Severity.CRITICAL,
-            f"{reached} of {len(voters)} metadata voters are up, but {needed} are needed: "
+            f"{reached} of {len(voters)} metadata voters are up, but {needed} "
+            f"{'is' if needed == 1 else 'are'} needed: "
             "existing leaders keep working, but failover is not possible",
             f"start the voters, or if their disks are lost: {recover_command(status)}",
             caused_by=missing,
@@ -230,7 +232,8 @@ def _of_idle_nodes(status: ClusterStatus) -> Iterator[Problem]:
         enough = partitions * math.ceil(count / partitions)
         yield Problem(
             Severity.NOTE,
-            f"there are {count} nodes{where} but only {partitions} partitions, so at least "
+            f"there are {count} nodes{where} but only {partitions} "
+            f"partition{'s' * (partitions != 1)}, so at least "
             f"{count - partitions} of the nodes can't lead any: more nodes add little capacity",
             f"add partitions, which pauses calls: perdure cluster split --partitions {enough}",
         )
@@ -289,8 +292,8 @@ def _of_comparisons(status: ClusterStatus) -> Iterator[Problem]:
     for check in status.findings.verified:
         for kind, (severity, what, advice) in _LOG_FINDINGS.items():
             is_covered = kind == "under_replicated" and check.count("missing")
-            if check.count(kind) and not is_covered:
-                where = f"{check.count(kind)} records of partition {check.partition}"
+            if (count := check.count(kind)) and not is_covered:
+                where = f"{count} record{'s' * (count != 1)} of partition {check.partition}"
                 detail = Problem(severity, where, advice)
                 yield Problem(severity, what, advice, consequences=(detail,))
 

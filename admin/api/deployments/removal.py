@@ -186,9 +186,10 @@ async def delete_deployment(context: Context, request: Request) -> None:
             )
         uses = await uses_of(context, deployment_id)
         if not uses.services and uses.invocations:
+            use = "invocation still uses" if uses.invocations == 1 else "invocations still use"
             raise Conflict(
-                f"{uses.invocations} in-flight invocations still use {deployment_id}. If you "
-                "remove it anyway with force=true, they retry until you cancel them, or pause "
+                f"{uses.invocations} in-flight {use} {deployment_id}. If you remove it anyway "
+                "with force=true, its invocations retry until you cancel them, or pause "
                 "them and resume them on another deployment"
             )
 

@@ -36,9 +36,8 @@ def payload_response(value: bytes, name: str, byte_range: str | None) -> Respons
     if not value:  # no range is satisfiable for an empty payload
         return Response(200, headers)
     if start >= end:
-        error = Error(
-            f"range {byte_range!r}: the value is only {len(value)} bytes long", BadRequest.code
-        )
+        size = "1 byte" if len(value) == 1 else f"{len(value)} bytes"
+        error = Error(f"range {byte_range!r}: the value is only {size} long", BadRequest.code)
         return json_response(416, error, (b"content-range", f"bytes */{len(value)}".encode()))
     headers.append((b"content-range", f"bytes {start}-{end - 1}/{len(value)}".encode()))
     return Response(206, headers, value[start:end])

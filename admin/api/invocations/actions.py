@@ -208,7 +208,7 @@ async def restart(
         raise Gone(f"the journal of {text} is no longer retained, so its input is unavailable")
     if from_index >= row.progress.journal_length:
         raise BadRequest(
-            f"from={from_index}: the journal has {row.progress.journal_length} entries"
+            f"from={from_index}: the journal's last entry is {row.progress.journal_length - 1}"
         )
     route = context.registry.catalogue.latest(spec.target.service, spec.target.handler)
     pin = _pin_to_restart_with(context, row, from_index, deployment)

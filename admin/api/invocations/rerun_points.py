@@ -35,9 +35,9 @@ def find_step(journal: Sequence[Entry], selector: str) -> int:
         return indexes[-1]
     if occurrence in map(str, range(1, len(indexes) + 1)):
         return indexes[int(occurrence) - 1]
+    matches = "1 step or call" if len(indexes) == 1 else f"{len(indexes)} steps or calls"
     raise BadRequest(
-        f"the journal has {len(indexes)} steps or calls named {name!r}: choose one, from "
-        f"'{name}#1' to '{name}#last'"
+        f"the journal has {matches} named {name!r}: choose one, from '{name}#1' to '{name}#last'"
     )
 
 

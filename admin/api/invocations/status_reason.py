@@ -475,7 +475,8 @@ def _step_failure(report: StepReport) -> str:
     if (failure := report.failure) is None:
         return ""
     name, message = (_clip(each, _SHORT_CHARACTERS) for each in (failure.name, failure.message))
-    return f" ({name!r} has failed at least {failure.count} times: {message})"
+    times = "once" if failure.count == 1 else f"{failure.count} times"
+    return f" ({name!r} has failed at least {times}: {message})"
 
 
 def _held_back(row: Invoked, session: SessionStatistics, since: str) -> Reason:
@@ -716,7 +717,7 @@ def waits(waiting: Waiting, since: Time) -> Reason:
     if waiting.is_all or alternatives:
         short = f"waiting for all of {amount}"
     elif waiting.is_all is None:
-        short = f"waiting for {amount} results"
+        short = f"waiting for {amount} result{'s' * (count != 1)}"
     else:
         short = f"waiting for one of {amount}"
     sentence = short + "".join(f", or {_name(each)}" for each in alternatives)

@@ -323,7 +323,7 @@ def _advice(name: str, subscription: Subscription, status: Status) -> str:
         lease_s = subscription.spec.lease_ttl_ms / 1000
         return (
             'Check the consumer\'s log. It must respond with `{"done": true}`, or acknowledge '
-            f"what it has read, within {lease_s:g} seconds."
+            f"what it has read, within {lease_s:g} second{'s' * (lease_s != 1)}."
         )
     return ""
 
