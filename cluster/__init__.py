@@ -1,1 +1,1 @@
-"""Decides the order of records: metadata registers, the replicated log, partition leadership."""
+"""Clustering: metadata registers, the replicated log and partition leadership."""

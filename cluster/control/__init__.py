@@ -1,1 +1,1 @@
-"""Membership of nodes, failure detection, and the choice of partition leaders."""
+"""The control plane: membership, failure detection and leader election."""

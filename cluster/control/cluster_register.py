@@ -1,4 +1,4 @@
-"""Reads the register of the cluster, which says whether there is one."""
+"""Reads the ``cluster`` register, which exists once the cluster has been provisioned."""
 
 import msgspec
 

@@ -1,11 +1,13 @@
-"""The control plane of a node: membership, gossip, leadership and controller.
+"""A node's control plane, which ties together membership, gossip, leadership and the controller.
 
-joined = await join(store, disk, cluster_name, profile, is_running, entropy)
-fabric = Fabric(me=joined.peer(), …)
-plane = ControlPlane(joined, ports)
-await plane.start()          # once the fabric listens and the log is open
-…
-await plane.stop(timeout_s)  # hands over its partitions, and announces its end
+Typical use:
+
+    joined = await join(store, disk, cluster_name, profile, is_running, entropy)
+    fabric = Fabric(me=joined.peer(), …)
+    plane = ControlPlane(joined, ports)
+    await plane.start()          # once the fabric is listening and the log is open
+    …
+    await plane.stop(timeout_s)  # hands over partitions and announces the shutdown
 """
 
 import asyncio
@@ -52,35 +54,35 @@ from perdure.core.task_supervisor import Supervisor
 
 log = logger("membership")
 
-# How long a stopping node waits for other nodes to accept its leaderships.
+# How long a stopping node waits for its successors to claim its partitions.
 OFFER_WAIT_MS = 2_000
 
 
 class ControlPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """Dependencies of a control plane.
-
-    ``clock`` is the machine's own. ``set_time_base`` gets the right wall time minus the monotonic
-    time on each tick. ``open_replica`` creates this node's replica of a partition. The results of
-    ``is_disk_unfit``, ``busy_percent`` and ``apply_version`` are sent to the other nodes.
-    """
+    """The control plane's dependencies."""
 
     store: Registers
     transport: Transport
+    # The machine's own clock, without skew correction.
     clock: Clock
     entropy: Entropy
     supervisor: Supervisor
+    # Creates this node's replica of a partition.
     open_replica: Callable[[int], Replica]
+    # The next four fields are reported to other nodes through gossip.
     is_disk_unfit: Callable[[], bool] = lambda: False
     busy_percent: Callable[[], int] = lambda: 0
     apply_version: Callable[[], int] = lambda: 1
     is_read_only: bool = False
+    # Called on every tick with the offset from monotonic time to corrected wall time.
     set_time_base: Callable[[int | None], None] = lambda base_ms: None
 
 
 class ControlPlane:
-    """Follows the cluster's registers, and leads or follows this node's partitions.
+    """Watches the cluster's registers, and leads or follows this node's partitions.
 
-    Create it before the transport listens, so that all messages have handlers; start it after.
+    Create it before the transport starts listening, so that every message has a handler, and call
+    ``start`` afterwards.
     """
 
     def __init__(self, joined: Joined, ports: ControlPorts) -> None:
@@ -153,20 +155,20 @@ class ControlPlane:
         return rule
 
     def common_apply_version(self) -> int:
-        """Returns the latest apply version that all members know, as far as they have reported."""
+        """Returns the highest apply version that every member has reported supporting."""
         return min(
             (self.detector.report_of(node).apply_version for node in self.membership.members()),
             default=1,
         )
 
     def others_busy_percent(self) -> float:
-        """Returns how busy the event loops of the other nodes are on average, as they report."""
+        """Returns the average reported event loop utilization of the other live nodes."""
         others = [node for node in self.detector.alive() if node != self.detector.me.node]
         reports = map(self.detector.report_of, others)
         return sum(report.busy_percent for report in reports) / max(len(others), 1)
 
     def older_nodes(self, version: int) -> list[str]:
-        """Returns the names of the members that haven't reported that they know this version."""
+        """Returns the names of the members that haven't reported support for ``version``."""
         return [
             self.membership.nodes[node].name
             for node in self.membership.members()
@@ -182,7 +184,7 @@ class ControlPlane:
         ]
 
     def hand_over(self, partition: int, to: NodeId) -> None:
-        """Asks the leader of a partition to hand it over to ``to``. The hand-over may still fail.
+        """Asks a partition's leader to transfer leadership, without waiting for the outcome.
 
         Raises:
             MembershipRefused: the partition has no leader, or ``to`` is not a live replica.
@@ -215,12 +217,12 @@ class ControlPlane:
         self.transport.send(opened.writer.node, HandOver(partition, to, opened.epoch))
 
     async def start(self) -> None:
-        """Reads the registers, offers this node's storage, and begins to take part in the cluster.
+        """Reads the registers, enables this node's storage and starts the background tasks.
 
-        Waits for as long as the metadata is unavailable.
+        This waits for as long as the metadata is unavailable.
 
         Raises:
-            MetadataRegressed: as ``Membership.refresh``.
+            MetadataRegressed: a register is older than a version that this process has seen.
         """
         clock, entropy = self._ports.clock, self._ports.entropy
         await retry_until_available(self.membership.refresh, "the registers", clock, entropy)
@@ -241,7 +243,8 @@ class ControlPlane:
             self._tasks.append(supervisor.start("voters", self._voter_mover.run()))
 
     async def stop(self, timeout_s: float) -> None:
-        """Hands over the partitions that this node leads, then announces its end."""
+        """Hands over the partitions that this node leads, and then announces its shutdown."""
+        # Announce this first, so that the controller doesn't move partitions back here.
         self.gossiper.stopping()
         led = self.leaderships.led()
         try:
@@ -254,12 +257,12 @@ class ControlPlane:
         await self.abandon()
 
     async def abandon(self) -> None:
-        """Stops at once, without handing anything over."""
+        """Stops immediately, without handing over any partitions."""
         await cancel_and_wait(*self._tasks)
         await self.leaderships.aclose()
 
     async def _wait_for_successors(self, led: list[tuple[int, int]]) -> None:
-        """Waits briefly for the successors' claims: our offers are lost with our sessions."""
+        """Waits briefly for the successors to claim, since exiting could drop unsent offers."""
         try:
             async with asyncio.timeout(OFFER_WAIT_MS / 1000):
                 while any(
@@ -290,9 +293,9 @@ class ControlPlane:
         await self._serve_storage()
 
     async def _serve_storage(self) -> None:
-        """Offers this node's log for new segments. It is open on the disk that the marker names.
+        """Makes this node's log available for new segments, unless its disk was marked lost.
 
-        A disk that was marked lost is never offered.
+        The log must already be open.
         """
         node = self.membership.me.node
         known = self.membership.nodes[node]

@@ -1,4 +1,4 @@
-"""Runs the controller: decides at intervals and after changes, and carries out the decisions."""
+"""Runs the controller periodically and after changes, and carries out its decisions."""
 
 import asyncio
 
@@ -26,7 +26,7 @@ from perdure.core.structured_logging import logger
 
 log = logger("controller")
 
-# Pause after a round that a change has started, so that one round handles several changes.
+# The minimum delay between rounds, so that a burst of changes is handled in one round.
 CONTROLLER_PAUSE_MS = 50
 
 
@@ -63,7 +63,7 @@ class Controller:
         self._wake_event = asyncio.Event()
 
     def wake(self) -> None:
-        """Requests a decision soon, because something has changed."""
+        """Triggers a round without waiting for the next tick."""
         self._wake_event.set()
 
     async def run(self) -> None:
@@ -76,7 +76,6 @@ class Controller:
                 pass
             self._wake_event.clear()
             await self._round()
-            # Changes that come together are then handled together.
             await asyncio.sleep(CONTROLLER_PAUSE_MS / 1000)
 
     async def _round(self) -> None:
@@ -114,7 +113,7 @@ class Controller:
                 lambda known: decision.value if known == decision.seen else known
             )
         except MetadataConflict:
-            return  # the next round sees the other change
+            return  # The next round will see the concurrent change.
 
     async def _set_replicas(self, partition: int, decision: SetReplicas) -> None:
         try:
@@ -122,7 +121,7 @@ class Controller:
                 partition, lambda known: set_replicas(known or segment_chain.empty(), decision)
             )
         except MetadataConflict:
-            return  # changed by another node at the same time: the next round sees the result
+            return  # The next round will see the concurrent change.
         if meta is not None and meta.replicas == decision.replicas:
             log.info(
                 "controller.replicas.set",

@@ -1,4 +1,4 @@
-"""Runs the failure detector: its ticks and its messages."""
+"""Connects the failure detector to a timer and the transport."""
 
 import asyncio
 from collections.abc import Callable
@@ -25,9 +25,10 @@ log = logger("membership")
 
 
 class Gossiper:
-    """Runs the failure detector and sends its messages. ``on_finding`` gets what it finds.
+    """Ticks the failure detector, sends its gossip and passes its findings to ``on_finding``.
 
-    After a blocked event loop only one tick passes: the messages of that time are still unread.
+    A blocked event loop counts as a single tick, however long it lasts, because the heartbeats that
+    arrived during that time haven't been read yet.
     """
 
     def __init__(
@@ -65,15 +66,16 @@ class Gossiper:
             self._perform(self.detector.tick(self._entropy.bits(64)))
 
     def stopping(self) -> None:
-        """Announces that this node hands over its partitions and takes no new ones."""
+        """Announces that this node is shutting down and accepts no new partitions."""
         self.detector.intention = AnnouncedState.STOPPING
         self.detector.send_report_soon()
 
     def farewell(self) -> None:
-        """Announces the orderly end of this process."""
+        """Announces that this process has shut down cleanly."""
         self._perform(self.detector.leave())
 
     def _on_gossip(self, peer: Peer, gossip: Gossip, respond: Respond) -> None:
+        # The detector takes the first heartbeat to be the sender's, so it must match the session.
         if gossip.beats and gossip.beats[0].writer == peer.writer:
             if gossip.report is not None and gossip.report.clock_ms:
                 sent_at_ms = gossip.report.clock_ms

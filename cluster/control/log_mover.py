@@ -1,4 +1,4 @@
-"""Moves the closed segments of the partitions that this node leads off lost and draining disks."""
+"""Moves closed segments off lost and draining disks, for the partitions that this node leads."""
 
 import asyncio
 
@@ -16,13 +16,13 @@ from perdure.core.task_supervisor import Supervisor
 
 log = logger("log")
 
-# Pause after a failed copy. It doubles while copies keep failing, because each one reads the log.
+# The backoff after a failed copy. It is exponential because every attempt reads the log.
 COPY_RETRY_MS = 1_000
 COPY_RETRY_MS_MAX = 60_000
 
 
 class LogMover:
-    """Copies one segment at a time, which leaves most of the disk and the network to calls."""
+    """Copies one segment at a time, to leave most disk and network bandwidth for calls."""
 
     def __init__(self, plane: ControlPlane, server: LogServer, supervisor: Supervisor) -> None:
         self._plane = plane
@@ -35,7 +35,7 @@ class LogMover:
         plane.membership.on_partition(lambda _partition, _meta: self._invalidate())
 
     def check(self) -> None:
-        """Starts copying if a segment needs it. Call this at intervals."""
+        """Starts copying if any segment needs to move. Call this periodically."""
         led = self._plane.leaderships.led()
         is_busy = self._task is not None and not self._task.done()
         if self._is_closed or is_busy or led == self._checked:
@@ -45,7 +45,7 @@ class LogMover:
             self._task = self._supervisor.start("log.copy", self._run())
 
     async def aclose(self) -> None:
-        """Ends the copy that is in progress. The partition's next leader resumes it."""
+        """Cancels the copy in progress. The partition's next leader will resume it."""
         self._is_closed = True
         if self._task is not None:
             await cancel_and_wait(self._task)
@@ -98,6 +98,7 @@ class LogMover:
             raise PartitionUnavailable("too few nodes are running and have free disk space")
         copy = SegmentCopy(partition, meta, version, segment, self._server, plane.transport)
         first = await copy.run(sources, targets)
+        # Switch the nodeset only after a write quorum of it has every record (I-11).
         await membership.edit_partition(
             partition, lambda known: move_segment(known, segment, opened, first) if known else None
         )

@@ -1,4 +1,4 @@
-"""Joins a node to its cluster at the start, then follows and edits the cluster's registers."""
+"""Joins a node to its cluster at startup, and then watches and edits the cluster's registers."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Container
@@ -43,7 +43,7 @@ from perdure.storage.disk import Disk
 
 log = logger("membership")
 
-# Pause after another node took the node number that this one wanted. It doubles up to five times.
+# The initial backoff after losing a race for a node id. It doubles up to five times.
 JOIN_PAUSE_MS = 20
 
 
@@ -52,11 +52,11 @@ PARTITIONS_PREFIX = "p/"
 _PROBE_S = 2.0
 
 IsRunning = Callable[[NodeId, NodeMeta], Awaitable[bool]]
-"""Returns True if the process that a node's register describes answers at its address."""
+"""Returns whether the process described by a node's register responds at its address."""
 
 
 class Identify(Request[Peer], frozen=True, tag=0x0205):
-    """Asks a node for its identity. Open to guests: processes that are about to join."""
+    """Requests a node's identity. It is open to guests, so that joining processes can send it."""
 
 
 def make_running_check(transport: Transport) -> IsRunning:
@@ -73,7 +73,7 @@ def make_running_check(transport: Transport) -> IsRunning:
 
 
 class Joined(msgspec.Struct, frozen=True):
-    """The published identity of this process. ``verdict`` says what it found on its disk."""
+    """This process's published identity, and the outcome of checking its data directory."""
 
     cluster: ClusterMeta
     node: NodeId
@@ -102,17 +102,16 @@ async def join(
     is_running: IsRunning,
     entropy: Entropy,
 ) -> Joined:
-    """Publishes the node's next generation, first in the disk's marker, then in its register.
+    """Writes the node's next generation to the disk's marker, and then publishes it (I-21).
 
-    The data directory must be locked. ``is_running`` is called before an empty disk takes the name
-    of a known node.
+    The data directory must be locked. Before an empty disk takes over the name of a known node,
+    ``is_running`` is used to check that the node has stopped.
 
     Raises:
         MembershipRefused: there is no such cluster, or another node has this name.
-        DataDirectoryForeign, DataDirectoryDamaged, DataDirectoryTooNew: the directory can't be
-            used.
+        DataDirectoryForeign, DataDirectoryDamaged, DataDirectoryTooNew: the directory is unusable.
         MetadataRegressed: the metadata is older than this node's last start.
-        MetadataConflict: other nodes kept joining at the same time.
+        MetadataConflict: other nodes kept joining concurrently.
     """
     marker = read_marker(disk)
     if marker is not None:
@@ -127,12 +126,13 @@ async def join(
         plan = plan_start(nodes, disk_marker, profile)
         if disk_marker is None and not plan.is_new:
             await _check_name_is_free(plan, nodes[plan.node], is_running)
+        # In the opposite order, a crash between the writes would look like a rolled-back disk.
         write_marker(disk, _marker(cluster, plan))
         published = await _publish(store, plan, nodes.get(plan.node), registers)
         if published is not None:
             _log_joined(plan)
             return Joined(cluster, plan.node, published, plan.decision)
-        # The unpublished generation in the marker does no harm: no process has it.
+        # The unpublished generation in the marker is harmless, because no process has used it.
         await asyncio.sleep(entropy.jitter(JOIN_PAUSE_MS << min(lost, 5)) / 1000)
     raise MetadataConflict(
         f"the registers of nodes kept changing while {profile.name!r} joined: start it again"
@@ -160,7 +160,7 @@ async def _find_cluster(store: Registers, name: str, marker: Marker | None) -> C
 
 
 async def _check_name_is_free(plan: StartPlan, known: NodeMeta, is_running: IsRunning) -> None:
-    """Refuses an empty disk under a known name while the earlier process of that name runs."""
+    """Prevents an empty disk from taking over the name of a node that is still running."""
     if await is_running(plan.node, known):
         raise MembershipRefused(
             f"node {plan.node} is already running as {known.name!r} at {known.addresses.fabric}: "
@@ -215,7 +215,7 @@ def _log_joined(plan: StartPlan) -> None:
 
 
 def decode_nodes(registers: dict[str, Versioned]) -> dict[NodeId, NodeMeta]:
-    """Decodes the registers below ``nodes/``."""
+    """Decodes the registers with the prefix ``nodes/``."""
     return {
         NodeId(int(key.removeprefix(NODES_PREFIX))): msgspec.msgpack.decode(
             value.value, type=NodeMeta
@@ -225,7 +225,7 @@ def decode_nodes(registers: dict[str, Versioned]) -> dict[NodeId, NodeMeta]:
 
 
 class Membership(RegisterCache):
-    """The cluster's registers, decoded, as this node last read them."""
+    """A cache of the decoded cluster, node and partition registers."""
 
     def __init__(self, store: Registers, me: Peer, entropy: Entropy) -> None:
         super().__init__(store, (CLUSTER_KEY, NODES_PREFIX, PARTITIONS_PREFIX), entropy)
@@ -264,7 +264,7 @@ class Membership(RegisterCache):
         }
 
     def notify_nodes_changed(self) -> None:
-        """Schedules a read of all nodes' registers. Another node seems to know newer ones."""
+        """Schedules a reread of all node registers, including the next unused id."""
         self.notify_changed(node_key(membership.next_id(self.nodes)))
         for node in self.nodes:
             self.notify_changed(node_key(node))
@@ -287,11 +287,11 @@ class Membership(RegisterCache):
         return register.version if register is not None else 0
 
     async def edit_cluster(self, change: Callable[[ClusterMeta], ClusterMeta]) -> ClusterMeta:
-        """Changes the cluster's register with one of the edits of ``protocol/zone_quorum.py``.
+        """Applies ``change`` to the cluster's register, and returns the new value.
 
         Raises:
             MembershipRefused: the edit is not allowed.
-            MetadataConflict, MetadataUnavailable: as ``edit_register``.
+            MetadataConflict, MetadataUnavailable: see ``edit_register``.
         """
 
         def edit(known: ClusterMeta | None) -> ClusterMeta | None:
@@ -313,11 +313,11 @@ class Membership(RegisterCache):
     async def edit_node(
         self, node: NodeId, change: Callable[[NodeMeta], NodeMeta | None]
     ) -> NodeMeta:
-        """Changes a node's register with one of the edits of ``protocol/membership.py``.
+        """Applies ``change`` to a node's register, and returns the new value.
 
         Raises:
             MembershipRefused: the edit is not allowed, or there is no such node.
-            MetadataConflict, MetadataUnavailable: as ``edit_register``.
+            MetadataConflict, MetadataUnavailable: see ``edit_register``.
         """
         edited = await edit_register(
             self.store,
@@ -335,10 +335,10 @@ class Membership(RegisterCache):
     async def edit_partition(
         self, partition: int, change: Callable[[PartitionMeta | None], PartitionMeta | None]
     ) -> PartitionMeta | None:
-        """Changes a partition's register, and returns its value afterwards.
+        """Applies ``change`` to a partition's register, and returns the new value.
 
         Raises:
-            MetadataConflict, MetadataUnavailable: as ``edit_register``.
+            MetadataConflict, MetadataUnavailable: see ``edit_register``.
         """
         key = f"{PARTITIONS_PREFIX}{partition}"
         edited = await edit_register(self.store, key, PartitionMeta, change)

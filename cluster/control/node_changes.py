@@ -1,4 +1,4 @@
-"""Observes the cluster for ``protocol/node_changes``, and carries out the plans that it makes."""
+"""Replaces and removes nodes by carrying out the plans from ``protocol/node_changes``."""
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
@@ -25,14 +25,12 @@ from perdure.core.errors import MembershipRefused
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
-    """The replacement or removal of the node or host ``name``.
-
-    ``disks`` are the disks that it had when the operator confirmed the change; None stands for its
-    present ones. They keep a later step from affecting a new disk or a new node of the same name.
-    """
+    """A request to replace or remove a node or host."""
 
     name: str
     is_removal: bool
+    # The disks that the operator confirmed, or None for the current ones. Pinning them prevents a
+    # later step from affecting a new disk or a new node with the same name.
     disks: Collection[str] | None = None
     accepts_loss: bool = False
 
@@ -73,7 +71,7 @@ class NodeChanges:
         self._entropy = entropy
 
     async def plan(self, change: Change) -> Progress:
-        """Returns the steps that are due, and changes nothing.
+        """Returns the steps that are due, without performing them.
 
         Raises:
             NotFound: there is no such node or host.
@@ -104,10 +102,11 @@ class NodeChanges:
         return Progress(seen=seen, quorums=quorums, targets=targets, disks=[*disks], plan=plan)
 
     async def advance(self, change: Change) -> Progress:
-        """Takes the steps that are due, and returns them.
+        """Performs the steps that are due, and returns them.
 
         Raises:
-            PerdureError: as ``plan``; ``MembershipRefused`` also for a loss that wasn't accepted.
+            MembershipRefused: the steps may lose data, and the operator hasn't accepted that.
+            PerdureError: planning failed (see ``plan``).
         """
         progress = await self.plan(change)
         plan, nodes, membership = progress.plan, progress.seen.view.nodes, self._membership
@@ -125,6 +124,7 @@ class NodeChanges:
             await membership.edit_node(node, partial(_if_same_run, nodes[node], edits.resume))
         if plan.voters is not None:
             await self._move_voters(progress, plan.voters)
+        # Remove this node last, because it stops once it sees its own removal.
         for node in sorted(plan.remove, key=lambda node: node == membership.me.node):
             await membership.edit_node(node, partial(self._remove, node))
         return progress
@@ -132,7 +132,7 @@ class NodeChanges:
     async def _probe(
         self, nodes: Nodes, targets: Sequence[NodeId]
     ) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
-        """Returns the running and the dead nodes. For the targets, gossip isn't recent enough."""
+        """Returns the running and dead nodes. Targets are probed directly, since gossip lags."""
         detector = self._detector
         others = [node for node in targets if node != detector.me.node]
         answers = await asyncio.gather(*(self._is_running(node, nodes[node]) for node in others))
@@ -159,9 +159,10 @@ class NodeChanges:
         )
 
     async def _check_voters(self, progress: Progress) -> None:
-        """Postpones the move of the metadata while the new voters can't reach each other.
+        """Postpones the metadata move while the new voters can't reach each other.
 
-        The cause may be a brief stall as well as a firewall, so the change waits and reports it.
+        The cause may be a brief stall rather than a firewall, so the change waits instead of
+        failing.
         """
         plan, seen = progress.plan, progress.seen
         if plan.voters is None:
@@ -182,7 +183,9 @@ class NodeChanges:
         await membership.refresh()
         assert membership.cluster is not None
         nodes = {**membership.nodes, **{node: before[node] for node in drained}}
-        try:  # Of two concurrent drains, the one that was written last sees both.
+        # Check again after writing. Two concurrent drains may each have passed the first check, but
+        # the later writer sees both and backs out.
+        try:
             host_edits.check_drain_of(membership.cluster, nodes, drained)
         except MembershipRefused:
             for node in drained:

@@ -11,7 +11,7 @@ from perdure.core.clock import Clock
 
 
 class OutageTimes:
-    """Call ``observe`` on each tick of the failure detector."""
+    """Tracks outage durations. Call ``observe`` on every tick of the failure detector."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -1,6 +1,6 @@
-"""Runs the replicas of this node's partitions, and makes them leaders or followers.
+"""Runs this node's partition replicas as leaders or followers.
 
-One ``LeadershipCore`` per partition decides; this module carries its effects out.
+Each partition has a ``LeadershipCore`` that makes the decisions, and this module carries them out.
 """
 
 import asyncio
@@ -56,47 +56,45 @@ _DRAW_BITS = 30
 
 
 class ReplicaPositions(msgspec.Struct, frozen=True):
-    """Progress of a replica. ``stalled_ms``: how long proposals wait without a commit.
-
-    ``digest``: of its tables as of record ``digest_lsn``; 0 if it has computed none.
-    """
+    """A replica's progress through the log."""
 
     applied_lsn: int
     durable_lsn: int
+    # How long proposals have been waiting without any commit.
     stalled_ms: int = 0
+    # The digest covers the tables as of this LSN. Both are 0 if no digest has been computed.
     digest_lsn: int = 0
     digest: int = 0
     applied_epoch: int = 0
 
 
 class Replica(Protocol):
-    """A partition's replica on this node, as ``PartitionLeaderships`` controls it."""
+    """The interface through which ``PartitionLeaderships`` controls a local replica."""
 
     def bootstrap(self) -> None:
         """Fetches or creates the tables, then calls ``PartitionLeaderships.on_bootstrapped``."""
         ...
 
     def follow(self) -> None:
-        """Starts to read the log and to apply its records."""
+        """Starts reading the log and applying its records."""
         ...
 
     def retire(self) -> None:
-        """Stops for good, without further callbacks: this node is no longer a replica."""
+        """Stops permanently, with no further callbacks, as this node is no longer a replica."""
         ...
 
     async def take_over(
         self, seen_epoch: int, reason: str, on_claimed: Callable[[int], None]
     ) -> int:
-        """Claims the partition and takes its log over. Returns the epoch of the new segment.
+        """Claims the partition and takes over its log. Returns the new segment's epoch.
 
-        Calls ``on_claimed(epoch)`` once the register has the claim, and ends if that raises. It is
-        cancelled when the takeover is obsolete.
+        ``on_claimed(epoch)`` is called once the claim is written, and may raise to abort. The call
+        is cancelled if the takeover becomes obsolete.
 
         Raises:
-            PerdureError: another node won, because ``seen_epoch`` or our claim is outdated, or the
-                takeover is not possible now.
-            StoreAheadOfLog, HistoryForsaken: the replica's tables can't be used.
-            MetadataRegressed: the metadata was rolled back; the process ends.
+            StoreAheadOfLog, HistoryForsaken: the replica's tables are unusable.
+            MetadataRegressed: the metadata was rolled back, so the process must exit.
+            PerdureError: another node won, or a takeover isn't currently possible.
         """
         ...
 
@@ -109,14 +107,14 @@ class Replica(Protocol):
         ...
 
     def pause(self, is_paused: bool) -> None:
-        """Pauses the start of new attempts, or resumes it."""
+        """Stops or resumes starting new attempts."""
         ...
 
     async def drain(self) -> None:
-        """Refuses new proposals, waits until the others are applied, and seals the segment.
+        """Rejects new proposals, waits for pending ones to be applied, and seals the segment.
 
         Raises:
-            PerdureError: this failed. The leadership ends nevertheless.
+            PerdureError: draining failed. The node steps down regardless.
         """
         ...
 
@@ -180,7 +178,7 @@ class PartitionLeaderships:
         self._notify(partition, LeadershipCore.on_bootstrapped)
 
     def on_announced(self, partition: int, epoch: int) -> None:
-        """Called when the replica has applied an announcement of this process."""
+        """Called when the replica has applied this process's announcement."""
         self._notify(partition, lambda core: core.on_announced(epoch))
 
     def on_log_stopped(self, partition: int, reason: str) -> None:
@@ -198,14 +196,11 @@ class PartitionLeaderships:
         self._notify(partition, LeadershipCore.on_repaired)
 
     def on_gap(self, partition: int) -> None:
-        """Called when the log begins after the last record of the replica's tables.
-
-        It needs new tables.
-        """
+        """Called when the log has been trimmed past the replica's tables, so it needs new ones."""
         self._notify(partition, LeadershipCore.on_gap)
 
     def _on_message(self, peer: Peer, message: Message, respond: Respond) -> None:
-        """Handles a message of a controller or of another leader."""
+        """Dispatches a message from a controller or an outgoing leader."""
         match message:
             case Nominated(partition, epoch):
                 self._notify(partition, lambda core: core.on_nominated(self._now(), epoch))
@@ -217,10 +212,10 @@ class PartitionLeaderships:
                 pass
 
     def tick(self, own: Report) -> None:
-        """Updates all partitions, and this node's report to the others.
+        """Ticks all partitions and updates this node's gossip report.
 
-        Call it on each tick of the failure detector. ``own``: the report, without the replicas and
-        the clock.
+        Call this on every tick of the failure detector. The report is ``own`` with the replicas and
+        the clock filled in.
         """
         now = self._now()
         for slot in [*self._slots.values()]:
@@ -250,10 +245,10 @@ class PartitionLeaderships:
         return slot.core if slot is not None else None
 
     async def hand_over_all(self, successor: Callable[[int], NodeId | None]) -> None:
-        """Hands over all partitions that this node leads, to the nodes that ``successor`` returns.
+        """Hands over each partition that this node leads to the node chosen by ``successor``.
 
-        Partitions without a successor are given up. All hand-overs run at once, for at most
-        ``HAND_OVER_MS``.
+        If a partition has no successor, this node simply steps down. The handovers run
+        concurrently, for at most ``HAND_OVER_MS``.
         """
         for partition, epoch in self.led():
             slot = self._slots[partition]
@@ -304,7 +299,7 @@ class PartitionLeaderships:
                 replica.follow()
             case Retire():
                 replica.retire()
-                # If this node becomes a replica again, it starts from the beginning.
+                # If this node becomes a replica again, it starts with fresh state.
                 self._slots.pop(partition, None)
             case TakeOver(seen_epoch, reason):
                 log.info("leadership.claiming", partition=partition, reason=reason)
@@ -358,7 +353,7 @@ class PartitionLeaderships:
         except (HistoryForsaken, StoreAheadOfLog) as failure:
             self.on_broken(slot.core.partition, str(failure))
         except MetadataRegressed:
-            raise  # the metadata was rolled back: nothing this node does is safe (I-19)
+            raise  # Nothing is safe after a metadata rollback, so stop the node (I-19).
         except PerdureError as failure:
             self.claims_lost += isinstance(failure, MetadataConflict)
             log.info("leadership.claim.failed", partition=slot.core.partition, failure=str(failure))
@@ -377,7 +372,7 @@ class PartitionLeaderships:
 
 
 def _news(report: ReplicaReport) -> tuple[int, ...]:
-    """Returns the parts of a report for which other nodes wait."""
+    """Returns the fields whose changes should be gossiped immediately."""
     return report.partition, report.role, report.epoch, report.digest_lsn
 
 

@@ -1,6 +1,6 @@
-"""Checks that nodes are silent before an operator gives them up.
+"""Verifies that nodes are really down before an operator abandons them.
 
-The failure detector isn't enough for this: a node that rejects our connections looks dead, although
+The failure detector isn't enough for this. A node that rejects our connections looks dead, although
 it is running and has probably continued without us.
 """
 
@@ -33,10 +33,9 @@ def absent_nodes(nodes: Nodes) -> tuple[AbsentNode, ...]:
 
 
 async def check_silent(transport: Transport, nodes: Sequence[AbsentNode]) -> None:
-    """Checks that none of these nodes responds. An empty disk at a node's address doesn't count.
+    """Raises ``MembershipRefused`` if any of these nodes responds.
 
-    Raises:
-        MembershipRefused: one of them does.
+    A process with an empty disk at a node's address doesn't count as that node.
     """
     probes = (_probe(transport, each.node, each.address) for each in nodes)
     for each, response in zip(nodes, await asyncio.gather(*probes), strict=True):
@@ -49,12 +48,12 @@ async def check_silent(transport: Transport, nodes: Sequence[AbsentNode]) -> Non
 
 
 async def _probe(transport: Transport, node: NodeId, address: str, retries: int = 2) -> str:
-    """Returns how the node responds, or an empty string."""
+    """Describes how the node responds, or returns an empty string if it doesn't."""
     try:
         found = (await transport.request_at(address, Identify(), _TIMEOUT_S)).node
     except Unreachable:
         return ""
-    except ResponseLost:  # perhaps on a session from before the loss, which is about to time out
+    except ResponseLost:  # The request may have used a stale session that is about to time out.
         return await _probe(transport, node, address, retries - 1) if retries else "is connected"
     except PerdureError as refusal:
         return f"refuses this connection ({refusal.message})"

@@ -1,7 +1,7 @@
-"""Follows registers, and waits for metadata that is unavailable.
+"""A local cache of metadata registers, and retries for unavailable metadata.
 
-``RegisterCache`` keeps the latest value of all registers below some prefixes. Versions only grow: a
-register with a lower version than before was rolled back (I-19).
+Versions never decrease, so reading a lower version than before means that the metadata was rolled
+back (I-19).
 """
 
 import asyncio
@@ -18,8 +18,8 @@ from perdure.core.task_supervisor import run_together
 
 log = logger("metadata")
 
-# With more changed registers than this, all are read at once. Each single read is a round of the
-# metadata quorum, and after the loss of a member every register counts as changed.
+# If more registers than this have changed, they are all reread with a scan. Each individual read
+# costs a quorum round trip, and after a member is lost, every register counts as changed.
 REGISTER_NOTIFICATIONS_MAX = 16
 
 
@@ -29,10 +29,10 @@ T = TypeVar("T")
 async def retry_until_available(
     work: Callable[[], Awaitable[T]], awaited: str, clock: Clock, entropy: Entropy
 ) -> T:
-    """Calls ``work`` until it succeeds, despite conflicts and unavailable metadata.
+    """Retries ``work`` indefinitely on metadata conflicts and outages.
 
-    For steps without which a node can't start. While it waits, the log names ``awaited`` at
-    intervals. Other errors are raised.
+    This is meant for steps that a node needs in order to start. While waiting, it periodically logs
+    a warning that mentions ``awaited``.
     """
     logged_at = clock.monotonic()
     while True:
@@ -46,9 +46,9 @@ async def retry_until_available(
 
 
 class RegisterCache:
-    """Caches the registers below ``prefixes``. Hints and a slow poll keep them current.
+    """Caches the registers under ``prefixes``, using change notifications and a slow poll.
 
-    Subclasses handle new values.
+    Subclasses implement ``on_register`` to receive new values.
     """
 
     def __init__(self, store: Registers, prefixes: Iterable[str], entropy: Entropy) -> None:
@@ -82,12 +82,14 @@ class RegisterCache:
         self.on_register(key, register)
 
     async def refresh(self) -> None:
-        """Reads all registers of the store again.
+        """Rereads all registers under the prefixes.
 
         Raises:
-            MetadataUnavailable: they could not be read in time.
-            MetadataRegressed: a register is older than one that this process has seen.
+            MetadataUnavailable: the read timed out.
+            MetadataRegressed: a register is older than a version that this process has seen.
         """
+        # Compare with the versions from before the scan. A newer value may be recorded while the
+        # scan is in flight, which would otherwise look like a rollback.
         before = dict(self._newest)
         registers: dict[str, Versioned] = {}
         for scanned in await run_together(*map(self.store.scan, self._prefixes)):
@@ -98,10 +100,10 @@ class RegisterCache:
             self.record(key, value)
 
     async def run(self) -> None:
-        """Reads registers after hints, and all of them at intervals, because hints may be lost.
+        """Rereads registers when notified, and periodically in case a notification is lost.
 
         Raises:
-            MetadataRegressed: as ``refresh``.
+            MetadataRegressed: see ``refresh``.
         """
         unsubscribe_all = [
             self.store.watch(prefix, self.notify_changed) for prefix in self._prefixes
@@ -119,7 +121,7 @@ class RegisterCache:
                 unsubscribe()
 
     async def _watch(self) -> None:
-        """Reads all registers, then those with hints. Returns when all are to be read again."""
+        """Refreshes all registers, then handles notifications until the next refresh is due."""
         await self.refresh()
         loop = asyncio.get_running_loop()
         due = loop.time() + REGISTER_REFRESH_MS / 1000

@@ -1,8 +1,9 @@
-"""Starts moves of the metadata quorum: for an operator, or automatically on the controller.
+"""Starts changes of the metadata voters, either for an operator or automatically.
 
-The register ``voters`` says whether the cluster may choose its voters. Without it, the cluster may
-only while it has its first quorum: any later one was chosen by an operator of an earlier release.
-A restore discards the operator's choice along with the voters.
+The ``voters`` register records whether the cluster may choose its own voters. If the register is
+missing, that is allowed only for the initial quorum, because any later quorum must have been chosen
+by an operator under an earlier release. A restore discards the operator's choice along with the
+voters.
 """
 
 import asyncio
@@ -41,9 +42,10 @@ VOTERS_KEY = "voters"
 
 
 class VoterPolicy(msgspec.Struct, frozen=True):
-    """The value of the register ``voters``. It was set while ``quorum`` was the current one."""
+    """The value of the ``voters`` register."""
 
     is_automatic: bool
+    # The number of the quorum that was current when the policy was set.
     quorum: int = 0
 
 
@@ -67,14 +69,14 @@ def _is_automatic(policy: VoterPolicy | None, quorums: Quorums) -> bool:
 
 
 async def set_policy(store: MetadataStore, policy: VoterPolicy) -> None:
-    """Lets the cluster choose its voters from now on, or stops it from doing so."""
+    """Enables or disables the automatic choice of voters."""
     await edit_register(
         store, VOTERS_KEY, VoterPolicy, lambda known: policy if known != policy else None
     )
 
 
 async def keep_policy(store: MetadataStore, quorums: Quorums) -> bool:
-    """Stores the policy that is in effect, so that it outlasts a move. True if it's automatic."""
+    """Persists the effective policy so that it survives a move. Returns whether it's automatic."""
 
     def keep(known: VoterPolicy | None) -> VoterPolicy | None:
         policy = VoterPolicy(_is_automatic(known, quorums), quorums.number)
@@ -95,7 +97,7 @@ async def move_from(store: MetadataStore, seen: Quorums, target: Quorum) -> None
 
 
 async def check_voters(store: MetadataStore, voters: Iterable[NodeMeta]) -> None:
-    """Checks that the members of these nodes will reach each other. Call it before each move.
+    """Checks connectivity between the prospective voters. Call this before every move.
 
     Raises:
         MembershipRefused: a port is blocked or in use, or a node doesn't respond.
@@ -107,7 +109,7 @@ async def check_voters(store: MetadataStore, voters: Iterable[NodeMeta]) -> None
 def plan_quorum(
     nodes: Nodes, voters: Collection[NodeId], fingerprint: str, entropy: Entropy
 ) -> Quorum:
-    """Returns a quorum of these nodes for ``begin_move``. The same nodes give the same list."""
+    """Builds a quorum of these nodes for ``begin_move``, with members ordered by node id."""
     values = [nodes[node] for node in sorted(voters)]
     positions = range(1, len(values) + 1)
     return Quorum(
@@ -138,7 +140,7 @@ class VoterMover:
         self._planner = VoterPlanner()
 
     async def run(self) -> None:
-        """Checks the voters at intervals, until cancelled. Returns at once with etcd."""
+        """Checks the voters periodically until cancelled. With etcd, it returns immediately."""
         store = self._membership.store
         while isinstance(store, RaftMetadata):
             await asyncio.sleep(VOTER_CHECK_MS / 1000)

@@ -1,1 +1,1 @@
-"""The replicated log of a node: appends, replicates, follows, recovers and compares segments."""
+"""The replicated log: runs the log protocols against the disk and the network."""

@@ -1,8 +1,8 @@
-"""Compares the replicas of a partition's segments by checksums. Changes nothing.
+"""A read-only consistency check that compares the replicas of a log by checksum.
 
-The report lists records that have too few copies, records that no replica has, and records that
-differ between replicas, which must never happen (I-2). Only committed records are compared. The
-check works through a log in windows and reads small chunks, so that it doesn't block any node.
+It reports committed records that are under-replicated, missing from every replica, or different
+between replicas, which must never happen (I-2). It works through the log in windows and reads small
+chunks, so that it doesn't block any node.
 """
 
 import asyncio
@@ -24,12 +24,11 @@ from perdure.core.limits import RECOVERY_REQUEST_MS, VERIFY_POLL_MS
 
 # Replicas of a segment are compared in windows of this many records.
 VERIFY_WINDOW_RECORDS = 65_536
-# Each replica returns a checksum per this many records. Single records are compared only where
-# these checksums differ.
+# The number of records per checksum. Individual records are compared only where checksums differ.
 DIGEST_EXTENT_RECORDS = 1_024
 # Before a comparison, replicas get this long to learn of the last commits.
 VERIFY_CATCH_UP_MS = 2_000
-# Scheduled comparisons use smaller windows and a tenth of the time, because nothing waits for them.
+# Scheduled checks aren't urgent, so they use smaller windows and a 10% duty cycle.
 VERIFY_THROTTLED_WINDOW_RECORDS = 4_096
 VERIFY_THROTTLED_SHARE = 0.1
 
@@ -38,27 +37,25 @@ _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 
 
 class LsnRange(msgspec.Struct, frozen=True):
-    """The LSNs from ``lower`` to below ``upper``."""
+    """The half-open range of LSNs ``[lower, upper)``."""
 
     lower: int
     upper: int
 
 
 class SegmentReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The comparison of one segment over the LSNs ``[lower, upper)``.
-
-    It covers the replicas that responded. No replica has the ``missing`` records. The
-    ``under_replicated`` ones are not on a write quorum of the segment. Two replicas disagree on
-    the ``diverging`` ones.
-    """
+    """The result of comparing a segment's responding replicas over the LSNs ``[lower, upper)``."""
 
     segment: int
     lower: int
     upper: int
     answered: tuple[Member, ...]
     absent: tuple[Member, ...]
+    # Records that no responding replica has.
     missing: tuple[LsnRange, ...]
+    # Records that aren't on a write quorum.
     under_replicated: tuple[LsnRange, ...]
+    # Records that differ between replicas.
     diverging: tuple[LsnRange, ...]
 
     @property
@@ -67,7 +64,7 @@ class SegmentReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def restrict_to_log(report: SegmentReport, meta: PartitionMeta) -> SegmentReport | None:
-    """Removes records from a report that were trimmed since. None: the whole segment was."""
+    """Removes trimmed records from a report. Returns None if the whole segment has been dropped."""
     if all(segment.index != report.segment for segment in meta.chain):
         return None
 
@@ -91,7 +88,7 @@ class _HeldRange(msgspec.Struct, frozen=True):
 
 
 class Verifier:
-    """Compares replicas on this and other nodes. ``is_throttled``: slowly, with pauses."""
+    """Compares local and remote replicas. If throttled, it sleeps between windows."""
 
     def __init__(
         self, server: LogServer, transport: Transport | None = None, *, is_throttled: bool = False
@@ -189,7 +186,7 @@ class Verifier:
     async def _state(
         self, member: Member, segment: SegmentMeta, partition: int
     ) -> _HeldRange | None:
-        """Returns a member's state, or None if it doesn't respond or has another disk."""
+        """Returns a member's state, or None if it doesn't respond or its disk was replaced."""
         request = GetSegmentStates((segment.params(partition).ref,))
         response = await query_replica(self._server, self._transport, member, request)
         if response is None or response.member != member:
@@ -223,7 +220,7 @@ async def read_digest(
                     extents.append(extent)
                 else:
                     await asyncio.sleep(0)
-        except OSError as failure:  # a bad sector is reported, and doesn't stop the node
+        except OSError as failure:  # A bad sector should be reported without stopping the node.
             raise LogDamaged(f"this node's log can't be read: {failure}") from failure
         return extents
     if transport is None:
@@ -249,7 +246,7 @@ class _Findings(msgspec.Struct):
 def differing_blocks(digests: Iterable[Sequence[Extent]], step: int) -> list[int]:
     """Returns the start of each block of ``step`` offsets whose checksums differ between replicas.
 
-    Either records differ, or a replica lacks some of them, but not all.
+    A block also differs if a replica has only part of it.
     """
     held: dict[int, set[tuple[Extent, ...]]] = {}
     for extents in digests:
@@ -264,7 +261,7 @@ def differing_blocks(digests: Iterable[Sequence[Extent]], step: int) -> list[int
 def coverage(
     digests: Iterable[Sequence[Extent]], lower: int, upper: int
 ) -> list[tuple[int, int, frozenset[int]]]:
-    """Splits ``[lower, upper)`` into ranges ``(first, end, indices of digests that have it)``."""
+    """Splits ``[lower, upper)`` into ``(first, end, holders)``, with holders as digest indices."""
     toggles: dict[int, set[int]] = {lower: set(), upper: set()}
     for index, extents in enumerate(digests):
         for extent in extents:
@@ -282,7 +279,7 @@ def coverage(
 
 
 def _lsns(spans: Iterable[tuple[int, int]], lower: int, base_lsn: int) -> tuple[LsnRange, ...]:
-    """Converts ranges of offsets from ``lower`` on to as few ranges of LSNs as possible."""
+    """Converts offset ranges to merged LSN ranges, ignoring offsets below ``lower``."""
     merged: list[LsnRange] = []
     for first, end in sorted(spans):
         first = max(first, lower)

@@ -1,12 +1,15 @@
-"""Group commit: writes and syncs the frames of one turn of the event loop together.
+"""Group commit: writes all frames from one event loop iteration with a single sync.
 
-While a sync runs, the next group gathers, so groups grow with the load. The event loop writes a
-group itself if syncs are short or rare, because handing a group to a thread and back costs as much
-as a short sync, and more on a busy machine. If syncs are long and frequent, or the group is large,
-the writer thread does it. Frames are acknowledged only after the sync (I-3).
+The next group accumulates while a sync is running, so groups grow with the load. Frames are
+acknowledged only after their sync (I-3).
 
-All methods are called on the event loop. A failed write or sync stops the log permanently
-(``on_failure``). On a full disk the group waits until there is room for a new file.
+If syncs are short or rare, the event loop writes the group itself, because a round trip to a thread
+costs as much as a short sync, and more on a busy machine. If syncs are long and frequent, or the
+group is large, the writer thread takes over.
+
+All public methods must be called on the event loop. A failed write or sync stops the log
+permanently and calls ``on_failure``. If the disk is full, the group waits until there is space for
+a new file.
 """
 
 import asyncio
@@ -32,7 +35,7 @@ WAL_MARK_IDLE_MS = 50
 # The event loop syncs the log itself while a sync takes no longer than this. Beyond it, handing the
 # group to the writer thread costs less than blocking the loop.
 WAL_INLINE_SYNC_MS_MAX = 0.5
-# The same limit while syncs are so rare that the loop is idle most of the time.
+# The limit that applies instead when syncs are so rare that the loop is mostly idle.
 WAL_INLINE_RARE_SYNC_MS_MAX = 4.0
 # How often a node with a full disk checks for free space.
 DISK_FULL_RETRY_MS = 1_000
@@ -41,10 +44,10 @@ DISK_FULL_RETRY_MS = 1_000
 # Larger groups go to the thread: writing megabytes blocks the loop as long as a slow sync.
 _INLINE_BYTES_MAX = 256 * 1024
 _SMOOTHING = 0.1
-# Syncs are rare if the loop, writing them itself, would spend less than this share of its time.
+# Syncs count as rare if running them inline would take less than this share of the loop's time.
 _SYNC_SHARE_MAX = 0.4
 _INTERVAL_MS_MAX = 100.0
-# An occasional sync takes ten times as long as the others, and says nothing about the next ones.
+# Samples are capped, because an occasional tenfold outlier doesn't predict the next sync.
 _SAMPLE_MS_MAX = 4 * WAL_INLINE_SYNC_MS_MAX
 
 
@@ -55,7 +58,7 @@ class _Staged(msgspec.Struct, frozen=True):
 
 
 class WalWriterStatistics(msgspec.Struct, frozen=True):
-    """Sizes and counts of groups. ``sync_ms`` is a moving average that ignores single stalls."""
+    """Group commit statistics. ``sync_ms`` is a moving average with outliers capped."""
 
     staged_bytes: int
     groups: int
@@ -65,7 +68,7 @@ class WalWriterStatistics(msgspec.Struct, frozen=True):
 
 
 class WalWriter:
-    """The only caller of an open log's ``append`` and ``sync``."""
+    """Batches frames into groups. Nothing else may append to or sync the open log."""
 
     def __init__(
         self,
@@ -90,8 +93,8 @@ class WalWriter:
         self._is_writing = False
         self._writing_since = 0.0
         self._is_failed = False
-        self._is_blocked = False  # the first group waits for room on the disk
-        self._is_preparing = False  # the next file is written, and syncs wait for that
+        self._is_blocked = False  # a group is waiting for disk space
+        self._is_preparing = False  # the next file is being preallocated, which slows syncs
         self._is_marked = True  # nothing was written since the last MARK
         self._mark_timer: asyncio.TimerHandle | None = None
         self._full_timer: asyncio.TimerHandle | None = None
@@ -106,7 +109,7 @@ class WalWriter:
 
     @property
     def staged_bytes(self) -> int:
-        """Bytes that wait to be written."""
+        """The number of bytes waiting to be written."""
         return self._staged_bytes
 
     def is_stuck(self, after_ms: int) -> bool:
@@ -114,11 +117,11 @@ class WalWriter:
         return self._is_writing and self._loop.time() - self._writing_since > after_ms / 1000
 
     def before_flush(self, collect: Callable[[], None]) -> None:
-        """Calls ``collect`` before each group is taken, so that it can stage further frames."""
+        """Registers ``collect`` to run before each group is formed, so that it can stage frames."""
         self._before_flush.append(collect)
 
     def after_sync(self, callback: Callable[[], None]) -> None:
-        """Calls ``callback`` after each sync, once ``on_durable`` was called for all its frames."""
+        """Registers ``callback`` to run after each sync, following the ``on_durable`` callbacks."""
         self._after_sync.append(callback)
 
     def stage(self, frame: Frame, on_durable: Callable[[], None] | None) -> None:
@@ -129,7 +132,7 @@ class WalWriter:
         self.request_flush()
 
     def request_flush(self) -> None:
-        """Writes a group in the next turn of the loop, or after the current one."""
+        """Schedules a flush for the next loop iteration, or for when the current write finishes."""
         if not self._is_scheduled:
             self._is_scheduled = True
             if not self._is_writing:
@@ -142,14 +145,14 @@ class WalWriter:
         )
 
     def ensure_spare(self) -> None:
-        """Prepares the next file in the background, and notices a full disk."""
+        """Preallocates the next file in the background, which also detects a full disk."""
         self._is_preparing = True
         self._housekeeping.submit(
             self._wal.ensure_spare, lambda _: self._on_capacity(), self._on_spare_failed
         )
 
     def release_space(self) -> None:
-        """Frees the space that the log holds in advance, in the background."""
+        """Frees the log's preallocated space in the background."""
         self._housekeeping.submit(self._wal.release_space, lambda _: None, self._on_spare_failed)
 
     def statistics(self) -> WalWriterStatistics:
@@ -180,7 +183,7 @@ class WalWriter:
             self._inline_groups += 1
             try:
                 elapsed_ms = self._write(group)
-            except Exception as error:  # bulkhead: the disk, whatever it raises
+            except Exception as error:  # bulkhead: any write error is handled as a disk failure
                 self._on_failed(group, error)
             else:
                 self._on_written(group, elapsed_ms)
@@ -215,7 +218,8 @@ class WalWriter:
             size += item.size
         self._staged_bytes -= size
         if self._wal.wants_checkpoint and not self._staged:
-            # Only if no frame stays behind, because the checkpoint covers all staged frames.
+            # A checkpoint reflects every staged frame. If it were written ahead of some of them, a
+            # crash could restore a tail whose records never reached the disk (I-3).
             checkpoint = self._checkpoint()
             group.append(_Staged(checkpoint, 0, None))
             size += FRAME_HEADER_BYTES + sum(map(len, checkpoint.body))
@@ -231,7 +235,7 @@ class WalWriter:
         self._is_writing = False
         if self._is_failed:
             return
-        for item in group:  # before the statistics, because callers wait for this
+        for item in group:  # Acknowledge first, to keep the statistics off the commit path.
             if item.on_durable is not None:
                 item.on_durable()
         for callback in self._after_sync:
@@ -277,13 +281,16 @@ class WalWriter:
         if self._is_failed:
             return
         if isinstance(error, DiskFullError):
-            # Nothing was written. The group stays first until there is room.
+            # Nothing was written, so requeue the group at the front to preserve the order. Leave
+            # out the checkpoint (size 0), which is regenerated on the retry.
             kept = [item for item in group if item.size]
             self._staged.extendleft(reversed(kept))
             self._staged_bytes += sum(item.size for item in kept)
             self._is_blocked = True
             self._set_full()
             return
+        # Never retry: the kernel may have dropped the dirty pages, so a second sync could succeed
+        # without the data being on disk.
         self._is_failed = True
         if isinstance(error, OSError):
             failure = LogFailed(

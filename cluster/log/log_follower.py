@@ -1,7 +1,7 @@
-"""Follows a partition's log, preferably from the local replica.
+"""The log follower: tails a partition's log, preferably from the local replica.
 
-``Follower.run`` delivers every committed record from a given LSN on, in order and without gaps.
-With ``until`` it returns at that LSN, for a node that is about to lead.
+``Follower.run`` delivers every committed record from a given LSN onwards, in order and without
+gaps. A node that is about to lead passes ``until`` to catch up to that LSN and then stop.
 """
 
 import asyncio
@@ -43,38 +43,38 @@ from perdure.storage.wal_format import Record
 
 log = logger("log")
 
-# A follower waits this long after a commit, to read several at once. Nothing waits for a follower.
+# A follower waits this long after a commit to batch its reads. It isn't on the commit path.
 READER_BATCH_MS = 50
 # How often a follower asks other replicas for the end of the log, in case it missed a message.
 READER_POLL_MS = 2_000
-# Pause of a follower after a failed read.
+# The delay before a failed read is retried.
 READER_RETRY_MS = 200
 
 
 _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 _SOURCE_S = READER_SOURCE_MS / 1000
-_EARLY_POLLS = READER_POLL_MS // READER_RETRY_MS  # while the sessions of a starting node open
+_EARLY_POLLS = READER_POLL_MS // READER_RETRY_MS  # fast polls while a starting node connects
 
 Deliver = Callable[[list[Record]], Awaitable[None]]
-"""Handles records, in order. The follower reads on when it returns."""
+"""A callback that consumes records in order. Reading continues when it returns."""
 
 
 class FollowerPorts(msgspec.Struct, frozen=True, kw_only=True):
-    """The sources of a follower. Without ``transport`` it reads only the local replica.
-
-    ``has_only_tables``: True if a record is in the tables of other replicas, and on none of some
-    disks that can't be read now. ``delay_factor`` multiplies the wait for further records.
-    """
+    """A follower's dependencies."""
 
     metadata: MetadataStore
     server: LogServer
+    # Without a transport, only the local replica is read.
     transport: Transport | None = None
+    # Given an LSN and the unreachable disks that may have it, returns whether the record survives
+    # only in other replicas' tables.
     has_only_tables: Callable[[int, tuple[Member, ...]], bool] = lambda _lsn, _disks: False
+    # Scales ``READER_BATCH_MS``.
     delay_factor: float = 1
 
 
 class _Wakeup:
-    """Wakes a follower: a little after new records, so that it applies several together, or now."""
+    """Wakes a follower, either immediately or after a delay that batches new records."""
 
     def __init__(self, delay_s: float) -> None:
         self._delay_s = delay_s
@@ -84,7 +84,7 @@ class _Wakeup:
         self._has_news = False
 
     def add(self) -> None:
-        """Notes that there are new records."""
+        """Schedules a delayed wakeup for new records."""
         if self._batch_timer is None:
             self._batch_timer = self._loop.call_later(self._delay_s, self.wake)
 
@@ -95,7 +95,7 @@ class _Wakeup:
         _finish(self._waiting)
 
     async def wait(self, milliseconds: int) -> bool:
-        """Waits for news; returns False if there were none in time."""
+        """Waits for a wakeup. Returns False on timeout."""
         if not self._has_news:
             self._waiting = self._loop.create_future()
             timeout = self._loop.call_later(milliseconds / 1000, _finish, self._waiting)
@@ -107,7 +107,7 @@ class _Wakeup:
         return has_news
 
     def stop(self) -> None:
-        """Stops the timer for new records."""
+        """Cancels the delayed wakeup."""
         if self._batch_timer is not None:
             self._batch_timer.cancel()
             self._batch_timer = None
@@ -127,7 +127,10 @@ async def _next_chunk(chunks: AsyncIterator[Records]) -> Records | None:
 
 
 class Follower:
-    """Reads one partition from ``next_lsn`` on. ``epoch``: of the record before it, if known."""
+    """Follows one partition's log, starting at ``next_lsn``.
+
+    ``epoch`` is the epoch of the preceding record, if known.
+    """
 
     def __init__(
         self, partition: int, next_lsn: int, ports: FollowerPorts, epoch: int | None = None
@@ -139,23 +142,24 @@ class Follower:
         self._news = _Wakeup(ports.delay_factor * READER_BATCH_MS / 1000)
         self._watching: tuple[SegmentKey, Callable[[], object]] | None = None
         self._polled = 0
-        # The local replica hears nothing of records that it missed long ago, unless more follow.
+        # In an idle log, nothing tells the local replica about records that it missed while it was
+        # down, so poll the other replicas early.
         self._early_polls = _EARLY_POLLS if ports.transport is not None else 0
 
     def use_chain(self, register: Versioned) -> None:
-        """Continues with this version of the partition's register, without reading it."""
+        """Adopts a register value that the caller has already read."""
         self._meta = decode_meta(register)
         self._ports.server.on_chain(self._partition, self._meta, register.version)
         self._core.on_chain(self._meta, register.version)
 
     async def run(self, deliver: Deliver, until: int | None = None) -> None:
-        """Delivers records, and returns once all records below ``until`` were delivered.
+        """Delivers records until the LSN ``until`` (exclusive), or forever if it is None.
 
         Raises:
-            LogTrimmed: the next record was trimmed, or only tables have it. The log continues at
-                the error's ``lsn`` or later, and other tables must cover the gap.
-            LogDamaged: all replicas have lost a record (I-12), or its bytes have changed.
-            HistoryForsaken: an unsafe close removed the record before ``next_lsn``.
+            LogTrimmed: the next record was trimmed or survives only in tables. The log resumes at
+                or after the error's ``lsn``, and the caller must copy tables that cover the gap.
+            LogDamaged: a record is corrupt or missing from all replicas (I-12).
+            HistoryForsaken: an unsafe close discarded the record before ``next_lsn``.
         """
         forget = self._ports.metadata.watch(partition_key(self._partition), self._on_change)
         try:
@@ -192,6 +196,7 @@ class Follower:
                 )
                 await self._news.wait(READER_RETRY_MS)
                 self._core.retry()
+                # The segment may have been moved to other replicas in the meantime.
                 self._core.invalidate_chain()
             case TrimGap(lsn):
                 raise LogTrimmed(
@@ -232,7 +237,7 @@ class Follower:
         has_changed = register.version != self._core.version
         self.use_chain(register)
         if not has_changed and isinstance(self._core.step(), ReadChain | WaitTail):
-            await self._news.wait(READER_RETRY_MS)  # sealed, not taken over yet
+            await self._news.wait(READER_RETRY_MS)  # The takeover hasn't extended the chain yet.
 
     # --- Records --------------------------------------------------------------------------------
 
@@ -251,10 +256,10 @@ class Follower:
                 return
 
     async def _fetch(self, fetch: Fetch) -> AsyncGenerator[Records | None, None]:
-        """Yields records from another node, or None once it fails.
+        """Yields chunks of records from a remote replica, and None if the replica fails.
 
-        A few records come over the session. Otherwise the response shows that the node is alive,
-        so its stream gets a longer timeout, for each chunk.
+        The first request goes over the session, which is enough for small reads. For a larger read,
+        its rejection proves that the node is alive, so the stream gets a longer timeout per chunk.
         """
         segment, node, transport = fetch.segment, fetch.source.node, self._ports.transport
         if transport is None:
@@ -266,10 +271,11 @@ class Follower:
         request = ReadSegment(
             *key, fetch.lower, fetch.upper, False, closed, self._core.version, is_unsafe
         )
-        # A hanging writer keeps its sessions for seconds, and a new leader can't wait that long.
+        # A hung writer's sessions stay open for seconds, and a new leader can't wait that long.
         timeout_s = _SOURCE_S if self._core.has_alternative(fetch) else _TIMEOUT_S
         try:
             chunk = await transport.request(node, request, timeout_s)
+        # The replica also responds with this error if the chunk is too large for the session.
         except Unreachable:
             chunk = None
         except PerdureError:
@@ -334,9 +340,10 @@ class Follower:
             await asyncio.sleep(READER_RETRY_MS / 1000)
 
     async def _poll_until_news(self, wait: WaitTail) -> bool:
-        """Asks another replica, because the local one may get no records any longer.
+        """Polls a remote replica, in case the local one has stopped receiving records.
 
-        Returns False if there were news before it has responded: it may hang.
+        The remote replica may hang, so a wakeup or timeout cancels the poll. Returns whether the
+        poll completed.
         """
         polling = asyncio.ensure_future(self._poll(wait))
         polling.add_done_callback(lambda _: self._news.wake())
@@ -370,8 +377,8 @@ class Follower:
     def _release_only_copy(self, transport: Transport, writer: Writer, state: SegmentState) -> None:
         """Makes the synced records of a segment's only replica readable.
 
-        While the writer's process runs, it commits them as it syncs them (I-7). Up to release
-        0.5.0, it reports that only with the next batch, which never comes in an idle log.
+        As long as the writer is running, syncing a record commits it (I-7). Writers up to release
+        0.5.0 report the commit only with the next batch, which never comes in an idle log.
         """
         peer = transport.session(writer.node)
         if peer is not None and peer.writer == writer and state.kgt < state.durable_tail:

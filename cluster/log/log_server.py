@@ -1,7 +1,7 @@
-"""The replicas on one node: writes accepted records to the write-ahead log, then acknowledges.
+"""The log server: stores a node's replicas in the write-ahead log.
 
-Sequencers, recoverers and readers on the same node call it directly. Those on other nodes reach it
-through ``log_server_rpc``.
+Local sequencers, recoverers and readers call it directly. Remote ones reach it through
+``log_server_rpc``.
 """
 
 import zlib
@@ -43,7 +43,7 @@ from perdure.storage.wal_format import Frame
 
 log = logger("log")
 
-# Records that are read from the log at once, for one message.
+# The maximum size of the records that are read for one message.
 READ_CHUNK_BYTES_MAX = 1 * MIB
 
 
@@ -51,7 +51,7 @@ AckReceiver = Callable[[StoreAck | StoreRefused], None]
 
 
 class LogServer:
-    """All replicas on one node."""
+    """Runs ``ReplicaCore`` against the disk, holding back each response until its sync (I-3)."""
 
     def __init__(self, replicas: ReplicaCore, writer: WalWriter) -> None:
         self.replicas = replicas  # for readers; changes go through this class
@@ -68,25 +68,26 @@ class LogServer:
 
     @property
     def is_full(self) -> bool:
-        """True if the disk has no room for another log file."""
+        """True if the disk has no space for another log file."""
         return self._writer.is_full
 
     @property
     def staged_bytes(self) -> int:
-        """Bytes that wait for the disk."""
+        """The number of bytes waiting to be written."""
         return self._writer.staged_bytes
 
     @property
     def may_lag(self) -> bool:
-        """True if other replicas may get records before this disk: it is slow, but not stuck."""
+        """True if remote replicas may run ahead: this disk is neither stuck nor far behind."""
         is_stuck = self._writer.is_stuck(OWN_DISK_LAG_MS_MAX)
         return not is_stuck and self.staged_bytes < REPLICA_STAGED_BYTES_MAX
 
     # --- For sequencers -------------------------------------------------------------------------
 
     def store(self, item: Store, reply: AckReceiver) -> None:
-        """Stores records. ``reply`` gets the ack once they are synced, or a refusal at once."""
+        """Stores records, and calls ``reply`` after the sync or immediately on rejection."""
         result = self.replicas.store(item)
+        # Even a duplicate or rejected store may have advanced the kgt.
         if self._watchers:
             self._notify_watchers((item.partition, item.segment))
         if not isinstance(result, Frame):
@@ -100,7 +101,7 @@ class LogServer:
         self._writer.stage(result, partial(self._on_stored, result, tail, reply))
 
     def after_sync(self, callback: Callable[[], None]) -> None:
-        """Calls ``callback`` after each sync, once the replies to its stores have been given."""
+        """Registers ``callback`` to run after each sync, once its stores have been acknowledged."""
         self._writer.after_sync(callback)
 
     def release(self, ref: SegmentRef, kgt: int) -> None:
@@ -109,7 +110,7 @@ class LogServer:
             self._notify_watchers(ref.key)
 
     def state(self, key: SegmentKey) -> SegmentState | None:
-        """Returns what this replica has of a segment, or None."""
+        """Returns the replica's state, or None if this node doesn't have the segment."""
         return self.replicas.state(key)
 
     def probe(self, ref: SegmentRef) -> bool:
@@ -119,7 +120,7 @@ class LogServer:
     # --- For recoverers and operators -----------------------------------------------------------
 
     def answer(self, request: Message, respond: Callable[[Any], None]) -> None:
-        """Answers a request for the state of segments, or to seal or repair one."""
+        """Handles a state, writer confirmation, seal or repair request."""
         match request:
             case GetSegmentStates(refs):
                 states = tuple(map(self.replicas.state_for, refs))
@@ -133,7 +134,7 @@ class LogServer:
                 self._repair(request, respond)
 
     def _seal(self, request: SealSegment, respond: Callable[[Sealed], None]) -> None:
-        """Refuses all later stores to the segment, and responds once that is synced."""
+        """Seals the segment immediately, and responds once the seal is synced."""
         frame = self.replicas.seal(request.ref, request.by_epoch)
         if isinstance(frame, StoreRefused):
             respond(Sealed(None, frame))
@@ -153,16 +154,17 @@ class LogServer:
             self.replicas.on_repaired(ref.key, first, len(records))
             respond(Repaired(self.member))
 
+        # Frames are synced in order, so the last one being durable implies that the seal is too.
         for frame in frames[:-1]:
             self._writer.stage(frame, None)
         self._writer.stage(frames[-1], durable)
 
-    # --- Consequences of the chain --------------------------------------------------------------
+    # --- Chain updates --------------------------------------------------------------------------
 
     def close_segment(
         self, key: SegmentKey, tail: int, version: int, is_unsafe: bool = False
     ) -> None:
-        """Applies the segment's end that the chain fixed. It is synced with the next group."""
+        """Closes a segment at the tail recorded in the chain, without waiting for the sync."""
         before = self.replicas.state(key)
         if (frame := self.replicas.close(key, tail, version, is_unsafe=is_unsafe)) is not None:
             self._writer.stage(frame, None)
@@ -178,8 +180,9 @@ class LogServer:
                 )
 
     def trim(self, key: SegmentKey, up_to: int) -> None:
-        """Allows deleting committed records below ``up_to``."""
+        """Marks the committed records below ``up_to`` as deletable."""
         if (state := self.replicas.state(key)) is not None:
+            # A trim implies that the records are committed, and may arrive before their release.
             self.release(state.ref, up_to)
             if state.closed_tail is not None:
                 up_to = min(up_to, state.closed_tail)
@@ -187,13 +190,13 @@ class LogServer:
             self._writer.stage(frame, None)
 
     def trim_for(self, ref: SegmentRef, up_to: int) -> None:
-        """Like ``trim``, requested by a segment's writer. Requests of other writers are ignored."""
+        """Like ``trim``, but ignores the request unless ``ref`` matches the segment's writer."""
         state = self.replicas.state(ref.key)
         if state is not None and state.ref == ref:
             self.trim(ref.key, min(up_to, state.local_tail))
 
     def on_chain(self, partition: int, meta: PartitionMeta, version: int) -> None:
-        """Closes and drops segments as this version of the chain says."""
+        """Closes and drops segments to match this version of the chain."""
         for segment in meta.chain:
             if segment.tail_lsn is not None:
                 tail = segment.tail_lsn - segment.base_lsn
@@ -205,10 +208,10 @@ class LogServer:
     # --- For readers ----------------------------------------------------------------------------
 
     def tail(self, key: SegmentKey) -> TailState | None:
-        """Returns how far the segment can be read here, or None without a replica of it.
+        """Returns how far the local replica can be read, or None if there is none.
 
-        Commits can be known before this disk has synced the records. A follower that went to
-        another replica for them would need a connection of its own each time.
+        This excludes committed records that are still being synced here. Otherwise, a follower
+        would fetch them from another node rather than wait for the local sync.
         """
         segment = self.replicas.segment(key)
         if segment is None:
@@ -218,8 +221,7 @@ class LogServer:
         )
 
     def watch(self, key: SegmentKey, on_moved: Callable[[], None]) -> Callable[[], None]:
-        """Calls ``on_moved`` when the segment's tail may have moved, until the returned function is
-        called."""
+        """Calls ``on_moved`` when the tail may have moved. Returns a function to unsubscribe."""
         self._watchers.setdefault(key, {})[on_moved] = None
         self._tail_caches.setdefault(key, TailCache())
 
@@ -235,9 +237,10 @@ class LogServer:
     def read(
         self, key: SegmentKey, lower: int, upper: int, *, for_repair: bool = False
     ) -> Records | None:
-        """Returns readable records from ``lower`` on, or None if there are none now.
+        """Returns synced records starting at ``lower``, or None if none are readable yet.
 
-        Only synced records are read.
+        Only committed records are readable (I-10), except that ``for_repair`` also exposes the
+        uncommitted records of a sealed segment.
 
         Raises:
             LogDamaged: the log file can't be read.
@@ -309,10 +312,11 @@ class LogServer:
         key = stored.partition, stored.segment
         ack = self.replicas.on_durable(key, tail)
         if self._watchers and self.replicas.readable_tail(key) > stored.first_offset:
-            self._notify_watchers(key)  # the commits are known already
+            self._notify_watchers(key)  # These records were committed before the local sync.
         reply(ack)
 
     def _on_sealed(self, ref: SegmentRef, respond: Callable[[Sealed], None]) -> None:
+        # Another takeover may have dropped the segment while the seal was being synced.
         if self.replicas.state(ref.key) is None:
             seen = self.replicas.epoch_seen(ref.partition)
             respond(Sealed(None, StoreRefused(*ref.key, "stale_epoch", seen)))

@@ -1,6 +1,6 @@
-"""Requests of nodes to the replicas on other ones, and on themselves.
+"""The log server's RPC interface.
 
-All acks of one sync go back in one message per session.
+All acks from one sync are batched into a single message per session.
 """
 
 import asyncio
@@ -32,8 +32,8 @@ from perdure.cluster.transport.interface import Respond, Transport
 from perdure.core.errors import PartitionUnavailable, PerdureError, Unreachable
 from perdure.core.limits import KIB, RECOVERY_REQUEST_MS, REPLICA_STAGED_BYTES_MAX
 
-# Up to this size, records are read over the session. More would delay its other messages, and get a
-# stream, which needs a new connection.
+# Reads up to this size use the session. Larger ones would delay its other messages, so they use a
+# stream, at the cost of a new connection.
 READ_INLINE_BYTES_MAX = 256 * KIB
 
 
@@ -43,7 +43,7 @@ R = TypeVar("R")
 async def query_replica(
     server: LogServer, transport: Transport | None, member: Member, request: Request[R]
 ) -> R | None:
-    """Sends a request to a replica on this node or another one. Returns None without a response."""
+    """Sends a request to a local or remote replica. Returns None if the request fails."""
     if member == server.member:
         response: asyncio.Future[R] = asyncio.get_running_loop().create_future()
 
@@ -62,7 +62,7 @@ async def query_replica(
 
 
 class LogServerRpc:
-    """Handles requests from the moment it is created."""
+    """Serves a log server over the transport. The constructor registers the handlers."""
 
     def __init__(self, server: LogServer, transport: Transport) -> None:
         self._server = server
@@ -83,11 +83,13 @@ class LogServerRpc:
 
     def _store(self, peer: Peer, message: Stores, respond: Respond) -> None:
         if self._server.staged_bytes > REPLICA_STAGED_BYTES_MAX:
-            return  # the disk is slow or full: other replicas commit, and the sender repeats this
+            # The disk is slow or full, so drop the store to bound the backlog. Other replicas can
+            # form the quorum, and the sequencer will resend the records.
+            return
         reply = partial(self._collect, respond)
         for item in message.items:
             self._server.store(item, reply)
-        self._send_replies()  # those that need no sync
+        self._send_replies()  # Rejections and acks for duplicates don't wait for a sync.
 
     def _collect(self, respond: Respond, reply: StoreAck | StoreRefused) -> None:
         self._replies.setdefault(respond, []).append(reply)
@@ -132,6 +134,7 @@ class LogServerRpc:
 
     def _read_chunk(self, request: ReadSegment, lower: int) -> Records | None:
         key = request.partition, request.segment
+        # A replica that missed the close would withhold the records above its old kgt.
         if request.closed_tail is not None and lower == request.lower:
             self._server.close_segment(key, request.closed_tail, request.version, request.is_unsafe)
         return self._server.read(key, lower, request.upper, for_repair=request.for_repair)
@@ -143,6 +146,7 @@ class LogServerRpc:
         known: TailState | None = None
         try:
             while True:
+                # Clear before reading, so that a change during the yield isn't missed.
                 changed.clear()
                 state = self._server.tail(key)
                 if state is not None and state != known:

@@ -1,4 +1,4 @@
-"""The register of a partition in the cluster's metadata: its key, and how to read it."""
+"""The metadata key and decoding of a partition's register."""
 
 import msgspec
 

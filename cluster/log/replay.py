@@ -1,4 +1,4 @@
-"""Reads the write-ahead log at a start, to restore the replicas and to find unapplied records."""
+"""Replays the write-ahead log at startup, to restore the replicas and find unapplied records."""
 
 from collections.abc import Callable, Iterator
 
@@ -15,7 +15,7 @@ IsDead = Callable[[SegmentKey, int], bool]
 
 
 def dead_once_applied(chains: dict[int, PartitionMeta], durable_lsns: dict[int, int]) -> IsDead:
-    """Returns a check for a single node: records may be deleted once the tables have them."""
+    """Returns a single node's retention predicate: records are dead once in durable tables."""
     bases = {
         (partition, segment.index): segment.base_lsn
         for partition, meta in chains.items()
@@ -25,7 +25,7 @@ def dead_once_applied(chains: dict[int, PartitionMeta], durable_lsns: dict[int, 
     def is_dead(segment: SegmentKey, end: int) -> bool:
         base_lsn = bases.get(segment)
         if base_lsn is None:
-            # The chain doesn't list it: dropped, or opened by a claim that failed.
+            # The segment was dropped from the chain, or was opened by a claim that failed.
             return True
         return base_lsn + end - 1 <= durable_lsns[segment[0]]
 
@@ -38,10 +38,10 @@ def restore_replicas(replicas: ReplicaCore) -> FrameVisitor:
 
 
 def dead_once_trimmed(replicas: ReplicaCore) -> IsDead:
-    """Returns a check for a cluster: records may be deleted once they are trimmed.
+    """Returns the retention predicate for a cluster: records are dead once they are trimmed.
 
-    Other nodes may need them until then. Records beyond a closed tail and those of dropped segments
-    may be deleted, too.
+    Until then, other nodes may need them. Records beyond a closed tail or in a dropped segment are
+    also dead.
     """
 
     def is_dead(segment: SegmentKey, end: int) -> bool:
@@ -55,7 +55,7 @@ def dead_once_trimmed(replicas: ReplicaCore) -> IsDead:
 
 
 class ReplayIndex:
-    """Finds the frames that some tables have not applied, while the log is opened."""
+    """An index of the frames with unapplied records, built while the log is being opened."""
 
     def __init__(self, replicas: ReplicaCore, is_dead: IsDead) -> None:
         self._replicas = replicas
@@ -88,6 +88,7 @@ class ReplayIndex:
                 offset = 0
                 while offset < len(body):
                     record, offset = decode_record(body, offset)
+                    # Skip duplicates, applied records and uncommitted ones beyond the closed tail.
                     if record.lsn < expected or record.lsn >= segment.tail_lsn:
                         continue
                     _check_next(partition, expected, record.lsn)

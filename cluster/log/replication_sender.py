@@ -1,10 +1,12 @@
-"""Sends records from this node's sequencers to the replicas on other nodes.
+"""Sends records from this node's sequencers to remote replicas.
 
-In each turn of the event loop, the records of all partitions for one node go out in one message, or
-in as few as they fit into. Deferred replicas get their records and new committed tails in *rounds*,
-a few times per second. When a session to a node opens, its replicas are asked what they have of the
-segments that this node writes. When the session ends, sequencers stop sending there. Acks arrive
-over the session that carried the records.
+In each event loop iteration, the records of all partitions are batched into as few messages per
+node as possible. Deferred replicas receive their records and committed tails in *rounds*, a few
+times per second.
+
+When a session opens, the sender requests the peer's state of each segment that this node writes
+(the *Hello*). Records are then sent until the session closes, and acks return over the same
+session.
 """
 
 import asyncio
@@ -40,14 +42,14 @@ from perdure.core.task_set import TaskSet
 
 # Replicas learn of a commit with the next records, or after this time at the latest.
 RELEASE_DELAY_MS = 50
-# How often a sequencer checks for missing acknowledgements while it waits for some.
+# How often a sequencer checks for timeouts while acknowledgements are outstanding.
 REPLICATION_TICK_MS = 50
 # How often sequencers send to deferred replicas.
 REPLICATION_ROUND_MS = 250
 
 
 class WrittenSegment(Protocol):
-    """A segment that this node writes, as the sender uses it."""
+    """The sender's interface to a segment that this node writes."""
 
     @property
     def params(self) -> SegmentParams: ...
@@ -75,7 +77,7 @@ class _Outgoing(msgspec.Struct):
 
     messages: list[list[Store]] = []
     size: int = 0
-    capacity: int = 0  # in the last message
+    capacity: int = 0  # bytes left in the last message
 
     def add(self, store: Store) -> None:
         size = sum(map(len, store.records))
@@ -88,7 +90,10 @@ class _Outgoing(msgspec.Struct):
 
 
 class ReplicationSender:
-    """The sender of one node. Callers may use its ``transport``, ``clock`` and ``checks``, too."""
+    """Multiplexes the replication traffic of all segments that this node writes.
+
+    The segments share its ``transport``, ``clock`` and ``checks``.
+    """
 
     def __init__(self, transport: Transport, clock: Clock) -> None:
         self.transport = transport
@@ -131,7 +136,7 @@ class ReplicationSender:
         outgoing.add(store)
 
     def queued_bytes(self, node: NodeId) -> int:
-        """Returns how many bytes wait to be sent to a node, for all senders."""
+        """Returns the bytes queued for a node, both here and in the transport."""
         outgoing = self._outgoing.get(node)
         put = outgoing.size if outgoing is not None else 0
         return put + self.transport.queued_bytes(node)
@@ -145,7 +150,7 @@ class ReplicationSender:
         for node, put in outgoing.items():
             for items in put.messages:
                 self.transport.send(node, Stores(tuple(items)))
-            self.transport.flush(node)  # now, because the local replica's sync may block the loop
+            self.transport.flush(node)  # Send now, because the local sync may block the loop.
 
     def committed(self, log: WrittenSegment) -> None:
         """Sends the new committed tail to the replicas soon, unless a store carries it earlier."""
@@ -154,7 +159,7 @@ class ReplicationSender:
             self._release_timer = self._loop.call_later(RELEASE_DELAY_MS / 1000, self.release)
 
     def release(self, *, to_deferred: bool = False) -> None:
-        """Sends the committed tails to the replicas, also to deferred ones if ``to_deferred``."""
+        """Sends the committed tails, skipping deferred replicas unless ``to_deferred`` is set."""
         if self._release_timer is not None:
             self._release_timer.cancel()
             self._release_timer = None
@@ -163,7 +168,7 @@ class ReplicationSender:
             logs, self._unreleased_deferred = (
                 self._unreleased_deferred,
                 {},
-            )  # these include all of ``_unreleased``
+            )  # a superset of ``_unreleased``
         items: dict[NodeId, list[Release]] = {}
         for log in logs.values():
             if (due := log.release(to_deferred=to_deferred)) is not None:
@@ -179,7 +184,7 @@ class ReplicationSender:
                 self.transport.send(member.node, message)
 
     def tick_soon(self) -> None:
-        """Shortens the time to the next tick, because data waits for it."""
+        """Switches to the fast tick interval, because there are records in flight."""
         if self._tick_timer is not None and self._is_tick_slow:
             self._tick_timer.cancel()
             self._tick_timer = None
@@ -225,8 +230,9 @@ class ReplicationSender:
                 logs = [log for log, _ in requested]
                 self._loop.call_later(REPLICATION_TICK_MS / 1000, self._start_hello, node, logs)
             return
+        # The node may have restarted since it responded. The next session sends its own Hello.
         if self.transport.session(node) is not session:
-            return  # the next session starts its own GetSegmentStates
+            return
         for (log, acked_before), state in zip(requested, response.states, strict=True):
             log.on_hello(response.member, response.is_authoritative, state, acked_before)
 
@@ -238,12 +244,12 @@ class ReplicationSender:
                 log.on_reply(peer.node, reply)
 
     def _tick(self) -> None:
-        """Checks the segments that wait for acknowledgements, and in rounds all of them."""
+        """Ticks the segments with outstanding acks, or all segments if a round is due."""
         now = self._loop.time()
         is_round = self._is_tick_slow or now >= self._round_at
         if is_round:
             self._round_at = now + REPLICATION_ROUND_MS / 1000
-        self._is_tick_slow = False  # so that ``tick_soon`` starts no second timer
+        self._is_tick_slow = False  # Prevents ``tick_soon`` from starting a second timer.
         for log in list(self._written.values()):
             if is_round or log.has_unacked:
                 log.on_tick(is_round=is_round)

@@ -1,8 +1,8 @@
-"""Copies a closed segment to other replicas, so that the cluster no longer needs a disk.
+"""Copies a closed segment to other replicas, so that a disk can be retired.
 
-The copy uses only the requests of recovery and of the consistency check, so it also works with
-replicas of earlier releases. Each target receives just the records that it lacks, which makes an
-interrupted copy cheap to repeat.
+The copy reuses the requests for recovery and consistency checks, so it also works with replicas
+that run earlier releases. Each target receives only the records that it lacks, which makes an
+interrupted copy cheap to retry.
 """
 
 from collections.abc import Sequence
@@ -29,7 +29,7 @@ R = TypeVar("R")
 
 
 class SegmentCopy:
-    """One attempt to copy ``segment``, which is closed in version ``version`` of ``meta``."""
+    """One attempt to copy a segment that is closed in the given version of the chain."""
 
     def __init__(
         self,
@@ -51,10 +51,10 @@ class SegmentCopy:
         self._transport = transport
 
     async def run(self, sources: Sequence[Member], targets: Sequence[Member]) -> int:
-        """Gives each target all records that aren't trimmed. Returns the offset of the first one.
+        """Copies all untrimmed records to each target. Returns the first untrimmed offset.
 
         Raises:
-            PerdureError: a target failed, or none of the replicas that respond has a record.
+            PerdureError: a target failed, or a record is missing from all responding replicas.
         """
         for target in targets:
             await self._prepare(target)
@@ -70,13 +70,14 @@ class SegmentCopy:
         return first
 
     async def _prepare(self, target: Member) -> None:
-        """Creates and closes the replica. Until it is closed, it would keep a CRC per record."""
+        """Creates the target's replica and closes it, so that it doesn't track a CRC per record."""
         close = self._close
         await self._request(target, SealSegment(self._ref, self._ref.epoch))
         if target == self._server.member:
             self._server.close_segment(self._ref.key, close.tail, close.version, close.is_unsafe)
         else:
             self._transport.send(target.node, close)
+        # CloseSegment has no response, so check that it took effect.
         state = await self._state(target)
         if state is None or state.closed_tail is None:
             raise PartitionUnavailable(f"node {target.node} hasn't accepted the segment")

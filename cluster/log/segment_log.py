@@ -1,9 +1,11 @@
-"""A partition's log on its leader: appends proposals and returns them, committed and in order.
+"""The leader's side of a partition's log: appends proposals and delivers them once committed.
 
-``SegmentLog`` drives one sequencer. Proposals beyond the window wait in order. Committed records
-are delivered from memory, with the context that their proposer passed. ``LogBatcher`` ends the
-batches of all partitions just before each group commit. One turn of the event loop therefore costs
-one write here, and one message to each other node.
+``SegmentLog`` drives one sequencer, and queues the proposals that don't fit in its window.
+Committed records are delivered in order from memory, along with the context that their proposer
+passed.
+
+``LogBatcher`` closes the batches of all partitions just before each group commit, so an event loop
+iteration costs one local write and one message per remote node.
 """
 
 import asyncio
@@ -46,7 +48,7 @@ from perdure.core.summary import Summary
 
 log = logger("log")
 
-# Proposals that wait for room in the window. Further ones are rejected with a request to retry.
+# Limits on the proposals queued behind a full window. Further ones fail with ``Overloaded``.
 WAITING_PROPOSALS_MAX = 16_384
 WAITING_BYTES_MAX = 64 * MIB
 # How long a record that isn't urgent waits for another one to share a sync with.
@@ -79,7 +81,7 @@ class LogBatcher:
     def __init__(self, writer: WalWriter, sender: ReplicationSender | None = None) -> None:
         self._writer = writer
         self.sender = sender
-        self.commits = Summary()  # latency of commits: one append at a time per partition
+        self.commits = Summary()  # commit latency, sampling one append at a time per partition
         self._dirty: list[Callable[[], None]] = []
         writer.before_flush(self._collect)
 
@@ -91,19 +93,24 @@ class LogBatcher:
             self.sender.tick_soon()
 
     def request_flush(self) -> None:
-        """Sends the records that the sender has collected, in the next turn of the loop."""
+        """Schedules the sender's pending records to be sent in the next loop iteration."""
         self._writer.request_flush()
 
     def _collect(self) -> None:
         dirty, self._dirty = self._dirty, []
         for store_batch in dirty:
             store_batch()
+        # Send before the local write starts, so that all replicas sync in parallel.
         if self.sender is not None:
             self.sender.flush()
 
 
 class SegmentLog(Generic[C]):
-    """The open segment of one partition, which this process writes."""
+    """The open segment of a partition that this process leads.
+
+    The ``followers`` callback returns the nodes that read committed records from their own
+    replicas.
+    """
 
     def __init__(
         self,
@@ -115,7 +122,6 @@ class SegmentLog(Generic[C]):
         on_stopped: Callable[[str], None],
         followers: Callable[[], Sequence[NodeId]] = tuple,
     ) -> None:
-        """``followers`` returns the nodes that read committed records from their replicas."""
         self.params = params
         self._followers = followers
         self._node = member.node
@@ -151,7 +157,7 @@ class SegmentLog(Generic[C]):
 
     @property
     def is_stopped(self) -> bool:
-        """True if the log accepts nothing more: replicas refuse its writer, or it was abandoned."""
+        """True if the log was abandoned or the replicas have fenced off its writer."""
         return self._is_abandoned or self._core.stopped is not None
 
     @property
@@ -172,14 +178,14 @@ class SegmentLog(Generic[C]):
         wait_for_capacity: bool = False,
         is_urgent: bool = True,
     ) -> None:
-        """Proposes a record. ``on_committed`` gets it back in order, or never.
+        """Proposes a record. If it commits, it is passed to ``on_committed`` in order.
 
         A record that isn't urgent is written with the next urgent one, or after a short delay.
 
         Raises:
-            DiskFull: there is no room for the record, unless it ``wait_for_capacity``.
-            RecordTooLarge: the payload exceeds the limit of a record.
-            Overloaded: too many proposals wait already.
+            DiskFull: the disk is full and ``wait_for_capacity`` is false.
+            RecordTooLarge: the payload exceeds the record size limit.
+            Overloaded: too many proposals are already queued.
             OutcomeUnknown: leadership is being handed over. Nothing was appended.
         """
         if self._is_draining:
@@ -190,6 +196,8 @@ class SegmentLog(Generic[C]):
             raise RecordTooLarge(
                 f"the record has {len(proposal.payload)} bytes, but the limit is {RECORD_BYTES_MAX}"
             )
+        # ``on_committed`` may append before the queue has moved into the freed window. Such a
+        # proposal must not overtake the queued ones.
         if self._waiting or not self._core.has_capacity():
             if (
                 len(self._waiting) >= WAITING_PROPOSALS_MAX
@@ -229,9 +237,9 @@ class SegmentLog(Generic[C]):
         return unresolved
 
     async def drain(self) -> None:
-        """Accepts nothing more, and waits until everything is committed.
+        """Stops accepting proposals and waits for the pending ones to commit.
 
-        The replicas learn of the commits. The next leader then has nothing to repair.
+        It then sends the committed tail to all replicas, so the next leader has nothing to repair.
 
         Raises:
             OutcomeUnknown: the log stopped before everything was committed.
@@ -250,11 +258,11 @@ class SegmentLog(Generic[C]):
             self._sender.release(to_deferred=True)
 
     def check(self, on_checked: OnChecked) -> None:
-        """Reports whether no later segment existed when this was called.
+        """Checks that this node was still the writer at the time of the call.
 
-        Reads of everything committed at that moment are then linearizable. Costs one round trip,
-        which all reads of a moment share, and no sync. If the only replica is local, it costs
-        nothing, and the answer comes at once.
+        If ``on_checked`` receives True, a read of everything committed at that time is
+        linearizable. The check needs no sync, and concurrent reads share its single round trip. If
+        the only replica is local, the callback runs immediately.
         """
         sender = self._sender
         if sender is None or self.is_stopped:
@@ -267,7 +275,7 @@ class SegmentLog(Generic[C]):
         )
 
     async def confirm(self) -> bool:
-        """Returns what ``check`` reports."""
+        """An awaitable version of ``check``."""
         checked: asyncio.Future[bool] = self._loop.create_future()
         self.check(lambda response: None if checked.done() else checked.set_result(response))
         return await checked
@@ -307,7 +315,7 @@ class SegmentLog(Generic[C]):
 
     def on_down(self, node: NodeId) -> None:
         self._core.on_down(node)
-        self._send()  # to the replica that takes over
+        self._send()  # A deferred replica may have to step in.
 
     def on_reply(self, node: NodeId, reply: StoreAck | StoreRefused) -> None:
         if self._is_abandoned:
@@ -324,14 +332,14 @@ class SegmentLog(Generic[C]):
         if is_round:
             self._core.prefer_replicas(self._followers())
         if self._is_dirty and self._server.may_lag:
-            self._store_batch()  # a slow local disk doesn't delay the other replicas
+            self._store_batch()  # Don't let a slow local sync hold up the remote replicas.
         self._on_event(self._core.on_tick(self._now()))
         self._send(to_deferred=is_round)
 
     def release(self, *, to_deferred: bool) -> tuple[Release, list[NodeId]] | None:
         """Applies the committed tail to the local replica.
 
-        Returns it with the other nodes that don't know it yet, if there are any.
+        Returns the release and the remote nodes that need it, or None if no replica does.
         """
         nodes = self._core.release(to_deferred=to_deferred)
         if not nodes:
@@ -362,7 +370,8 @@ class SegmentLog(Generic[C]):
             self._deferral.cancel()
             self._deferral = None
         self._is_dirty = True
-        if self._uncommitted_since is None:  # from now on, not from when the disk gets it
+        # Start the stall clock now: if the local disk hangs, the batch may never be flushed.
+        if self._uncommitted_since is None:
             self._uncommitted_since = self._now()
         self._batcher.add(self._store_batch)
 
@@ -464,5 +473,5 @@ def _ignore(problem: ReplicaProblem) -> None:
 
 
 def _no_time() -> float:
-    """Clock of a segment without remote replicas: no timeout applies."""
+    """A dummy clock for segments without remote replicas, which have no timeouts."""
     return 0.0

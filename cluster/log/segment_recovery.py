@@ -1,4 +1,4 @@
-"""Runs the recovery of one segment, with the replicas on this node and on others."""
+"""Runs the segment recovery protocol against local and remote replicas."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -27,7 +27,7 @@ from perdure.core.structured_logging import logger
 
 log = logger("log")
 
-# How often a waiting recovery is logged again. It is logged at once when its reason changes.
+# How often a blocked recovery is logged. A change of reason is logged immediately.
 RECOVERY_LOG_INTERVAL_MS = 10_000
 
 
@@ -36,13 +36,13 @@ T = TypeVar("T")
 
 
 CheckClaim = Callable[[], Awaitable[RecoveryOverrides]]
-"""Raises if another node has claimed the partition. Returns the present permissions."""
+"""Returns the current overrides, or raises if another node has claimed the partition."""
 
 _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 
 
 class Recoverer:
-    """Recovers the segment ``params`` for the claim of ``epoch``."""
+    """Recovers a segment on behalf of the claim for ``epoch``."""
 
     def __init__(
         self,
@@ -59,10 +59,10 @@ class Recoverer:
         self._sender = sender
 
     async def run(self, check_claim: CheckClaim, permissions: RecoveryOverrides) -> Recovered:
-        """Seals the replicas, finds the tail and repairs.
+        """Seals the replicas, finds the tail and repairs under-replicated records.
 
-        ``permissions`` is the latest result of ``check_claim``, which is called again after each
-        pause. Calls ``on_waiting`` with what it waits for, and with None when it goes on.
+        ``permissions`` holds the initial overrides, which ``check_claim`` refreshes before each
+        retry. ``on_waiting`` is called whenever recovery is blocked, and with None at the end.
         """
         try:
             return await self._run(check_claim, permissions)
@@ -90,7 +90,7 @@ class Recoverer:
                 await asyncio.sleep(RECOVERY_RETRY_MS / 1000)
                 before, permissions = permissions, await check_claim()
                 if step.reason == "repair_source" or permissions != before:
-                    # Another seal quorum may not need the replica that is away.
+                    # Start over, because a different seal quorum may not need the missing replica.
                     core = RecoveryCore(self._params, permissions)
                 core.retry()
 
@@ -104,13 +104,15 @@ class Recoverer:
         )
 
     async def _seal(self, core: RecoveryCore, members: tuple[Member, ...]) -> None:
-        """Sends requests to all members at once, and returns as soon as enough are sealed."""
+        """Sends seal requests concurrently, and returns as soon as enough replicas are sealed."""
         pending = {asyncio.ensure_future(self._seal_one(member)): member for member in members}
         try:
             while pending and isinstance(core.step(), Seal):
                 done, _ = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     member, reply = pending.pop(task), task.result()
+                    # Requests are addressed by node. A replacement disk would report an empty
+                    # segment, which could put the tail below committed records (I-8, I-22).
                     if reply is not None and reply.member == member:
                         core.on_sealed(reply)
                     else:
@@ -167,7 +169,7 @@ async def read_sealed(
         except LogDamaged as damage:
             log.error("log.recovery.damaged", partition=key[0], segment=key[1], reason=damage)
             raise
-        # Another node may have recovered the segment meanwhile, and trimmed it.
+        # Another node may have recovered and trimmed the segment in the meantime.
         if stored is None or stored.first_offset != lower or not stored.records:
             raise Unreachable(f"this node no longer has record {lower} of segment {key}")
         return stored.records
@@ -179,7 +181,7 @@ async def read_sealed(
         async with asyncio.timeout(_TIMEOUT_S):
             try:
                 chunk = await transport.request(source.node, request, _TIMEOUT_S)
-            except Unreachable:  # too large for the session, or an earlier release
+            except Unreachable:  # The chunk is too large, or the peer runs an earlier release.
                 chunk = await first_of(transport.stream(source.node, request))
     except TimeoutError as late:
         raise Unreachable(f"node {source.node} doesn't respond") from late

@@ -1,19 +1,19 @@
-"""Keeps the last records of a segment in memory, for followers on this node.
+"""An in-memory cache of a segment's latest records, for local followers.
 
-A follower close to the tail doesn't have to search the log's files, where the frames of all
-partitions alternate. Records are removed once they were read.
+It saves a follower near the tail from searching the log files, where the frames of all partitions
+are interleaved. Records are evicted once the follower has moved past them.
 """
 
 from collections import deque
 
 from perdure.core.limits import KIB
 
-# Latest records of a segment that are kept in memory until the follower on this node has read them.
+# The cache size per segment. The latest batch is retained even if it is larger.
 RECENT_BYTES_MAX = 256 * KIB
 
 
 class TailCache:
-    """Consecutive records, up to the last one stored."""
+    """A contiguous run of records that ends with the most recently stored one."""
 
     def __init__(self) -> None:
         self._batches: deque[tuple[int, tuple[bytes, ...]]] = deque()
@@ -21,7 +21,7 @@ class TailCache:
         self._bytes = 0
 
     def add(self, first_offset: int, records: tuple[bytes, ...]) -> None:
-        """Adds records that were stored."""
+        """Appends newly stored records, clearing the cache first if they follow a gap."""
         if first_offset != self._end:
             self._batches.clear()
             self._bytes = 0
@@ -32,7 +32,7 @@ class TailCache:
             self._drop()
 
     def take(self, lower: int, upper: int, bytes_max: int) -> tuple[bytes, ...]:
-        """Returns the records from ``lower`` on, if they are cached, and removes those below it."""
+        """Returns the cached records starting at ``lower``, if any, and evicts earlier batches."""
         while self._batches and self._batches[0][0] + len(self._batches[0][1]) <= lower:
             self._drop()
         if not self._batches or self._batches[0][0] > lower:

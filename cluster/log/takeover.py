@@ -1,8 +1,8 @@
-"""Takes over a partition: claims it, closes its open segment, and opens the next one.
+"""Takeover: claims a partition, closes its open segment and opens the next one.
 
-This is the only way in which a segment is opened. Each start of a process uses it, and so does a
-leader that needs another nodeset, because a sequencer never resumes a segment. The process may die
-at any point. Its epoch is then never used.
+This is the only way to open a segment. A sequencer never resumes a segment (I-1), so a takeover
+also follows every restart and every change of nodeset. It is safe for the process to die at any
+step: the next takeover simply claims a later epoch.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ log = logger("log")
 
 
 class Takeover(msgspec.Struct, frozen=True, kw_only=True):
-    """The result: the chain with its register, and the segment that this process may write."""
+    """The result of a takeover: the updated register and the newly opened segment."""
 
     meta: PartitionMeta
     opened: SegmentParams
@@ -44,36 +44,33 @@ class Takeover(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of a takeover. The defaults are those of a single node.
+    """The parameters of a takeover. The defaults suit a single node."""
 
-    - ``nodeset``, ``replication`` and ``zones`` are the quorum rule of the new segment.
-    - ``sender`` reaches the replicas on other nodes.
-    - ``seen_epoch``: claim only if this is still the latest epoch; None claims in any case.
-    - ``known``: the last reading of the register, which saves a read if it is still current. None
-      after a failed takeover: it may have written more than this process has read, and the same
-      claim again would look like its own.
-    - ``on_claimed`` is called with the new epoch as soon as the register has the claim. It may
-      raise, which ends the takeover before anything is sealed.
-    - ``on_waiting`` is called with what recovery waits for, and with None when it goes on.
-    - ``lacks_disks`` returns True if so many disks of the old segment are lost for good that its
-      last records can't have all copies. Disks may be marked lost while the takeover waits.
-    - ``is_lost`` returns True if a disk never counts again.
-    - ``trim_below``: remove closed segments that end at or below this LSN from the chain.
-    - ``applied_epoch``: the epoch of the last record that this node's tables have applied.
-    """
-
+    # The first three fields form the new segment's quorum rule.
     nodeset: tuple[Member, ...]
     replication: int = 1
     zones: tuple[str, ...] = ()
     reason: str = "start"
+    # Required to reach remote replicas.
     sender: ReplicationSender | None = None
+    # Claim only if this is still the latest epoch. None claims unconditionally.
     seen_epoch: int | None = None
+    # The cached register, which saves a read if it is still current. It must be None after a failed
+    # takeover, whose claim may be in the register and would be mistaken for the new one.
     known: Versioned | None = None
+    # Called with the new epoch once the claim is written. Raising aborts the takeover before
+    # anything is sealed.
     on_claimed: Callable[[int], None] = msgspec.field(default=lambda epoch: None)
+    # Called with the reason whenever recovery is blocked, and with None when it no longer is.
     on_waiting: Callable[[Wait | None], None] = msgspec.field(default=lambda wait: None)
+    # Returns whether the old segment has lost too many disks to replicate its last records fully.
+    # This is a callback because disks may be marked lost while the takeover waits.
     lacks_disks: Callable[[], bool] = msgspec.field(default=lambda: False)
+    # Returns whether a disk is permanently lost.
     is_lost: Callable[[Member], bool] = msgspec.field(default=lambda member: False)
+    # Closed segments that end at or below this LSN are dropped from the chain.
     trim_below: int = 0
+    # The epoch of the last record that this node's tables have applied.
     applied_epoch: int | None = None
 
 
@@ -85,19 +82,19 @@ async def take_over(
     durable_lsn: int,
     plan: Plan,
 ) -> Takeover:
-    """Takes over one partition, whose tables have all records up to ``durable_lsn``.
+    """Takes over a partition whose local tables contain all records up to ``durable_lsn``.
 
-    If too few replicas of the old segment respond, this logs a warning and waits. The caller
-    cancels it when the takeover has become pointless.
+    If too few of the old segment's replicas respond, this logs a warning and waits until cancelled.
 
     Raises:
         MetadataConflict: another process has claimed the partition.
-        MetadataRegressed: the replica has seen the epoch that metadata assigns now (I-19).
+        MetadataRegressed: the local replica has already seen the newly claimed epoch (I-19).
         StoreAheadOfLog: the log ends before ``durable_lsn``. No segment was opened (I-18).
         HistoryForsaken: the log was closed unsafely below ``durable_lsn``. No segment was opened.
-        MetadataUnavailable: metadata can't be reached.
+        MetadataUnavailable: the metadata store is unreachable.
     """
     attempt = _ChainRegister(partition, metadata, server, plan)
+    # Read this before claiming, or a competitor's later seal would look like regressed metadata.
     epoch_seen = server.replicas.epoch_seen(partition)
     own_claim = await attempt.claim(me, opens_at=durable_lsn + 1, above_epoch=epoch_seen)
     claimed = attempt.meta
@@ -116,6 +113,7 @@ async def take_over(
         last = None  # the claim has opened the first segment
     recovered = await attempt.recover(own_claim, last)
     base_lsn = last.base_lsn + recovered.tail if last is not None else claimed.trim_lsn
+    # Check before extending, or the new segment would reuse LSNs that the tables have applied.
     if durable_lsn >= base_lsn:
         raise StoreAheadOfLog(
             f"partition {partition} has applied record {durable_lsn}, but its log ends before "
@@ -123,6 +121,7 @@ async def take_over(
             "directory from a backup, or wipe it"
         )
     register = await attempt.extend(own_claim, recovered)
+    # The tail is final only now: until the compare-and-set, a competitor could choose another.
     attempt.publish(register.version, last)
     opened = attempt.meta.chain[-1].params(partition)
     log.debug(
@@ -136,11 +135,7 @@ async def take_over(
 
 
 def check_history(partition: int, meta: PartitionMeta, applied_lsn: int, epoch: int) -> None:
-    """Checks that no unsafe close removed a record that the tables have applied.
-
-    Raises:
-        HistoryForsaken: one did.
-    """
+    """Raises ``HistoryForsaken`` if an unsafe close discarded a record that the tables applied."""
     if (close := segment_chain.close_that_cut_off(meta, applied_lsn, epoch)) is not None:
         raise HistoryForsaken(
             f"partition {partition} has applied record {applied_lsn} here; {close.by} closed its "
@@ -164,16 +159,19 @@ class _ChainRegister:
         self.meta = decode_meta(plan.known)
         if self.meta.epoch == plan.seen_epoch:
             self._found = plan.known
-        self._unsafe: UnsafeClose | None = None  # permitted for the old segment
+        self._unsafe: UnsafeClose | None = None  # the authorization for the old segment, if any
         self._sightings: list[stale_chain.WitnessedSegment] = []
         self._lost_witnesses: list[Member] = []
 
     async def claim(self, writer: Writer, opens_at: int, above_epoch: int) -> Claim:
-        """Claims the partition, and returns the claim.
+        """Claims the partition and returns the claim.
 
-        The same write opens the first segment of an empty chain, because no records wait for a
-        recovery. But not if the later checks would fail: ``opens_at`` is the least LSN at which
-        the segment may begin, and ``above_epoch`` the latest epoch that the replica has seen.
+        An empty chain has nothing to recover, so the same write also opens its first segment,
+        unless the checks in ``take_over`` would then fail.
+
+        Args:
+            opens_at: The lowest LSN at which the segment may start.
+            above_epoch: The highest epoch that the local replica has seen.
         """
         plan, seen, reason = self._plan, self._plan.seen_epoch, self._plan.reason
         has_written = False
@@ -183,7 +181,9 @@ class _ChainRegister:
             meta = known or segment_chain.empty()
             seen = meta.epoch if seen is None else seen
             if has_written and meta.claim == Claim(writer, seen + 1, reason):
-                return None  # the write took effect, although its outcome was unknown
+                return None  # An earlier write with an unknown outcome did take effect.
+            # The decision to claim was based on ``seen``. Retrying on top of a later epoch could
+            # depose the leader that has just filled the vacancy.
             if meta.epoch != seen:
                 raise MetadataConflict(f"{self._key} has epoch {meta.epoch} instead of {seen}")
             has_written = True
@@ -214,6 +214,7 @@ class _ChainRegister:
                 lost = self._lost_witnesses = list(filter(plan.is_lost, self.meta.witnesses))
                 witnesses = [member for member in self.meta.witnesses if member not in lost]
                 self._sightings, silent = await search.list_segments(self._partition, witnesses)
+                # A quorum isn't enough: any one witness may have the only trace of a segment.
                 if not silent:
                     break
                 plan.on_waiting(Wait("seal_quorum", silent))
@@ -252,7 +253,7 @@ class _ChainRegister:
     async def extend(self, own_claim: Claim, recovered: Recovered) -> Versioned:
         """Closes the old segment and opens the new one, if the claim is still valid.
 
-        Segments that were closed before and end at or below ``trim_below`` leave the chain.
+        The same write drops previously closed segments that end at or below ``trim_below``.
         """
         plan = self._plan
 
@@ -260,7 +261,7 @@ class _ChainRegister:
             assert known is not None
             opened = segment_chain.open_segment(known)
             if known.claim == own_claim and opened and opened.epoch == own_claim.epoch:
-                return None  # an earlier write took effect, although its outcome was unknown
+                return None  # An earlier write with an unknown outcome did take effect.
             extended = segment_chain.extend(
                 segment_chain.trim_prefix(known, plan.trim_below),
                 own_claim,
@@ -277,7 +278,7 @@ class _ChainRegister:
             if self._unsafe is None:
                 return extended
             close = self._unsafe
-            if known.witnesses:  # it also removes any later segments that only lost disks had
+            if known.witnesses:  # The close also discards later segments that only lost disks had.
                 close = msgspec.structs.replace(
                     close, epoch=own_claim.epoch - 1, kept_epoch=close.epoch
                 )
@@ -298,7 +299,7 @@ class _ChainRegister:
         return register
 
     def publish(self, version: int, closed: SegmentMeta | None) -> None:
-        """Sends the new chain to the replicas. Those that miss it learn of it from readers."""
+        """Notifies the replicas of the close. A replica that misses it finds out from a reader."""
         meta = self.meta
         self._server.on_chain(self._partition, meta, version)
         if closed is None or self._plan.sender is None:
@@ -311,7 +312,7 @@ class _ChainRegister:
                 self._plan.sender.broadcast(segment.nodeset, closing)
 
     async def _check_claim(self, own_claim: Claim) -> RecoveryOverrides:
-        """Returns what recovery may do now. Raises MetadataConflict if the claim was overtaken."""
+        """Returns the current overrides, or raises ``MetadataConflict`` after a later claim."""
         register = await self._metadata.get(self._key)
         self._remember(register, decode_meta(register))
         if self.meta.claim != own_claim:

@@ -20,7 +20,7 @@ from perdure.storage.wal_format import decode_record
 
 
 class WitnessSearch:
-    """The requests of one takeover, whose claim has ``epoch``."""
+    """Queries the witnesses on behalf of the claim for ``epoch``."""
 
     def __init__(self, server: LogServer, transport: Transport | None, epoch: int) -> None:
         self._server = server
@@ -30,7 +30,7 @@ class WitnessSearch:
     async def list_segments(
         self, partition: int, witnesses: list[Member]
     ) -> tuple[list[WitnessedSegment], tuple[Member, ...]]:
-        """Returns the partition's segments on the witnesses, and the witnesses that are silent."""
+        """Returns the partition's segments on the witnesses, and the unavailable witnesses."""
         request = GetSegmentStates(())
         requests = (
             query_replica(self._server, self._transport, each, request) for each in witnesses
@@ -49,7 +49,7 @@ class WitnessSearch:
             PerdureError: a witness doesn't respond, or can't read its log.
         """
         for member, state in sighting.states.items():
-            # Only a sealed replica shows records that it doesn't know to be committed.
+            # A replica serves records above its kgt only once it is sealed.
             seal = SealSegment(sighting.ref, self._epoch)
             sealed = await query_replica(self._server, self._transport, member, seal)
             if sealed is None or sealed.reply is None:

@@ -1,8 +1,8 @@
-"""Asks replicas whether this node still writes its segments, for all reads that need to know.
+"""Leadership confirmation for linearizable reads, similar to Raft's ReadIndex.
 
-Reads of one turn of the event loop share a check of their segment. Each other node gets one
-question at a time, about all segments, and later checks wait for the next one. So a busy node asks
-less often than it reads. A replica that doesn't answer delays only checks that need it.
+All reads of a segment in one event loop iteration share a check. Each peer has at most one request
+in flight, which covers all segments, so the number of requests doesn't grow with the number of
+reads. An unresponsive replica delays only the checks that need it for a quorum.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from perdure.cluster.protocol.quorum_math import Confirmations, rule_of
 from perdure.cluster.transport.interface import Transport
 from perdure.core.errors import PerdureError
 
-# Timeout for replicas to confirm that this node still leads. Reads wait for that.
+# How long a read waits for a replica to confirm that this node is still the leader.
 PROBE_TIMEOUT_MS = 2_000
 
 
@@ -23,7 +23,7 @@ OnChecked = Callable[[bool], None]
 
 
 class _Check:
-    """A check of one segment. ``probe``: asks the replica on this node."""
+    """A pending check of one segment. The ``probe`` callback checks the local replica."""
 
     __slots__ = ("_callbacks", "_confirmations", "is_decided", "params", "probe")
 
@@ -38,7 +38,7 @@ class _Check:
         self._callbacks.append(on_checked)
 
     def add(self, node: NodeId, is_confirmed: bool) -> None:
-        """Adds the response of a replica, or False if there is none."""
+        """Records a replica's response. A failed request counts as not confirmed."""
         if self.is_decided:
             return
         self._confirmations.add(node, is_confirmed)
@@ -49,16 +49,17 @@ class _Check:
 
 
 class WriterChecks:
-    """The checks of one node."""
+    """Batches the writer checks of all segments on this node."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._loop = asyncio.get_running_loop()
-        self._next: dict[SegmentRef, _Check] = {}  # those that begin at the end of this turn
-        self._waiting: dict[NodeId, list[_Check]] = {}  # by asked node: those for the next question
+        self._next: dict[SegmentRef, _Check] = {}  # checks that start in the next loop iteration
+        # The checks for each node's next request. A node has an entry while a request is in flight.
+        self._waiting: dict[NodeId, list[_Check]] = {}
 
     def add(self, params: SegmentParams, probe: Callable[[], bool], on_checked: OnChecked) -> None:
-        """Reports whether a write quorum accepts the segment's writer after this call."""
+        """Calls ``on_checked`` with whether a write quorum still accepts the segment's writer."""
         check = self._next.get(params.ref)
         if check is None:
             if not self._next:
@@ -74,6 +75,8 @@ class WriterChecks:
                 if member.node == self._transport.me.node:
                     check.add(member.node, check.probe())
                 elif (waiting := self._waiting.get(member.node)) is not None:
+                    # Don't join the request in flight. The replica may have responded before this
+                    # read arrived, and been sealed in between.
                     waiting.append(check)
                 else:
                     self._waiting[member.node] = [check]
@@ -82,7 +85,7 @@ class WriterChecks:
             self._send_checks(node)
 
     def _send_checks(self, node: NodeId) -> None:
-        """Sends the checks that wait for a node, in one question."""
+        """Sends all of a node's queued checks in one request."""
         checks = [check for check in self._waiting[node] if not check.is_decided]
         if not checks:
             del self._waiting[node]

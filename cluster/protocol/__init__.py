@@ -1,1 +1,1 @@
-"""Rules of log, membership and leadership as pure state machines, without clock or I/O."""
+"""The log, membership and leadership protocols as pure state machines, with no clock or I/O."""

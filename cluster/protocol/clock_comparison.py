@@ -1,12 +1,12 @@
-"""Compares the wall clocks of the nodes, and finds those that are wrong.
+"""Clock skew detection: compares the nodes' wall clocks to find the wrong ones.
 
-A leader's clock stamps records, ends retention and fires delayed calls. So a node whose clock is
-far from the others' uses their time, and leads only if no other node can. The right time is the
-median of all known clocks. If the two in the middle are far apart, no majority knows the time, and
-neither of them counts as wrong.
+A leader's clock timestamps records, expires retained data and fires delayed calls. A node with a
+badly skewed clock therefore adopts the cluster's time, and leads only if no other node can. The
+cluster's time is the median of all known clocks. If the two middle clocks are far apart, there is
+no majority, and neither counts as wrong.
 
-A clock is kept as its distance to this process's monotonic clock. So a clock that jumps changes
-only its own value, and the last value of a dead node still counts.
+Each clock is stored as an offset from this process's monotonic clock. That way, a jump in one clock
+doesn't affect the other values, and a dead node's last reading remains usable.
 """
 
 from collections import deque
@@ -16,15 +16,15 @@ import msgspec
 
 from perdure.cluster.protocol.log_types import NodeId
 
-# Others lead instead of a node whose clock is further from theirs than this. Synchronized clocks
-# differ by milliseconds, and a heartbeat is rarely late by seconds.
+# A clock is wrong if it is further than this from the median. Synchronized clocks differ by
+# milliseconds, and heartbeats are rarely delayed by seconds.
 CLOCK_ERROR_MS_MAX = 10_000
-# Readings of a node's clock that are compared: the least delayed one counts.
+# The number of recent readings retained per node. The least delayed one is used.
 CLOCK_READINGS = 4
 
 
 class Median(msgspec.Struct, frozen=True):
-    """The two clocks in the middle; the same one twice if the number of clocks is odd."""
+    """The two middle clocks, which are equal if the number of clocks is odd."""
 
     lower_ms: int
     upper_ms: int
@@ -35,7 +35,7 @@ class Median(msgspec.Struct, frozen=True):
 
 
 class ClockComparison:
-    """The clocks of a cluster's nodes, as ``me`` knows them."""
+    """This node's estimate of every node's clock."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -49,37 +49,37 @@ class ClockComparison:
         self._judge()
 
     def on_own_reading(self, now_ms: int, monotonic_ms: int) -> None:
-        """Notes this node's time. Call it on each tick."""
+        """Records this node's time. Call this on every tick."""
         self._readings[self._me] = deque([now_ms - monotonic_ms])
         self._judge()
 
     def on_reading(self, node: NodeId, sent_at_ms: int, monotonic_ms: int) -> None:
-        """Notes the time that a message of ``node`` was sent at, and when it has arrived."""
+        """Records a message's send timestamp and the local monotonic time of its arrival."""
         known = self._readings.setdefault(node, deque(maxlen=CLOCK_READINGS))
         known.append(sent_at_ms - monotonic_ms)
         self._judge()
 
     def error_ms(self, node: NodeId) -> int | None:
-        """Returns how far a node's clock is ahead of the right time, or None if it is unknown."""
+        """Returns how far a node's clock is ahead of the median, or None if it is unknown."""
         median = self.median()
         if median is None or node not in self._readings:
             return None
         return median.error_ms(self._clock(node))
 
     def is_wrong(self, node: NodeId) -> bool:
-        """True if others should lead instead of this node."""
+        """Returns whether the node's clock is so skewed that it should avoid leading."""
         return node in self._wrong
 
     @property
     def apart_ms(self) -> int:
-        """The difference of the clocks in the middle if no majority knows the time, otherwise 0."""
+        """The gap between the two middle clocks if they disagree, and otherwise 0."""
         median = self.median()
         apart = median.upper_ms - median.lower_ms if median is not None else 0
         return apart if apart > CLOCK_ERROR_MS_MAX else 0
 
     @property
     def time_base_ms(self) -> int | None:
-        """The right wall time minus the monotonic time of this process, or None before a tick."""
+        """The offset from monotonic time to corrected wall time, or None before a tick."""
         median = self.median()
         if median is None or self._me not in self._readings:
             return None
@@ -87,14 +87,14 @@ class ClockComparison:
         return own - median.error_ms(own) if self.is_wrong(self._me) else own
 
     def median(self) -> Median | None:
-        """Returns the clocks in the middle, or None if no clock is known."""
+        """Returns the middle clocks, or None if there are no readings."""
         clocks = sorted(map(self._clock, self._readings))
         if not clocks:
             return None
         return Median(clocks[(len(clocks) - 1) // 2], clocks[len(clocks) // 2])
 
     def _clock(self, node: NodeId) -> int:
-        """Returns the latest of the last readings: messages arrive late, never early."""
+        """Returns the highest recent reading, since network delay can only lower a reading."""
         return max(self._readings[node])
 
     def _judge(self) -> None:
@@ -102,7 +102,7 @@ class ClockComparison:
         if median is None:
             return
         for node in self._readings:
-            # A clock near the limit isn't re-evaluated with each reading.
+            # Hysteresis prevents a clock near the limit from flapping.
             limit = CLOCK_ERROR_MS_MAX // 2 if node in self._wrong else CLOCK_ERROR_MS_MAX
             if abs(median.error_ms(self._clock(node))) > limit:
                 self._wrong.add(node)

@@ -1,9 +1,9 @@
-"""Decides which nodes lead and hold each partition, and advances drains.
+"""The cluster controller: places replicas and leaders, and advances drains.
 
-The controller is the live admin node with the smallest id. Two controllers at once do no harm,
-because each decision is tied to the epoch it has seen, or written by compare-and-set. A nominated
-node claims a partition only if it sees no leader itself (``leadership``). Without a working
-controller, replicas nominate themselves.
+The controller is the live admin node with the lowest id, so it needs no election. Two concurrent
+controllers are harmless, because every decision is either tied to an epoch or written by
+compare-and-set, and a nominee claims a partition only if it also sees no leader (see
+``leadership``). If there is no working controller, replicas nominate themselves.
 """
 
 from collections import Counter
@@ -28,18 +28,18 @@ from perdure.cluster.protocol.segment_moves import is_writable
 from perdure.core.hashing import hash_parts
 from perdure.core.limits import CLAIM_TIMEOUT_MS, REPLICA_LAG_RECORDS_MAX, REPLICA_REPAIR_MS
 
-# Replica sets that change at once. Each new replica may copy a whole partition.
+# The maximum number of concurrent replica set changes, each of which may copy a whole partition.
 REPLICA_CHANGES_MAX = 8
-# Leaderships that a node hands over or takes over at once.
+# The maximum number of leadership transfers per node in one round.
 LEADER_MOVES_MAX = 4
-# Pause of a node after moves that weren't urgent, for example for balance.
+# A node's cooldown after non-urgent transfers, such as rebalancing.
 LEADER_MOVE_PAUSE_MS = 10_000
-# Segments of a leader that are replaced at once because they lack replicas. There are many, because
-# the loss of one more node could make such a partition unavailable.
+# How many segments with too few replicas are replaced per leader in one round. The limit is high
+# because losing one more node could make these partitions unavailable.
 SEGMENT_RENEWALS_MAX = 32
-# Leaderships are not balanced until a new controller has run for this long, nor for the pause after
-# a failover.
+# How long a new controller waits before it rebalances leaders.
 BALANCE_SETTLE_MS = 10_000
+# How long rebalancing is suspended after a failover.
 BALANCE_PAUSE_MS = 60_000
 
 
@@ -61,9 +61,9 @@ class Nominate(msgspec.Struct, frozen=True):
 
 
 class MoveLeader(msgspec.Struct, frozen=True):
-    """Ask the leader of ``epoch`` to hand over to ``to``.
+    """Ask the leader of ``epoch`` to transfer leadership.
 
-    If ``to`` is the leader itself, it opens a new segment with another nodeset.
+    If ``to`` is the leader itself, it opens a new segment with a different nodeset.
     """
 
     partition: int
@@ -73,7 +73,7 @@ class MoveLeader(msgspec.Struct, frozen=True):
 
 
 class SetReplicas(msgspec.Struct, frozen=True):
-    """Write ``replicas`` into the partition's register, if that still has ``seen``."""
+    """Change the partition's replica sets from ``seen`` to ``replicas`` by compare-and-set."""
 
     partition: int
     seen: Replicas
@@ -81,7 +81,7 @@ class SetReplicas(msgspec.Struct, frozen=True):
 
 
 class SetNode(msgspec.Struct, frozen=True):
-    """Write ``value`` into the node's register, if that still has ``seen``."""
+    """Change the node's register from ``seen`` to ``value`` by compare-and-set."""
 
     node: NodeId
     seen: NodeMeta
@@ -89,7 +89,7 @@ class SetNode(msgspec.Struct, frozen=True):
 
 
 class SetCluster(msgspec.Struct, frozen=True):
-    """Write ``value`` into the cluster's register, if that still has ``seen``."""
+    """Change the cluster's register from ``seen`` to ``value`` by compare-and-set."""
 
     seen: ClusterMeta
     value: ClusterMeta
@@ -130,7 +130,7 @@ _PlacementInput = tuple[
 
 
 class ControllerCore:
-    """Makes the decisions, and remembers earlier requests and how long they have been pending."""
+    """The controller's state machine, which tracks pending nominations and cooldowns."""
 
     def __init__(self, me: NodeId) -> None:
         self.me = me
@@ -149,6 +149,7 @@ class ControllerCore:
 
     def decide(self, now: int, view: View) -> list[Decision]:
         """Runs one round. Call it every ``CONTROLLER_TICK_MS``, and when a node's state changes."""
+        # Standby nodes track this too, so a change of controller doesn't restart the repair delay.
         self._track_dead(now, view)
         if controller(view) != self.me:
             self._active_since = None
@@ -193,8 +194,8 @@ class ControllerCore:
             sets = meta.replicas
             following = self._continue_change(now, view, partition, placement[partition])
             if not sets.current:
-                # A node that led the partition alone has its data. The other replicas are added in
-                # a later round.
+                # After a promotion, only the former single node has the data. The other replicas
+                # are added in a later round.
                 first = _table_nodes(meta) or placement[partition]
                 decisions.append(SetReplicas(partition, sets, Replicas(first)))
             elif following is not None:
@@ -209,7 +210,7 @@ class ControllerCore:
         return decisions
 
     def _candidates(self, now: int, view: View) -> list[WorkerCandidate]:
-        """Returns the nodes for tables, including lost ones that may return with their disks."""
+        """Returns the nodes that may hold tables, including dead ones whose disks may return."""
         return [
             WorkerCandidate(
                 node,
@@ -225,7 +226,7 @@ class ControllerCore:
     def _compute_placement(
         self, now: int, view: View, candidates: list[WorkerCandidate]
     ) -> dict[int, tuple[NodeId, ...]]:
-        """Returns the placement. It is computed only when its input has changed."""
+        """Returns the target placement, which is cached until its input changes."""
         held: dict[int, tuple[NodeId, ...]] = {}
         pinned: dict[int, NodeId] = {}
         for partition, meta in view.partitions.items():
@@ -244,13 +245,14 @@ class ControllerCore:
     def _continue_change(
         self, now: int, view: View, partition: int, target: tuple[NodeId, ...]
     ) -> Replicas | None:
-        """Returns the next step of a change that is under way, or None if there is none."""
+        """Returns the next state of a replica set change, or None if none is in progress."""
         sets = view.partitions[partition].replicas
         if sets.following is None:
             return None
         new = [node for node in sets.following if node not in sets.current]
         if any(self._is_lost(now, node) or not _is_worker(view, node) for node in new):
             return Replicas(sets.current, target if set(target) != set(sets.current) else None)
+        # The old replicas delete their tables after the switch, so the new ones must be ready.
         if all(is_caught_up(view, node, partition) for node in new):
             return Replicas(sets.following, None)
         return sets
@@ -258,7 +260,7 @@ class ControllerCore:
     # --- Leaders --------------------------------------------------------------------------------
 
     def _nominate(self, now: int, view: View, decisions: list[Decision]) -> bool:
-        """Nominates leaders for partitions without one. Returns True if there are any."""
+        """Nominates leaders for vacant partitions. Returns whether any partition is vacant."""
         led = _count_leaders(view)
         is_vacant = False
         for partition, meta in sorted(view.partitions.items()):
@@ -313,7 +315,7 @@ class ControllerCore:
     def _move_from_leaving(
         self, view: View, leaders: Mapping[int, NodeId], decisions: list[Decision]
     ) -> None:
-        """Moves leaders at once off nodes that leave, have a full disk, or a wrong clock."""
+        """Immediately moves leaders off nodes that are leaving or have a bad disk or clock."""
         moved = Counter[NodeId]()
         led = _count_leaders(view)
         for partition, leader in sorted(leaders.items()):
@@ -330,10 +332,10 @@ class ControllerCore:
     def _renew_short_nodesets(
         self, view: View, leaders: Mapping[int, NodeId], decisions: list[Decision]
     ) -> None:
-        """Opens new segments at once where the open ones lack replicas that are available now.
+        """Immediately replaces open segments that have fewer usable replicas than they could.
 
-        Until then, a partition may not tolerate the loss of another node. Segments with outdated
-        zones end even if no new one can be opened, because they may commit within one zone.
+        Such a segment may not tolerate another node failure. A segment with outdated zones is
+        sealed even if no successor can be opened, because it might commit within a single zone.
         """
         available = len(_writable_log_servers(view))
         copies = view.cluster.replication
@@ -366,7 +368,10 @@ class ControllerCore:
         return now - self._moved_at.get(node, -LEADER_MOVE_PAUSE_MS) >= LEADER_MOVE_PAUSE_MS
 
     def _needs_nodeset(self, now: int, view: View, partition: int) -> bool:
-        """True if a new segment would be better. A change of the replica set ends first."""
+        """Returns whether to replace the open segment to get a better nodeset.
+
+        This waits for a replica set change to finish, unless the nodeset contains a lost node.
+        """
         meta = view.partitions[partition]
         is_moving = meta.replicas.following is not None and not any(
             self._is_lost(now, member.node) for member in meta.chain[-1].nodeset
@@ -401,7 +406,7 @@ class ControllerCore:
 
 
 class _Nomination(msgspec.Struct):
-    """The node that was asked to lead a partition in an epoch, and those that failed before."""
+    """The current nominee for a partition's epoch, and all nodes nominated so far."""
 
     epoch: int
     node: NodeId | None = None
@@ -436,7 +441,7 @@ def _report(view: View, node: NodeId, partition: int) -> ReplicaReport | None:
 
 
 def _may_work(view: View, node: NodeId) -> bool:
-    """True if the node may get more work; False while its disk is full or its clock is wrong."""
+    """Returns whether the node accepts partitions and has a healthy disk and clock."""
     is_fit = not view.detector.report_of(node).is_disk_unfit
     return _is_worker(view, node) and is_fit and not view.detector.clocks.is_wrong(node)
 
@@ -451,7 +456,7 @@ def _may_lead(view: View, node: NodeId) -> bool:
 
 
 def _is_costly_to_copy(view: View, partition: int) -> bool:
-    """True if a new replica must copy many records, unlike in a new cluster."""
+    """Returns whether a new replica may have a significant amount of data to copy."""
     leader = acting_leader(view, partition)
     return leader is None or leader.applied_lsn > REPLICA_LAG_RECORDS_MAX
 
@@ -527,7 +532,7 @@ def _advance_drains(view: View) -> list[Decision]:
 
 
 def set_replicas(meta: PartitionMeta, decision: SetReplicas) -> PartitionMeta | None:
-    """Applies a decision to the register's value, or returns None if that has changed."""
+    """Applies a decision to the register. Returns None if the replica sets have changed."""
     if meta.replicas != decision.seen:
         return None
     return msgspec.structs.replace(meta, replicas=decision.replicas)

@@ -1,15 +1,16 @@
-"""Decides at a start whether a data directory may be used, by comparing two generations.
+"""Detects a replaced or rolled-back data directory at startup by comparing generations.
 
-The marker on the disk is written before metadata. Its generation is therefore the published one, or
-one more after a crash in between. Any other difference means that the disk was swapped, cloned or
-rolled back, or that metadata lost a write (I-19, I-21).
+A node writes its generation to a marker on disk before publishing it in the metadata. The marker
+therefore equals the published generation, or is one higher after a crash between the two writes.
+Any other difference means that the disk was swapped, cloned or rolled back, or that the metadata
+lost a write (I-19, I-21).
 """
 
 from enum import Enum
 
 
 class StartDecision(Enum):
-    """The ways in which a node can start."""
+    """The outcome of the startup check of a data directory."""
 
     JOIN = "join"
     START = "start"
@@ -20,9 +21,12 @@ class StartDecision(Enum):
 def check_generation(
     marker: int | None, published: int, *, was_writable: bool = True
 ) -> StartDecision:
-    """Compares the generation of the disk's marker with the published one, or 0.
+    """Compares the generation on disk with the one in the metadata.
 
-    An empty disk has no marker. ``was_writable``: the node's last disk may hold records that count.
+    Args:
+        marker: The generation on disk, or None if the disk is empty.
+        published: The generation in the node's register, or 0 if there is no register.
+        was_writable: Whether the node's previous disk may hold records that count towards quorums.
     """
     if marker is None:
         is_lost = published > 0 and was_writable

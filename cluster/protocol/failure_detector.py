@@ -1,14 +1,14 @@
-"""Decides which nodes are alive, from heartbeats that nodes exchange by gossip.
+"""A gossip-based heartbeat failure detector.
 
-Each node counts its own ticks. On each tick it sends the highest count that it knows of every node
-to some others: to two, or to more in large clusters, so that news reaches all nodes within a few
-ticks. If a node's count doesn't grow for ``FD_DEAD_TICKS``, the node is dead. Counts only grow, so
-a delayed message can't make a dead node look alive.
+On every tick, a node increments its heartbeat counter and sends the highest known counter of each
+node to a few random peers. The fan-out grows with the cluster, so updates reach all nodes within a
+few ticks. A node is dead if its counter hasn't increased for ``FD_DEAD_TICKS``. Counters never
+decrease, so an outdated message can't revive a dead node.
 
-Silence is measured in ticks of the receiver. A node that was paused has counted no ticks meanwhile,
-so it deposes no others when it wakes up.
+Silence is measured in the receiver's ticks rather than in elapsed time. A frozen process doesn't
+tick, so it doesn't declare all its peers dead when it wakes up.
 
-The result is only a hint: it decides when nodes act, and safety never depends on it.
+The result is only a hint. It determines when nodes act, but safety never depends on it.
 """
 
 from collections.abc import Iterable
@@ -27,23 +27,20 @@ from perdure.core.limits import (
     FD_SUSPECT_TICKS,
 )
 
-# Nodes that get a heartbeat per tick, at least. There is one more each time that the cluster
-# doubles.
+# The minimum gossip fan-out. The fan-out grows by one each time the cluster doubles in size.
 FD_PEERS_PER_TICK = 2
 # Once a second, a heartbeat also reports the replicas that its sender runs.
 FD_REPORT_TICKS = 4
 
 
 class AnnouncedState(IntEnum):
-    """A node's announcement about itself.
-
-    ``FAILING_OVER``: others should take over its partitions. ``GONE``: this run of the process has
-    ended cleanly.
-    """
+    """The state that a node announces in its heartbeats."""
 
     WELL = 0
     STOPPING = 1
+    # Other nodes should take over this node's partitions.
     FAILING_OVER = 2
+    # The process has shut down cleanly.
     GONE = 3
 
 
@@ -63,7 +60,7 @@ class NodeState(Enum):
 
 
 class Role(IntEnum):
-    """A node's part in a partition. A follower reports the last epoch that it led."""
+    """A node's role in a partition."""
 
     FOLLOWER = 0
     CANDIDATE = 1
@@ -72,41 +69,39 @@ class Role(IntEnum):
 
 
 class ReplicaReport(msgspec.Struct, frozen=True, array_like=True):
-    """A node's report on its replica of one partition.
-
-    ``digest``: of its tables as of record ``digest_lsn``; 0 if it has computed none.
-    ``applied_epoch``: of record ``applied_lsn``; 0 unless the partition's register has witnesses.
-    """
+    """The status of a node's replica of one partition."""
 
     partition: int
     role: Role
+    # A follower reports the last epoch in which it stepped down or abandoned its claim.
     epoch: int
     applied_lsn: int
     durable_lsn: int
+    # The digest covers the tables as of this LSN. Both are 0 if no digest has been computed.
     digest_lsn: int = 0
     digest: int = 0
+    # The epoch of the last applied record. It is 0 unless the partition's register has witnesses.
     applied_epoch: int = 0
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True):
-    """Details that a node adds to some of its heartbeats.
-
-    ``apply_version``: the latest one that the node knows (see ``engine/DESIGN.md``). Releases
-    that report none know version 1. ``clock_ms``: the sender's wall clock. ``busy_percent``: the
-    share of a core that its event loop uses. Releases that don't send these two report 0.
-    """
+    """A status report that is piggybacked on some of a node's heartbeats."""
 
     loop_lag_ms: int = 0
     is_disk_unfit: bool = False
     replicas: tuple[ReplicaReport, ...] = ()
+    # The highest apply version that the node supports (see engine/DESIGN.md). Releases that omit it
+    # support version 1.
     apply_version: int = 1
+    # The sender's wall clock, or 0 if its release doesn't report it.
     clock_ms: int = 0
+    # The event loop's CPU usage in percent of a core, or 0 if the release doesn't report it.
     busy_percent: int = 0
     is_read_only: bool = False
 
 
 class HeartbeatCounter(msgspec.Struct, frozen=True, array_like=True):
-    """The highest count that the sender knows of one run of a node."""
+    """The highest heartbeat count that the sender has seen for a process."""
 
     writer: Writer
     count: int
@@ -114,7 +109,7 @@ class HeartbeatCounter(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Gossip(Message, frozen=True, tag=0x0201):
-    """Heartbeats: the sender's own one first, then those that it knows of other nodes."""
+    """The sender's own heartbeat, followed by the latest ones it has seen from other nodes."""
 
     beats: tuple[HeartbeatCounter, ...]
     report: Report | None = None
@@ -128,7 +123,7 @@ class SendGossip(msgspec.Struct, frozen=True):
 
 
 class NodeChanged(msgspec.Struct, frozen=True):
-    """The node has a new state, or a new run of its process."""
+    """The node has changed state or restarted."""
 
     node: NodeId
     writer: Writer | None
@@ -136,7 +131,7 @@ class NodeChanged(msgspec.Struct, frozen=True):
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """A later run of this node exists, so this process must end."""
+    """Another process has taken over this node's identity, so this process must exit."""
 
     by: Writer
 
@@ -151,7 +146,7 @@ Effect = SendGossip | NodeChanged | Replaced | UnknownNode
 
 
 class _Peer(msgspec.Struct):
-    """The latest information about one other node. (generation, count) only grows."""
+    """What is known about another node. The pair (generation, count) never decreases."""
 
     writer: Writer | None = None
     count: int = 0
@@ -171,11 +166,14 @@ class _Peer(msgspec.Struct):
         self.replicas = {replica.partition: replica for replica in report.replicas}
 
 
-_UNKNOWN = _Peer(state=NodeState.DEAD)  # what is known of a node that isn't a member
+_UNKNOWN = _Peer(state=NodeState.DEAD)  # stands in for non-members
 
 
 class FailureDetector:
-    """One node's view of the others. ``tick`` is called every ``FD_TICK_MS``, never to catch up."""
+    """One node's view of which nodes are alive.
+
+    Call ``tick`` every ``FD_TICK_MS``. Missed ticks must be skipped rather than made up.
+    """
 
     def __init__(self, me: Writer, members: Iterable[NodeId]) -> None:
         self.me = me
@@ -194,9 +192,10 @@ class FailureDetector:
 
     @property
     def is_isolated(self) -> bool:
-        """True if this node has received nothing for long, or its own count hasn't come back.
+        """True if this node has stopped receiving gossip, or its heartbeats aren't echoed.
 
-        With two nodes it is always False, because neither can know which of them is cut off.
+        The echo detects one-way failures, in which peers can't hear this node. In a two-node
+        cluster this is always False, because neither node can tell which of them is cut off.
         """
         if len(self._peers) < 2:
             return False
@@ -204,16 +203,16 @@ class FailureDetector:
 
     @property
     def hears_majority(self) -> bool:
-        """True if this node and those that it doesn't consider dead are more than half of all."""
+        """True if a majority of the nodes, including this one, aren't considered dead."""
         dead = sum(peer.state is NodeState.DEAD for peer in self._peers.values())
         return 2 * dead <= len(self._peers)
 
     @property
     def has_compared_clocks(self) -> bool:
-        """True if this node knows the time well enough to lead.
+        """True once this node has checked its clock against its peers, as it must before leading.
 
-        A starting node first waits for the clocks of the others, for as long as it takes to find
-        out which of them are up.
+        A starting node waits until each peer has reported or is dead, for up to
+        ``FD_ISOLATED_TICKS``.
         """
         return self._count > FD_ISOLATED_TICKS or all(
             peer.has_reported or peer.state is NodeState.DEAD for peer in self._peers.values()
@@ -226,11 +225,11 @@ class FailureDetector:
         return self._find(node).state
 
     def writer(self, node: NodeId) -> Writer | None:
-        """Returns the latest known run of a node's process."""
+        """Returns the identity of a node's latest known process."""
         return self._find(node).writer
 
     def is_gone(self, writer: Writer) -> bool:
-        """True if this run of a process has ended, or others may take over from it."""
+        """Returns whether this process is dead, has been superseded or is failing over."""
         if writer.node == self.me.node:
             return writer != self.me
         latest = self.writer(writer.node)
@@ -244,12 +243,12 @@ class FailureDetector:
         return peer.has_heartbeat and peer.silent_ticks == 0
 
     def has_left(self, writer: Writer) -> bool:
-        """True if this run of a process has announced that it ended cleanly."""
+        """Returns whether this process has announced a clean shutdown."""
         peer = self._find(writer.node)
         return peer.writer == writer and peer.intention is AnnouncedState.GONE
 
     def alive(self) -> list[NodeId]:
-        """Returns the nodes that may get work, by id. This node is included if it is well."""
+        """Returns the sorted ids of the nodes that are ``ALIVE``, which may include this one."""
         nodes = [node for node, peer in self._peers.items() if peer.state is NodeState.ALIVE]
         if self._own_intention() is AnnouncedState.WELL:
             nodes.append(self.me.node)
@@ -264,14 +263,14 @@ class FailureDetector:
         self._own.set_report(report)
 
     def replica_report(self, writer: Writer, partition: int) -> ReplicaReport | None:
-        """Returns the report on a replica, unless a later run of its node is known."""
+        """Returns a process's report on a partition, or None if it is missing or superseded."""
         peer = self._find(writer.node)
         return peer.replicas.get(partition) if peer.writer == writer else None
 
     # --- Events ---------------------------------------------------------------------------------
 
     def set_members(self, nodes: Iterable[NodeId]) -> list[Effect]:
-        """Replaces the list of members with that of the registers."""
+        """Replaces the set of nodes to monitor."""
         peers = {node for node in nodes if node != self.me.node}
         effects: list[Effect] = []
         for node in sorted(set(self._peers) - peers):
@@ -284,7 +283,7 @@ class FailureDetector:
         return effects
 
     def tick(self, draw: int) -> list[Effect]:
-        """Counts a tick and returns the gossip to send. ``draw``: 64 random bits."""
+        """Advances by one tick. ``draw`` supplies 64 random bits for choosing recipients."""
         self._count += 1
         self._ticks_without_gossip += 1
         effects: list[Effect] = []
@@ -314,7 +313,7 @@ class FailureDetector:
         return effects
 
     def on_connection(self, node: NodeId, is_up: bool) -> list[Effect]:
-        """Notes that a connection was made or lost. A lost one shortens the timeout."""
+        """Records that a connection opened or closed. A closed one shortens the timeout."""
         peer = self._peers.get(node)
         if peer is None:
             return []
@@ -325,10 +324,10 @@ class FailureDetector:
         return effects
 
     def on_port_closed(self, node: NodeId) -> list[Effect]:
-        """Notes that the node's machine refuses connections, because no process listens there.
+        """Records that a connection to the node was refused, which shortens its timeout.
 
-        The process has ended, or is about to. But if other nodes still forward its heartbeats, only
-        the address was wrong.
+        This usually means that the process has exited. It isn't declared dead outright, because the
+        address may simply be wrong, in which case other nodes still forward its heartbeats.
         """
         peer = self._peers.get(node)
         if peer is None:
@@ -339,12 +338,13 @@ class FailureDetector:
         return effects
 
     def send_report_soon(self) -> None:
-        """Adds the report to the next messages, because others wait for a change in it."""
+        """Attaches the report to the next heartbeat for every peer, to spread a change quickly."""
         self._reported_at.clear()
 
     def leave(self) -> list[Effect]:
-        """Returns the last messages of a process that ends cleanly."""
+        """Returns the messages that announce a clean shutdown."""
         self.intention = AnnouncedState.GONE
+        # Peers ignore a heartbeat unless its count is new.
         self._count += 1
         return [SendGossip(node, Gossip((self._own_beat(),))) for node in sorted(self._peers)]
 
@@ -356,7 +356,7 @@ class FailureDetector:
     def _merge_beat(
         self, beat: HeartbeatCounter, *, is_direct: bool, effects: list[Effect]
     ) -> bool:
-        """Returns True if the beat is at least as recent as the known one."""
+        """Merges a heartbeat. For a direct one, returns whether its report is current."""
         node = beat.writer.node
         if node == self.me.node:
             self._merge_own_beat(beat, effects)
@@ -379,7 +379,7 @@ class FailureDetector:
         peer.writer, peer.count, peer.intention = beat.writer, beat.count, beat.intention
         is_new_run = known is not None and known != beat.writer
         if known is None and not is_direct:
-            # The count may be old: only a higher one later proves that the node is alive.
+            # A forwarded count may be arbitrarily old. Only an increase proves the node alive.
             effects.append(NodeChanged(node, beat.writer, peer.state))
             return True
         peer.silent_ticks = 0
@@ -390,6 +390,7 @@ class FailureDetector:
             peer.suspect_ticks_left = 0
             peer.set_report(Report())
         elif peer.state.is_gone:
+            # A node that reappears without a restart may be flapping, so don't give it work yet.
             peer.suspect_ticks_left = FD_SUSPECT_TICKS
         self._update_state(node, peer, effects, is_changed=is_new_run or known is None)
         return True
@@ -440,7 +441,7 @@ class FailureDetector:
         )
 
     def _due_report(self, to: NodeId) -> Report | None:
-        """Returns the report, unless the node got it a short time ago."""
+        """Returns the report, unless it was recently sent to this node."""
         last = self._reported_at.get(to)
         if last is not None and self._count - last < FD_REPORT_TICKS:
             return None

@@ -1,9 +1,9 @@
-"""Decides which of two nodes has to stop when one of them has removed the other.
+"""Fencing of removed nodes: decides which of two nodes must stop if one has removed the other.
 
-A removed node usually finds out from its own register. It can't if the others already reject its
-connections, or if it still has a majority of a metadata quorum that they have given up. Nodes that
-have no session therefore compare the removals that they know of. Node ids are never reused, so a
-removal stays true forever.
+A removed node usually finds out from its own register. That fails if the other nodes already reject
+its connections, or if it can still reach a majority of a metadata quorum that they have abandoned.
+Nodes without a session therefore compare the removals that they know about. Node ids are never
+reused, so a removal never becomes outdated.
 """
 
 from enum import Enum
@@ -17,7 +17,7 @@ _SEARCH_MS = 30 * 86_400_000
 
 
 class Removals(Message, frozen=True, tag=0x0331):
-    """A node's identity, and the nodes that its cluster has removed, with ``removed_at_ms``."""
+    """A node's identity, and the ``removed_at_ms`` of each node that its cluster has removed."""
 
     cluster: str
     node: NodeId
@@ -32,7 +32,7 @@ class CompareRemovals(Request[Removals], frozen=True, tag=0x0330):
 
 
 class Verdict(Enum):
-    """What a node learns from the removals of another one."""
+    """The outcome of comparing two nodes' removals."""
 
     NOTHING = "nothing"
     FENCED = "fenced"  # this node was removed
@@ -44,9 +44,9 @@ class Verdict(Enum):
 def judge(mine: Removals, theirs: Removals) -> Verdict:
     """Compares two nodes' removals.
 
-    If both sides of a partition were recovered, the earlier recovery stands, because the later one
-    was run on nodes that had already been removed. Both sides compare the same two numbers, so they
-    agree even if their clocks don't. After a tie, both stop.
+    If both sides of a network partition were recovered, the earlier recovery wins, because the
+    later one ran on nodes that had already been removed. Both sides compare the same two
+    timestamps, so they agree even if their clocks don't. On a tie, both stop.
     """
     if mine.cluster != theirs.cluster or mine.node == theirs.node:
         return Verdict.NOTHING
@@ -59,9 +59,9 @@ def judge(mine: Removals, theirs: Removals) -> Verdict:
 
 
 def addresses_to_ask(nodes: Nodes, connected: set[NodeId], now_ms: int) -> list[str]:
-    """Returns the addresses of members without a session, and of nodes recently removed by force.
+    """Returns the addresses of disconnected members and of nodes recently removed by force.
 
-    ``connected`` includes the node that asks.
+    ``connected`` must include the calling node.
     """
     addresses = {
         value.addresses.fabric

@@ -1,13 +1,13 @@
-"""The handshake that starts every stream between two nodes: messages in, messages out, no I/O.
+"""The handshake that opens every stream between two nodes, as a sans-I/O state machine.
 
-    dialler   Hello    its identity, the node it expects, a nonce   →
-            ← Welcome  its identity, a nonce, a proof                  listener
-              Confirm  a proof                                      →
+    dialler → listener   Hello     identity, expected node, nonce
+    dialler ← listener   Welcome   identity, nonce, proof
+    dialler → listener   Confirm   proof
 
-Either side may send ``HandshakeRefused`` with a reason instead. TLS authenticates both sides and
-protects what they send (``transport/certificates.py``). The proofs do the first where a cluster
-with a secret goes without TLS: each side shows that it knows the secret, with an HMAC over its role
-and the nonces. Without a secret they are empty.
+Either side may respond with ``HandshakeRefused`` instead. Normally, TLS authenticates both sides
+and protects the traffic (see ``transport/certificates.py``). The proofs provide authentication for
+clusters that have a secret but don't use TLS. Each proof is an HMAC of the sender's role and the
+nonces, so it can't be replayed or reflected. Without a secret, the proofs are empty.
 """
 
 import hmac
@@ -40,7 +40,7 @@ from perdure.core.errors import (
 from perdure.core.limits import KIB
 from perdure.core.secret import Secret
 
-# Largest message of a handshake: names, ids, nonces. It is read before the sender is authenticated.
+# The size limit of a handshake message. It is small because the sender isn't authenticated yet.
 FABRIC_HELLO_BYTES_MAX = 4 * KIB
 
 
@@ -55,7 +55,7 @@ class Purpose(IntEnum):
 
     SESSION = 1
     STREAM = 2
-    SINGLE_REQUEST = 3  # a session for one request, beside the dialler's regular one
+    SINGLE_REQUEST = 3  # a one-off session that doesn't replace the dialler's regular one
 
 
 class Hello(Message, frozen=True, tag=16):
@@ -64,13 +64,13 @@ class Hello(Message, frozen=True, tag=16):
     version: int
     version_min: int
     cluster: str
-    fingerprint: bytes  # empty: a guest that doesn't know it
+    fingerprint: bytes  # empty if the sender is a guest that doesn't know it
     peer: Peer
-    expected: NodeId  # the dialled node; GUEST: any
+    expected: NodeId  # the node being dialled, or GUEST to accept any node
     purpose: Purpose
     has_secret: bool
     nonce: bytes
-    normalizes_secret: bool = False  # False: the dialler uses its secret file verbatim
+    normalizes_secret: bool = False  # false if the dialler uses its secret file verbatim
 
 
 class Welcome(Message, frozen=True, tag=17):
@@ -91,7 +91,7 @@ class Confirm(Message, frozen=True, tag=18):
 
 
 class HandshakeRefused(Message, frozen=True, tag=19):
-    """One side refuses the other. Nothing follows."""
+    """Rejects the other side. This is the last message on the stream."""
 
     code: str
     reason: str
@@ -109,20 +109,19 @@ class Failed(Message, frozen=True, tag=20):
         return Failed(failure.code, failure.message)
 
     def error(self) -> PerdureError:
-        """Returns the error with this code. The text includes a code that this version lacks."""
+        """Reconstructs the error. An unknown code yields a plain ``PerdureError``."""
         kind = catalogue().get(self.code)
         return kind(self.text) if kind else PerdureError(f"{self.text} ({self.code})")
 
 
 class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
-    """Values that all nodes of a cluster share. Without a ``secret``, only TLS can authenticate.
-
-    ``verbatim_secret`` is how releases before 0.6.0 read the secret's file, if that differs.
-    """
+    """The identity and credentials that all nodes of a cluster share."""
 
     name: str
     fingerprint: bytes
+    # Without a secret, nodes can be authenticated only by TLS.
     secret: Secret[bytes] | None
+    # The secret as releases before 0.6.0 read it from its file, if that differs.
     verbatim_secret: Secret[bytes] | None = None
 
     def __post_init__(self) -> None:
@@ -132,7 +131,7 @@ class ClusterIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RejectedByPeer(Exception):
-    """The other side refuses this node."""
+    """The other side rejected this node's handshake."""
 
     def __init__(self, error: PerdureError) -> None:
         super().__init__(str(error))
@@ -140,16 +139,17 @@ class RejectedByPeer(Exception):
 
 
 class Handshake:
-    """One side of the handshake on one stream. ``_nonces``: those exchanged so far, in order."""
+    """One side of the handshake on one stream."""
 
     def __init__(self, cluster: ClusterIdentity, admission: Admission, nonce: bytes) -> None:
         self._cluster = cluster
         self._admission = admission
         self._nonce = nonce
+        # The concatenation of the nonces exchanged so far.
         self._nonces = b""
-        self._secret = cluster.secret  # the form that is used with the other side
+        self._secret = cluster.secret  # normalized or verbatim, depending on the peer
         self._expected: NodeId | None = None
-        self._hello: Hello | None = None  # of the other side
+        self._hello: Hello | None = None  # received from the dialler
 
     # --- Dialler --------------------------------------------------------------------------------
 
@@ -253,7 +253,8 @@ class Handshake:
         message = self._unpack(frame)
         if not isinstance(message, Confirm) or not self._is_proven(b"dialler", message.proof):
             raise NotAuthenticated("the dialling node doesn't know this node's cluster secret")
-        self._admission.check(hello.peer)  # again: a later process may have connected meanwhile
+        # Recheck, since a newer process may have connected by now.
+        self._admission.check(hello.peer)
         return hello.peer, hello.purpose
 
     # --- Both -----------------------------------------------------------------------------------

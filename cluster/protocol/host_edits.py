@@ -1,7 +1,8 @@
-"""Changes that apply to all nodes of a host. Pure.
+"""Membership changes that apply to all nodes of a host.
 
-Each node has its own register, so such a change takes several writes. These functions check all
-nodes before the first write. Every change can be repeated to complete one that was interrupted.
+Each node has its own register, so such a change takes several writes. These functions validate all
+nodes before the first write. The changes are idempotent, so an interrupted one can simply be
+repeated.
 """
 
 from collections.abc import Collection, Sequence
@@ -52,12 +53,12 @@ def is_leaving(nodes: Nodes, host: str) -> bool:
 
 
 def check_stopped(nodes: Nodes, node: NodeId, running: Collection[NodeId]) -> None:
-    """Checks that a node that shares its host has stopped before it is removed.
+    """Checks that a node on a shared host has stopped before it is removed.
 
-    Otherwise it would go on accepting connections on the host's ports, and fail their requests.
+    Otherwise, it would keep accepting connections on the host's ports and fail their requests.
 
     Raises:
-        MembershipRefused: it is still running.
+        MembershipRefused: the node is still running.
     """
     value = nodes[node]
     if node in running and len(nodes_of(nodes, value.host_name)) > 1:

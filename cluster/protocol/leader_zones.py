@@ -1,7 +1,7 @@
-"""The zones in which leaders should run, and the order of replicas that follows from them.
+"""Leader zone preferences, and the ranking of replicas that they imply.
 
-Each node publishes its setting ``cluster.leader-zones`` in its register. All nodes derive the order
-in effect from these registers, so it doesn't depend on which node is the controller.
+Each node publishes its ``cluster.leader-zones`` setting in its register. The effective order is
+derived from all of these registers, so it doesn't depend on which node is the controller.
 """
 
 from collections import Counter

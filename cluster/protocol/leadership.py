@@ -1,19 +1,19 @@
-"""Decides when a node claims a partition, leads it, and steps down.
+"""Leader election: decides when a node claims a partition, leads it and steps down.
 
     idle → bootstrapping → following → claiming → recovering → candidate → leader → draining
                                ↑___________________________________________________________|
 
-A claim alone deposes no leader: a live leader continues until its segment is sealed, or the chain
-shows a later segment. A node claims only if it sees itself that the partition has no leader. That
-is so if the writer of the open segment is gone, has stepped down, or hasn't been seen leading for
-long, and no other live node has made a recent claim. A takeover by nomination therefore needs the
-failure detectors of two nodes: the controller's and this one's.
+A claim alone never deposes a leader, which continues until its segment is sealed or the chain shows
+a later one. A node claims a partition only if it considers the partition vacant: the open segment's
+writer is gone, has stepped down or hasn't been seen leading for a long time, and no other live node
+has a recent claim. A takeover by nomination therefore requires two failure detectors to agree, the
+controller's and the nominee's.
 
-To a node that is cut off, all leaders seem gone, and its claims succeed when the network returns.
-So a node checks again between claiming and sealing (``check_claim``).
+To an isolated node, every leader appears to be gone, and its claims succeed as soon as the network
+heals. A node therefore checks again between claiming and sealing (``check_claim``).
 
-Invariants: a node leads only after it has read its own announcement from the log (I-14), in the
-epoch of the segment that it opened. The epochs that it leads only grow.
+A node leads only after it has applied its own announcement (I-14), and only in the epoch of the
+segment that it opened. The epochs in which it leads strictly increase.
 """
 
 from enum import Enum
@@ -42,12 +42,12 @@ from perdure.core.limits import (
     NOMINATION_VALID_MS,
 )
 
-# Each replica waits this much longer per rank before it claims, so that claims don't collide.
+# Claims are staggered by this much per rank, so that replicas don't compete.
 CLAIM_RANK_WAIT_MS = 500
-# How long a node that hears only a minority waits for the leader once it reaches the metadata. That
-# is enough to connect again after a network partition.
+# How long a node that hears only a minority waits for the leader to reappear, once it can reach the
+# metadata. This is long enough to reconnect after a network partition.
 CLAIM_RECHECK_MS = 6_000
-# Pauses after a failed claim.
+# The bounds of the exponential backoff after a failed claim.
 CLAIM_BACKOFF_MS_INITIAL = 500
 CLAIM_BACKOFF_MS_MAX = 10_000
 
@@ -67,14 +67,14 @@ class ReplicaState(Enum):
 
 
 class Nominated(Message, frozen=True, tag=0x0202):
-    """Controller to a replica: lead, unless you see a leader. The controller has seen ``epoch``."""
+    """Controller to replica: claim the partition if it is vacant and still in ``epoch``."""
 
     partition: int
     epoch: int
 
 
 class HandOver(Message, frozen=True, tag=0x0203):
-    """Controller to the leader of ``epoch``: hand over to ``to``."""
+    """Controller to the leader of ``epoch``: transfer leadership to the given node."""
 
     partition: int
     to: NodeId
@@ -93,7 +93,7 @@ _WRITING = (ReplicaState.CANDIDATE, ReplicaState.LEADER, ReplicaState.DRAINING)
 
 
 class Bootstrap(msgspec.Struct, frozen=True):
-    """Get tables: from a snapshot, from another node, or empty. Then call ``on_bootstrapped``."""
+    """Restore, copy or create the tables, and then call ``on_bootstrapped``."""
 
 
 class Follow(msgspec.Struct, frozen=True):
@@ -131,7 +131,7 @@ class Lead(msgspec.Struct, frozen=True):
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """Start no new attempts while nothing commits or this node is isolated, or start them again."""
+    """Stop or resume starting attempts. A leader stops while it is isolated or can't commit."""
 
     is_paused: bool
 
@@ -146,7 +146,7 @@ class Drain(msgspec.Struct, frozen=True):
 
 
 class Offer(msgspec.Struct, frozen=True):
-    """Let ``to`` claim the partition at once, which this node led in ``epoch``."""
+    """Invite the successor to claim the partition, which this node led in ``epoch``."""
 
     to: NodeId
     epoch: int
@@ -175,15 +175,17 @@ Effect = (
 
 
 class LeadershipCore:
-    """The leadership of one partition on this node. Times are in milliseconds and never go back.
+    """The leadership state machine for one partition on this node.
 
-    ``nodes`` is a live view of the nodes' registers. Their zones decide which replica claims first.
+    Times are monotonic milliseconds, and ``draw`` arguments are random numbers in [0, 1) for
+    jitter. ``nodes`` is a live view of the node registers, whose zones determine which replica
+    claims first.
     """
 
     def __init__(self, partition: int, me: Writer, detector: FailureDetector, nodes: Nodes) -> None:
         self.partition = partition
         self.state = ReplicaState.IDLE
-        self.epoch = 0  # of this node's leadership or takeover
+        self.epoch = 0  # the epoch of this node's latest leadership or takeover
         self.meta = segment_chain.empty()
         self.broken_reason: str | None = None
         self._me = me
@@ -197,7 +199,7 @@ class LeadershipCore:
         self._backoff_until = 0
         self._failed_claims = 0
         self._recheck_at: int | None = None
-        self._is_claim_agreed = False  # with the last leader, which has sealed its segment
+        self._is_claim_agreed = False  # True if the previous leader handed over voluntarily.
         self._nominated_epoch: int | None = None
         self._nominated_until = 0
         self._isolated_since: int | None = None
@@ -210,7 +212,7 @@ class LeadershipCore:
     # --- Status ---------------------------------------------------------------------------------
 
     def report(self, applied_lsn: int, durable_lsn: int) -> ReplicaReport:
-        """Returns the report that other nodes get of this replica."""
+        """Returns this replica's status for gossip."""
         if self.state in _WRITING:
             role = Role.CANDIDATE if self.state is ReplicaState.CANDIDATE else Role.LEADER
             return ReplicaReport(self.partition, role, self.epoch, applied_lsn, durable_lsn)
@@ -222,7 +224,7 @@ class LeadershipCore:
     # --- Registers and nodes --------------------------------------------------------------------
 
     def on_register(self, now: int, meta: PartitionMeta) -> list[Effect]:
-        """Handles the newest value of the partition's register. Values never go back."""
+        """Handles a new value of the partition's register. Values must arrive in order."""
         invariant(meta.epoch >= self.meta.epoch, "epochs grow (I-19)", partition=self.partition)
         before, self.meta = self.meta, meta
         if meta.claim != before.claim:
@@ -233,21 +235,25 @@ class LeadershipCore:
             self._recheck_at = None
         if meta.epoch != before.epoch:
             self._vacant_since = None
+        # Compare the open segment's epoch rather than the register's. A claim may come from a node
+        # that was merely isolated, and must not depose a healthy leader.
         if self.state in _WRITING and opened is not None and opened.epoch > self.epoch:
             return [*self._step_down("another segment follows"), *self._match_replica_sets()]
         is_own_claim = meta.claim is not None and meta.claim.writer == self._me
+        # A later claim has superseded ours, so extending the chain would fail.
         if self.state is ReplicaState.RECOVERING and not is_own_claim and meta.epoch > self.epoch:
             self._back_off(now)
             return [Abandon(), *self._match_replica_sets()]
         return self._match_replica_sets()
 
     def _match_replica_sets(self) -> list[Effect]:
-        """Becomes or stops being a replica, as the register says, if nothing is under way."""
+        """Bootstraps or retires the local replica to match the register's replica sets."""
         sets = self.meta.replicas
         is_replica = self._me.node in sets.all_nodes
         if is_replica and self.state is ReplicaState.IDLE:
             self.state = ReplicaState.BOOTSTRAPPING
             return [Bootstrap()]
+        # Retiring deletes the tables, so it has to wait until this node stops leading or claiming.
         is_settled = self.state not in (ReplicaState.IDLE, *_TAKING_OVER, *_WRITING)
         if not is_replica and is_settled:
             self.state = ReplicaState.IDLE
@@ -262,7 +268,7 @@ class LeadershipCore:
         return [Follow()]
 
     def on_broken(self, reason: str) -> list[Effect]:
-        """Stops using tables and log, because they contradict each other."""
+        """Takes the replica out of service, because its tables and log are inconsistent."""
         effects: list[Effect] = []
         if self.state in _WRITING:
             effects = self._step_down(reason)
@@ -290,7 +296,8 @@ class LeadershipCore:
     # --- Claiming -------------------------------------------------------------------------------
 
     def on_nominated(self, now: int, epoch: int) -> list[Effect]:
-        """Handles a nomination by a controller that has seen ``epoch``. Nominations repeat."""
+        """Handles a nomination, possibly repeated, from a controller that has seen ``epoch``."""
+        # The controller hadn't seen the latest claim, so the vacancy may already be filled.
         if epoch < self.meta.epoch:
             return []
         self._nominated_epoch = epoch
@@ -300,16 +307,19 @@ class LeadershipCore:
     def on_offer(self, epoch: int) -> list[Effect]:
         """Claims the partition: the leader of ``epoch`` has sealed its segment for this node."""
         opened = segment_chain.open_segment(self.meta)
+        # A delayed offer must not depose a leader that has taken over since.
         is_stale = opened is not None and epoch < opened.epoch
         if self.state is not ReplicaState.FOLLOWING or is_stale:
             return []
+        # The offer may arrive before this node has seen its epoch in the register.
         return self._claim(max(epoch, self.meta.epoch), "hand-over", is_agreed=True)
 
     def check_claim(self, now: int) -> str | None:
-        """Returns why the claim that has just succeeded must be given up, or None to go on.
+        """Returns a reason to abandon the claim that has just succeeded, or None to proceed.
 
-        A node that doesn't hear from a majority may have been cut off until this moment. It claims
-        again after ``CLAIM_RECHECK_MS``, unless the leader's heartbeats have arrived by then.
+        This is the last check before sealing deposes the old leader. A node that can't hear a
+        majority may have been isolated until just now, so it gives the leader's heartbeats
+        ``CLAIM_RECHECK_MS`` to arrive and then claims again.
         """
         opened = segment_chain.open_segment(self.meta)
         if self._is_claim_agreed or opened is None:
@@ -324,7 +334,7 @@ class LeadershipCore:
         return "this node may have been cut off" if now < self._recheck_at else None
 
     def on_claimed(self, epoch: int) -> list[Effect]:
-        """Notes that the register shows this node's claim of ``epoch``."""
+        """Records that this node's claim of ``epoch`` has been written to the register."""
         if self.state is not ReplicaState.CLAIMING:
             return []
         invariant(epoch > self._resigned_epoch, "epochs grow", epoch=epoch)
@@ -334,6 +344,7 @@ class LeadershipCore:
 
     def on_opened(self, epoch: int) -> list[Effect]:
         """Announces the leadership, because the chain shows this node's segment of ``epoch``."""
+        # Ignore the late result of a takeover that has been abandoned.
         if self.state is not ReplicaState.RECOVERING or epoch != self.epoch:
             return []
         self.state = ReplicaState.CANDIDATE
@@ -342,6 +353,8 @@ class LeadershipCore:
 
     def on_announced(self, epoch: int) -> list[Effect]:
         """Starts to lead: the announcement of ``epoch`` was read from the log and applied."""
+        # The node may have stepped down since, or be replaying an earlier epoch's announcement.
+        # Only the current announcement proves that all earlier records have been applied (I-14).
         if self.state is not ReplicaState.CANDIDATE or epoch != self.epoch:
             return []
         self.state = ReplicaState.LEADER
@@ -349,11 +362,12 @@ class LeadershipCore:
         return [Lead(epoch)]
 
     def on_takeover_failed(self, now: int, draw: float) -> list[Effect]:
-        """Waits longer after each failed takeover. ``draw``: a random number in [0, 1)."""
+        """Returns to following, and backs off exponentially before the next claim."""
         if self.state not in _TAKING_OVER:
             return []
         if self.state is ReplicaState.RECOVERING:
-            self._resigned_epoch = self.epoch  # so that others don't wait for the claim
+            # Gossip tells other nodes not to wait for this claim.
+            self._resigned_epoch = self.epoch
         self._back_off(now, draw)
         return self._match_replica_sets()
 
@@ -371,7 +385,7 @@ class LeadershipCore:
         return [TakeOver(seen_epoch, reason)]
 
     def _claim_if_vacant(self, now: int, draw: float) -> list[Effect]:
-        """Claims a partition without a leader, after a nomination or when its turn has come."""
+        """Claims a vacant partition once this node is nominated or its staggered delay expires."""
         reason = self._vacancy_reason(now)
         if reason is None:
             self._vacant_since = self._recheck_at = None
@@ -388,17 +402,18 @@ class LeadershipCore:
             and not self._is_offer_pending(now)
         )
         is_nominated = self._nominated_epoch == self.meta.epoch and now < self._nominated_until
+        # The delay is the fallback for a controller that is itself down or unreachable.
         if can_claim and (is_nominated or now - self._vacant_since >= self._wait_ms):
             return self._claim(self.meta.epoch, reason)
         return []
 
     def _is_offer_pending(self, now: int) -> bool:
-        """True while the node to which this one has handed over may still claim."""
+        """Returns whether the chosen successor still has time to claim the partition."""
         is_open = now < self._offered_until and self.meta.epoch <= self._resigned_epoch
         return is_open and not self._detector.state(self._draining_to).is_gone
 
     def _is_eligible(self) -> bool:
-        """True if this replica may lead. New replicas may only if all current ones are gone."""
+        """Returns whether this replica may lead: it is current, or all current ones are gone."""
         current = self.meta.replicas.current
         if self._me.node in current:
             return True
@@ -417,6 +432,8 @@ class LeadershipCore:
     def _vacancy_reason(self, now: int) -> str | None:
         """Returns why the partition has no leader, or None if it may have one."""
         opened, claim = segment_chain.open_segment(self.meta), self.meta.claim
+        # A takeover is in progress. Give it time, or the claimants would keep superseding each
+        # other and none would finish.
         if claim is not None and (opened is None or claim.epoch > opened.epoch):
             is_young = now - self._claim_seen_at < CLAIM_TIMEOUT_MS
             if is_young and claim.writer != self._me and not self._is_abandoned(claim):
@@ -429,6 +446,8 @@ class LeadershipCore:
         if self._detector.is_gone(writer):
             return "leader gone"
         report = self._detector.replica_report(writer, self.partition)
+        # Gossip can lag behind the register. A report from before the takeover still shows the new
+        # leader as a follower, and must not be mistaken for a resignation.
         if report is not None and report.epoch >= opened.epoch:
             if report.role not in (Role.LEADER, Role.CANDIDATE):
                 return "leader resigned"
@@ -447,7 +466,7 @@ class LeadershipCore:
     # --- Leading --------------------------------------------------------------------------------
 
     def on_progress(self, stalled_ms: int) -> None:
-        """Notes how long proposals have waited without any commit; 0 if there is progress."""
+        """Records how long commits have been stalled, which is 0 if they are progressing."""
         self._stalled_ms = stalled_ms
 
     def on_log_stopped(self, reason: str) -> list[Effect]:
@@ -457,7 +476,7 @@ class LeadershipCore:
         return [*self._step_down(reason), *self._match_replica_sets()]
 
     def on_hand_over(self, now: int, to: NodeId, epoch: int) -> list[Effect]:
-        """Starts to hand over ``epoch``. For a new nodeset, ``to`` is this node itself."""
+        """Starts a handover. To change its nodeset, a leader hands over to itself."""
         if self.state is not ReplicaState.LEADER or epoch != self.epoch:
             return []
         self.state = ReplicaState.DRAINING
@@ -473,11 +492,12 @@ class LeadershipCore:
         effects = self._step_down("handed over")
         if to == self._me.node:
             return [*effects, *self._claim(self.meta.epoch, "new nodeset", is_agreed=True)]
+        # The partition now looks vacant. Don't reclaim it before the successor has had a chance.
         self._offered_until = now + HAND_OVER_MS
         return [*effects, Offer(to, epoch), *self._match_replica_sets()]
 
     def tick(self, now: int, draw: float) -> list[Effect]:
-        """Checks timeouts, and claims a partition without a leader. ``draw``: random, in [0, 1)."""
+        """Checks timeouts, and claims the partition if it is vacant."""
         if not self._detector.is_isolated:
             self._isolated_since = None
         elif self._isolated_since is None:
@@ -495,6 +515,7 @@ class LeadershipCore:
         cut_ms = max(self._stalled_ms, self._isolated_ms(now))
         is_late = self.state is ReplicaState.DRAINING and now >= self._draining_until
         if cut_ms >= CUT_OFF_RESIGN_MS or is_late:
+            # Let another replica claim first, since this node has just failed to make progress.
             self._backoff_until = now + CLAIM_BACKOFF_MS_MAX
             reason = "the hand-over took too long" if is_late else "cut off"
             return [*self._step_down(reason), *self._match_replica_sets()]

@@ -1,6 +1,6 @@
-"""Messages between the sequencers, recoverers and readers of one node and the replicas of another.
+"""Messages that sequencers, recoverers and readers exchange with remote replicas.
 
-One message carries items of many segments, because the cost is per message.
+Frequent messages batch items from many segments, because most of the cost is per message.
 """
 
 from perdure.cluster.protocol.log_types import (
@@ -36,7 +36,7 @@ class Releases(Message, frozen=True, tag=0x0103):
 
 
 class SegmentStates(Message, frozen=True, tag=0x0105):
-    """The replica's disk, and its state of each requested segment (None: it has nothing)."""
+    """A node's disk identity and the state of each requested segment, or None if it is unknown."""
 
     member: Member
     is_authoritative: bool
@@ -44,7 +44,7 @@ class SegmentStates(Message, frozen=True, tag=0x0105):
 
 
 class GetSegmentStates(Request[SegmentStates], frozen=True, tag=0x0104):
-    """Asks a node what it has of these segments; without ``refs``, of all that it has."""
+    """Requests the state of these segments, or of all the node's segments if ``refs`` is empty."""
 
     refs: tuple[SegmentRef, ...]
 
@@ -57,14 +57,14 @@ class Sealed(Message, frozen=True, tag=0x0107):
 
 
 class SealSegment(Request[Sealed], frozen=True, tag=0x0106):
-    """Makes the replica refuse all later stores to the segment."""
+    """Makes the replica reject all further stores to the segment."""
 
     ref: SegmentRef
     by_epoch: int
 
 
 class Repaired(Message, frozen=True, tag=0x0109):
-    """The copies are synced on ``member``, unless ``refused`` says why they aren't."""
+    """Confirms that ``member`` has synced the repaired records, unless ``refused`` is set."""
 
     member: Member
     refused: StoreRefused | None = None
@@ -80,15 +80,13 @@ class RepairSegment(Request[Repaired], frozen=True, tag=0x0108):
 
 
 class CloseSegment(Message, frozen=True, tag=0x010A):
-    """Version ``version`` of the chain says that the segment ends at ``tail``.
-
-    If ``is_unsafe``, the replica cuts the segment there, even if it knows of commits beyond.
-    """
+    """Announces that the segment ends at ``tail`` in the given version of the chain."""
 
     partition: int
     segment: int
     tail: int
     version: int
+    # If true, the replica truncates the segment even if it knows of commits beyond the tail.
     is_unsafe: bool = False
 
 
@@ -112,9 +110,10 @@ class ConfirmWriter(Request[WriterConfirmed], frozen=True, tag=0x010C):
 
 
 class Records(Message, frozen=True, tag=0x010F):
-    """Consecutive records of a segment, from ``first_offset`` on.
+    """Consecutive records of a segment, starting at ``first_offset``.
 
-    Without records, the replica has nothing below ``first_offset``: a hole, or trimmed records.
+    If ``records`` is empty, the requested records below ``first_offset`` are missing from this
+    replica or have been trimmed.
     """
 
     first_offset: int
@@ -125,18 +124,17 @@ class Records(Message, frozen=True, tag=0x010F):
 class ReadSegment(Request[Records], frozen=True, tag=0x010E):
     """Streams the readable records in ``[lower, upper)``.
 
-    As a request over the session it returns the first chunk, or ``Unreachable`` if that is large.
-
-    ``for_repair`` is set by recoverers, which may read uncommitted records of a sealed segment.
-    ``closed_tail`` is the segment's end in version ``version`` of the chain, in case the replica
-    doesn't know it yet. ``is_unsafe`` is as in ``CloseSegment``.
+    When sent as a plain request, it returns only the first chunk, and fails with ``Unreachable`` if
+    that chunk is too large for the session.
     """
 
     partition: int
     segment: int
     lower: int
     upper: int
+    # Set by recoverers, which may read the uncommitted records of a sealed segment.
     for_repair: bool = False
+    # The remaining fields repeat ``CloseSegment``, in case the replica missed that message.
     closed_tail: int | None = None
     version: int = 0
     is_unsafe: bool = False
@@ -158,7 +156,7 @@ class WatchTail(Request[TailState], frozen=True, tag=0x0110):
 
 
 class Extent(Message, frozen=True, tag=0x0113):
-    """Records ``[first_offset, first_offset + count)`` are here; ``crc`` covers their CRCs."""
+    """A run of consecutive records on a replica, with a checksum over their CRCs."""
 
     first_offset: int
     count: int
@@ -166,7 +164,7 @@ class Extent(Message, frozen=True, tag=0x0113):
 
 
 class DigestSegment(Request[Extent], frozen=True, tag=0x0112):
-    """Streams an ``Extent`` per stretch of ``[lower, upper)``, cut at multiples of ``step``."""
+    """Streams the extents stored in ``[lower, upper)``, split at multiples of ``step``."""
 
     partition: int
     segment: int

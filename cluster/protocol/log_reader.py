@@ -1,10 +1,11 @@
-"""Reads a partition's log across its segments, from any replica that has the records.
+"""The log reader: reads a partition's log across segments, from any replica that has the records.
 
-``step`` returns what to do next; the caller does it and passes the result in. Only committed
-records are requested: those below the chain's tail of a closed segment, or below a committed tail
-that a replica learned from its writer (I-10). If one replica has a hole, another one is used. If no
-replica of the nodeset has a record, it is lost: that is reported, and the record is never skipped
-(I-12). A reader never seals a segment.
+``step`` returns the next action, and the caller performs it and feeds the result back in. The
+reader requests only committed records, which lie below a closed segment's tail or below a kgt that
+a replica has learned from the writer (I-10). It never seals a segment.
+
+If one replica has a hole, the reader tries another. A record that is on no replica is reported as
+lost, and is never skipped (I-12).
 """
 
 import msgspec
@@ -26,7 +27,7 @@ class ReadChain(msgspec.Struct, frozen=True):
 
 
 class WaitTail(msgspec.Struct, frozen=True):
-    """All committed records were read. Wait until the tail of the open segment moves."""
+    """The reader has caught up. Wait for the open segment's tail to advance."""
 
     segment: SegmentMeta
 
@@ -70,9 +71,9 @@ Step = ReadChain | WaitTail | Fetch | WaitReplica | TrimGap | Missing | HistoryC
 
 
 class ReaderCore:
-    """Reads one partition from ``next_lsn`` on.
+    """The state machine for reading one partition, starting at ``next_lsn``.
 
-    ``local_member`` is the replica that is asked first. ``epoch`` is the epoch of the record before
+    ``local_member`` is the replica to try first. ``epoch`` is the epoch of the record before
     ``next_lsn``, if known.
     """
 
@@ -87,7 +88,7 @@ class ReaderCore:
         self.version = 0
         self._is_stale = True
         self._tails: dict[int, TailState] = {}
-        self._empty_below: dict[Member, int] = {}  # has no records below this LSN
+        self._empty_below: dict[Member, int] = {}  # the LSN at which each replica's hole ends
         self._unavailable: set[Member] = set()
         self._trimmed_below: int | None = None
         self._order: tuple[SegmentMeta | None, list[Member]] = (None, [])
@@ -95,31 +96,36 @@ class ReaderCore:
     # --- Events ---------------------------------------------------------------------------------
 
     def on_chain(self, meta: PartitionMeta, version: int) -> None:
-        """Handles a new reading of the register. Older versions than the known one are ignored."""
+        """Handles a value read from the register, ignoring outdated versions."""
         if version < self.version:
             return
         if version > self.version:
-            self.retry()  # perhaps after a takeover, and then other nodes are up than before
+            self.retry()  # The change may be a takeover, after which different nodes are up.
         self._meta, self.version, self._is_stale = meta, version, False
         self._tails = {s.index: self._tails[s.index] for s in meta.chain if s.index in self._tails}
         self._trimmed_below = None
 
     def on_tail(self, key: SegmentKey, state: TailState) -> bool:
-        """Handles a replica's readable tail. Returns True if it is news. The tail never falls."""
+        """Merges a replica's readable tail into the known state. Returns whether that changed."""
         known = self._tails.get(key[1])
         if known is None:
             self._is_stale = self._is_stale or state.is_sealed
         elif known.is_sealed >= state.is_sealed and known.kgt >= state.kgt:
             return False
         else:
+            # A new seal suggests a takeover, so the chain may list a successor.
             self._is_stale = self._is_stale or state.is_sealed > known.is_sealed
+            # Replicas lag by different amounts, so a report must not undo an earlier one.
             kgt, is_sealed = max(state.kgt, known.kgt), state.is_sealed or known.is_sealed
             state = TailState(kgt, is_sealed, state.closed_tail)
         self._tails[key[1]] = state
         return True
 
     def on_records(self, fetch: Fetch, chunk: Records | None) -> list[Record]:
-        """Returns the records of a response that can be delivered now, in order, without gaps."""
+        """Returns the records that can be delivered now, in order and without gaps.
+
+        ``chunk`` is None if the source failed to respond.
+        """
         base = fetch.segment.base_lsn
         if chunk is None:
             self._unavailable.add(fetch.source)
@@ -140,12 +146,13 @@ class ReaderCore:
                 "records carry their segment's epoch (I-13)",
                 lsn=lsn,
             )
+            # The source may have records beyond the bound that this reader knows to be committed.
             if lsn == self.next_lsn and chunk.first_offset + number < fetch.upper:
                 records.append(record)
                 self.next_lsn += 1
                 self._epoch = record.epoch
         if records and self._local_member is not None:
-            self._unavailable.discard(self._local_member)  # the local replica is cheap to try again
+            self._unavailable.discard(self._local_member)  # Retrying the local replica is cheap.
         return records
 
     def has_alternative(self, fetch: Fetch) -> bool:
@@ -154,7 +161,7 @@ class ReaderCore:
         return any(self._empty_below.get(member, 0) <= self.next_lsn for member in others)
 
     def retry(self) -> None:
-        """Allows requests to unavailable replicas again. Called after a pause."""
+        """Makes the unavailable replicas eligible again. Call this after the retry delay."""
         self._unavailable.clear()
 
     def invalidate_chain(self) -> None:
@@ -162,10 +169,9 @@ class ReaderCore:
         self._is_stale = True
 
     def on_tail_unchanged(self, segment: SegmentMeta) -> None:
-        """Reads the chain again if the tail of ``segment`` is final.
+        """Handles an idle period by rereading the chain if ``segment`` may have a successor.
 
-        Called after a while without news. Neither a sealed segment nor one that no replica knows
-        will grow, so the chain may list a successor by now.
+        That is the case if the segment is sealed, or if no replica has reported it.
         """
         state = self._tails.get(segment.index)
         if state is None or state.is_sealed:
@@ -174,18 +180,19 @@ class ReaderCore:
     # --- The next step --------------------------------------------------------------------------
 
     def step(self) -> Step:
-        """Returns the next thing to do."""
+        """Returns the next action for the caller to perform."""
         meta = self._meta
         if meta is None or self._is_stale:
             return ReadChain()
         lsn = self.next_lsn
+        # An unsafe close reuses LSNs. Reading on would mix the new history with the discarded one.
         if (
             meta.unsafe
             and self._epoch is not None
             and close_that_cut_off(meta, lsn - 1, self._epoch)
         ):
             return HistoryCutOff(lsn - 1, self._epoch)
-        # The log of a former single node may begin inside a segment, because the rest was trimmed.
+        # After a single node is promoted to a cluster, its log may start in mid-segment.
         first = max(meta.chain[0].base_lsn if meta.chain else 0, meta.trim_lsn)
         if lsn < first:
             return TrimGap(first)
@@ -212,13 +219,14 @@ class ReaderCore:
         if not self._unavailable and not self._empty_below:
             return Fetch(segment, ordered[0], lower, upper)
         holders = [m for m in ordered if self._empty_below.get(m, 0) <= lsn]
+        # Report a loss only once every replica has confirmed the hole. An unreachable replica may
+        # still have the record.
         if not holders:
             return Missing(lsn)
         available = [member for member in holders if member not in self._unavailable]
         if not available:
             return WaitReplica(lsn, tuple(holders))
-        # Preferred replicas without this record have it from some later offset on: fetch only up to
-        # there.
+        # Fetch only to the end of a preferred replica's hole, and then switch back to it.
         preferred = ordered[: ordered.index(available[0])]
         ends = [
             self._empty_below[m] - segment.base_lsn for m in preferred if m not in self._unavailable

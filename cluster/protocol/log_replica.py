@@ -1,13 +1,16 @@
-"""The replicas on one log server: decides which records and requests they accept, without any I/O.
+"""The replica side of the log protocol: decides which records and requests a node accepts.
 
-Methods return the frames to write. The caller calls ``on_durable`` or ``on_repaired`` after the
-sync, and sends the responses only then.
+This module performs no I/O. Methods update the in-memory state immediately and return frames for
+the write-ahead log. Once a frame is synced, the caller calls ``on_durable``, ``on_repaired`` or
+``seal_reply``, and only then sends the response (I-3).
 
-Invariants: a segment has one writer (I-1). An offset never holds two contents (I-2). Responses
-follow the sync (I-3). Holes exist only below the known global tail, kgt (I-5). A sealed replica
-accepts no stores and reports the tail it had at the seal (I-6). Repairs never move the kgt (I-7). A
-closed segment's tail never changes (I-11) and covers every commit (I-8), unless the segment was
-closed unsafely: then a disk that returns may know of commits beyond the tail.
+The replica maintains these invariants:
+
+- A segment has one writer (I-1), and an offset never holds two different records (I-2).
+- Holes exist only below the known global tail, or kgt (I-5). Repairs never advance it (I-7).
+- A sealed replica rejects stores and reports the tail that it had when it was sealed (I-6).
+- A closed segment's tail never changes (I-11) and covers every commit (I-8). The exception is an
+  unsafe close, after which a returning disk may know of commits beyond the tail.
 """
 
 from collections.abc import Iterable, Iterator
@@ -35,38 +38,42 @@ from perdure.storage.wal_format import Frame, FrameHeader, FrameType
 
 
 class Segment(msgspec.Struct):
-    """A replica of one segment. ``durable_tail`` is synced, ``local_tail`` may be staged only.
+    """The local replica of one segment. All tails are exclusive offsets."""
 
-    ``crcs`` maps offsets from ``kgt`` on to the CRCs of their records, which recovery compares.
-    ``unsynced`` holds repaired offsets that are not synced yet, so that no response names them.
-    ``is_unsafe``: an operator closed the segment unsafely, perhaps below records that were
-    committed.
-    """
-
+    # The epoch and incarnation identify the only writer whose records are accepted.
     epoch: int
     incarnation: int
+    # The end of the records accepted from the writer, including unsynced ones.
     local_tail: int = 0
+    # The end of the synced records. Invariant: durable_tail <= local_tail.
     durable_tail: int = 0
+    # All records below this offset are committed, although this replica may lack some.
     kgt: int = 0
+    # Records below this offset may be deleted.
     trim: int = 0
+    # The local tail at the time of the seal, or None if the segment isn't sealed.
     tail_at_seal: int | None = None
+    # The segment's end according to the chain, once it is known.
     closed_tail: int | None = None
+    # The CRC of each record at or above the kgt, by offset. Recovery compares them.
     crcs: dict[int, int] = msgspec.field(default_factory=dict[int, int])
+    # Repaired offsets that aren't synced yet, and so must not be reported.
     unsynced: set[int] = msgspec.field(default_factory=set[int])
+    # True if an operator closed the segment unsafely, possibly below committed records.
     is_unsafe: bool = False
 
     def raise_kgt(self, kgt: int) -> None:
-        """Moves the known global tail. Recovery needs no CRCs below it."""
+        """Advances the kgt and drops the CRCs below it, which recovery never needs."""
         if kgt > self.kgt:
             if kgt - self.kgt <= len(self.crcs):
                 for offset in range(self.kgt, kgt):
                     self.crcs.pop(offset, None)
-            else:  # the range contains a hole
+            else:  # The range contains a hole, and may be far larger than the dict.
                 self.crcs = {offset: crc for offset, crc in self.crcs.items() if offset >= kgt}
             self.kgt = kgt
 
     def add_crcs(self, first_offset: int, crcs: Iterable[int]) -> None:
-        """Notes the CRCs of records that are written here."""
+        """Remembers the CRCs of newly written records at or above the kgt."""
         for offset, crc in enumerate(crcs, first_offset):
             if offset >= self.kgt:
                 self.crcs[offset] = crc
@@ -96,22 +103,23 @@ class Checkpoint(msgspec.Struct, frozen=True, array_like=True):
     """The body of a CHECKPOINT frame: the state of all replicas, without their records.
 
     A log server writes one at the start of each log file, so that it has less to read at startup.
-
-    ``epochs`` has the highest epoch seen, ``floors`` the lowest segment index that still exists,
-    and ``versions`` the highest version of the chain that was applied.
     """
 
     segments: list[SegmentSummary]
+    # The highest epoch seen, by partition.
     epochs: list[tuple[int, int]]
+    # The lowest segment index that still exists, by partition.
     floors: list[tuple[int, int]]
+    # The highest chain version applied, by partition.
     versions: list[tuple[int, int]] = []
 
 
 class ReplicaCore:
-    """All replicas on one node. ``member`` names the node and its disk in responses.
+    """The state machine of all replicas on one node.
 
-    If the disk lost data or isn't in service, it is not authoritative. It then answers neither
-    sequencers nor recoverers, because its votes would cover records that it doesn't have.
+    ``member`` identifies the node and its disk in responses. A disk that has lost data or is out of
+    service isn't *authoritative*. It rejects both sequencers and recoverers, because they would
+    rely on it for records that it no longer has.
     """
 
     def __init__(self, member: Member, *, is_authoritative: bool = True) -> None:
@@ -123,7 +131,7 @@ class ReplicaCore:
         self._versions: dict[int, int] = {}
 
     def epoch_seen(self, partition: int) -> int:
-        """Returns the highest epoch that a synced frame or a later request named, or 0."""
+        """Returns the highest epoch seen in the log file or in an accepted request, or 0."""
         return self._epochs.get(partition, 0)
 
     def version_seen(self, partition: int) -> int:
@@ -138,14 +146,16 @@ class ReplicaCore:
         """Returns the segments that have a replica here, in order."""
         return sorted(self._segments)
 
-    # --- Requests of sequencers -----------------------------------------------------------------
+    # --- Requests from sequencers ---------------------------------------------------------------
 
     def store(self, item: Store) -> Frame | StoreRefused | StoreAck:
-        """Accepts records. Returns the frame to write, a refusal, or an ack if nothing is new."""
+        """Handles a store. Returns the frame to write, a rejection, or an ack for a duplicate."""
         key = (item.partition, item.segment)
         if not self.is_authoritative:
             return StoreRefused(*key, REFUSED_NO_STORAGE, 0)
         seen = self.epoch_seen(item.partition)
+        # Fence off deposed leaders. Dropping a segment also forgets its seal, so without the floor,
+        # a delayed store could recreate the segment unsealed.
         if item.epoch < seen or item.segment < self._floors.get(item.partition, 0):
             return StoreRefused(*key, REFUSED_STALE_EPOCH, seen)
         segment = self._segments.get(key)
@@ -154,18 +164,27 @@ class ReplicaCore:
                 return StoreRefused(*key, REFUSED_GAP, 0)
             segment = self._segments[key] = Segment(item.epoch, item.incarnation)
             self._epochs[item.partition] = item.epoch
+        # The first request pins the writer. Even if the metadata gives this segment to two
+        # processes, only one of them can reach a write quorum (I-20).
         if (segment.epoch, segment.incarnation) != (item.epoch, item.incarnation):
             return StoreRefused(*key, REFUSED_WRONG_WRITER, segment.incarnation)
+        # Recovery may already have chosen the tail from this replica's seal response. Accepting
+        # more records could commit them beyond that tail (I-6, I-8).
         if segment.tail_at_seal is not None:
             return StoreRefused(*key, REFUSED_SEALED, segment.tail_at_seal)
+        # This must precede the gap check, because the store's own kgt may be what permits a skip.
         segment.raise_kgt(item.kgt)
         end = item.first_offset + len(item.records)
+        # An ack covers all lower offsets. If an earlier store was lost, accepting this one would
+        # count as a copy of uncommitted records that never arrived (I-4, I-5).
         if item.first_offset > segment.local_tail and item.first_offset > segment.kgt:
             return StoreRefused(*key, REFUSED_GAP, segment.local_tail)
+        # A resent store may overlap records that are already here.
         known = max(segment.local_tail - item.first_offset, 0)
         for number, record in enumerate(item.records[:known]):
             self._check_content(segment, key, item.first_offset + number, record)
         if end <= segment.local_tail:
+            # The original may still be waiting for its sync, so don't ack the local tail (I-3).
             return StoreAck(*key, segment.durable_tail)
         records = item.records[known:] if known else item.records
         first = item.first_offset + known
@@ -184,10 +203,11 @@ class ReplicaCore:
         )
 
     def release(self, ref: SegmentRef, kgt: int) -> bool:
-        """Raises kgt, if the segment's own sequencer says so. Returns True if it moved."""
+        """Advances the kgt if ``ref`` matches the segment's writer. Returns whether it advanced."""
         segment = self._segments.get(ref.key)
         if segment is None or (segment.epoch, segment.incarnation) != (ref.epoch, ref.incarnation):
             return False
+        # After an unsafe close, a delayed release could expose records that the close discarded.
         if kgt <= segment.kgt or segment.is_unsafe:
             return False
         self._check_tail(segment, ref.key, kgt)
@@ -210,7 +230,7 @@ class ReplicaCore:
         return segment.kgt if segment is not None else 0
 
     def state(self, key: SegmentKey) -> SegmentState | None:
-        """Returns what this replica has of a segment, or None."""
+        """Returns the replica's state, or None if this node doesn't have the segment."""
         segment = self._segments.get(key)
         if segment is None:
             return None
@@ -227,25 +247,27 @@ class ReplicaCore:
     def state_for(self, ref: SegmentRef) -> SegmentState | None:
         """Like ``state``, but reports a segment that the chain has dropped as sealed and empty.
 
-        Its writer may not know yet that it was replaced, and must not take this for lost records.
+        A writer that doesn't know it has been replaced would otherwise conclude that this disk has
+        lost records.
         """
         state = self.state(ref.key)
         if state is None and ref.segment < self._floors.get(ref.partition, 0):
             return SegmentState(ref, 0, 0, 0, 0, 0, None)
         return state
 
-    # --- Requests of recoverers -----------------------------------------------------------------
+    # --- Requests from recoverers ---------------------------------------------------------------
 
     def seal(self, ref: SegmentRef, by_epoch: int) -> Frame | StoreRefused:
-        """Refuses all later stores to the segment. May be repeated.
+        """Makes the segment reject all further stores. This is idempotent.
 
-        Send ``seal_reply`` once the frame is synced. If the segment has no records here yet, it is
-        created and sealed, so that its writer can't start.
+        Send ``seal_reply`` only after the frame is synced, or a crash could undo a seal that
+        recovery relies on.
         """
         rejected = self._reject_recoverer(ref)
         if rejected is not None:
             return rejected
         segment = self._segments.get(ref.key)
+        # Seal even an unknown segment, because its first store may still be in flight.
         if segment is None:
             segment = self._segments[ref.key] = Segment(ref.epoch, ref.incarnation)
         if segment.tail_at_seal is None:
@@ -253,6 +275,7 @@ class ReplicaCore:
         seen = self.epoch_seen(ref.partition)
         self._epochs[ref.partition] = max(by_epoch, segment.epoch, seen)
         claim = by_epoch.to_bytes(8, "little")
+        # A repeated seal also writes a frame, because the first one may not be synced yet.
         return _meta_frame(FrameType.SEAL, ref.key, segment, segment.tail_at_seal, claim)
 
     def seal_reply(self, key: SegmentKey) -> SealOk:
@@ -260,6 +283,8 @@ class ReplicaCore:
         segment = self._segments[key]
         invariant(segment.tail_at_seal is not None, "a seal response follows the seal", segment=key)
         assert segment.tail_at_seal is not None
+        # A competing recoverer would count an unsynced repair as a durable copy (I-9). Stores need
+        # no such filter, because they precede the seal in the log file.
         held = tuple(
             sorted(
                 (o, crc)
@@ -289,18 +314,22 @@ class ReplicaCore:
             return rejected
         frames: list[Frame] = []
         segment = self._segments.get(ref.key)
+        # The target may be outside the seal quorum, and so still be accepting the old writer.
         if segment is None or segment.tail_at_seal is None:
             sealed = self.seal(ref, by_epoch)
             assert isinstance(sealed, Frame)
             frames.append(sealed)
             segment = self._segments[ref.key]
         end = first_offset + len(records)
+        # A competing recoverer saw a different seal quorum and has closed the segment earlier.
         if segment.closed_tail is not None and end > segment.closed_tail:
             return StoreRefused(*ref.key, REFUSED_CLOSED, segment.closed_tail)
         for offset, record in enumerate(records, first_offset):
             self._check_content(segment, ref.key, offset, record)
             if offset >= segment.kgt and offset not in segment.crcs:
                 segment.unsynced.add(offset)
+        # The kgt stays put: a competing recoverer may still close the segment below these records,
+        # so readers must not see them yet (I-7, I-10).
         segment.add_crcs(first_offset, map(_crc, records))
         frames.append(
             Frame(
@@ -317,19 +346,19 @@ class ReplicaCore:
         return frames
 
     def on_repaired(self, key: SegmentKey, first_offset: int, count: int) -> None:
-        """Notes that the frame with these repaired records is synced."""
+        """Marks repaired records as synced, so that seal responses include them."""
         if (segment := self._segments.get(key)) is not None and segment.unsynced:
             segment.unsynced.difference_update(range(first_offset, first_offset + count))
 
-    # --- Consequences of the chain --------------------------------------------------------------
+    # --- Chain updates --------------------------------------------------------------------------
 
     def close(
         self, key: SegmentKey, tail: int, version: int, *, is_unsafe: bool = False
     ) -> Frame | None:
-        """Applies the segment's end, as version ``version`` of the chain has fixed it.
+        """Closes the segment at ``tail``, as recorded in the given version of the chain.
 
-        Nothing at or beyond the end exists. Returns None if the end is known already, or if a later
-        version of the chain was applied before.
+        Records at or beyond the tail are discarded. Returns the frame to write, or None if the
+        segment is unknown or already closed, or a later chain version has been applied.
         """
         if not self._accept_version(key[0], version):
             return None
@@ -337,7 +366,7 @@ class ReplicaCore:
         if segment is None:
             return None
         if segment.closed_tail is not None:
-            # After a restore of the metadata, an unsafe close may hit a segment that had an end.
+            # After a metadata restore, an already closed segment may be closed again unsafely.
             invariant(
                 tail == segment.closed_tail or is_unsafe,
                 "a closed segment keeps its tail (I-11)",
@@ -348,16 +377,18 @@ class ReplicaCore:
         segment.is_unsafe = is_unsafe
         self._check_tail(segment, key, segment.kgt, tail)
         segment.closed_tail = tail
+        # This replica may have missed the seal, and the old writer may still be running.
         if segment.tail_at_seal is None:
             segment.tail_at_seal = segment.local_tail
         segment.crcs = {}
         segment.unsynced = set()
+        # Assign directly, because an unsafe close can lower the kgt.
         segment.kgt = tail
         body = version.to_bytes(8, "little") + b"!" * is_unsafe
         return _meta_frame(FrameType.CLOSE, key, segment, tail, body)
 
     def trim(self, key: SegmentKey, up_to: int) -> Frame | None:
-        """Allows deleting the records below ``up_to``. Returns None if that is known already."""
+        """Marks the records below ``up_to`` as deletable. Returns None if nothing changes."""
         segment = self._segments.get(key)
         if segment is None or up_to <= segment.trim:
             return None
@@ -374,9 +405,9 @@ class ReplicaCore:
             del self._segments[key]
 
     def on_durable(self, key: SegmentKey, local_tail: int) -> StoreAck:
-        """Notes that a STORE frame up to ``local_tail`` is synced. Returns the ack to send."""
+        """Records that a STORE frame ending at ``local_tail`` is synced. Returns its ack."""
         segment = self._segments.get(key)
-        if segment is None:  # dropped meanwhile, the chain went on without it
+        if segment is None:  # The segment was dropped from the chain during the sync.
             return StoreAck(*key, local_tail)
         segment.durable_tail = max(segment.durable_tail, local_tail)
         return StoreAck(*key, segment.durable_tail)
@@ -384,7 +415,7 @@ class ReplicaCore:
     # --- Persistence ----------------------------------------------------------------------------
 
     def checkpoint(self) -> Frame:
-        """Returns a frame with the state of all replicas. A start needs no older frames then."""
+        """Returns a frame with the state of all replicas, so that startup can skip older frames."""
         segments = [
             SegmentSummary(
                 *key,
@@ -411,7 +442,7 @@ class ReplicaCore:
         return Frame(FrameType.CHECKPOINT, 0, 0, 0, 0, 0, 0, 0, (body,))
 
     def restore(self, header: FrameHeader, body: bytes) -> None:
-        """Applies a synced frame again at a start. Frames come in log order."""
+        """Replays a frame at startup. Frames must be passed in log order."""
         if header.type == FrameType.CHECKPOINT:
             self._restore_checkpoint(msgspec.msgpack.decode(body, type=Checkpoint))
             return
@@ -446,7 +477,7 @@ class ReplicaCore:
                 version = int.from_bytes(body[:8], "little")
                 self._versions[header.partition] = max(version, self.version_seen(header.partition))
             case FrameType.PIN | FrameType.KGT:
-                pass  # their header says everything
+                pass  # These frames have only a header, which was applied above.
             case _:
                 invariant(False, "this release knows the frame type", type=header.type)
 
@@ -486,6 +517,7 @@ class ReplicaCore:
         return None
 
     def _accept_version(self, partition: int, version: int) -> bool:
+        # Chain updates arrive from both leaders and readers, in no particular order (I-19).
         if version < self.version_seen(partition):
             return False
         self._versions[partition] = version

@@ -9,14 +9,14 @@ from perdure.storage.wal_format import ProducerKind
 C = TypeVar("C")
 
 NodeId = NewType("NodeId", int)
-"""A node's id: u16, starts at 1."""
+"""A node's id: an unsigned 16-bit integer, starting at 1."""
 
 SegmentKey = tuple[int, int]
 """Partition number and segment index."""
 
 
 class Writer(msgspec.Struct, frozen=True, array_like=True):
-    """One run of one node's process. Only the run that opened a segment may write to it."""
+    """The identity of a node's process. Only the process that opened a segment may write to it."""
 
     node: NodeId
     generation: int
@@ -44,10 +44,10 @@ class SegmentRef(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SegmentParams(msgspec.Struct, frozen=True, kw_only=True):
-    """Parameters that are fixed for a segment's life.
+    """The immutable parameters of a segment.
 
-    The LSN of a record is ``base_lsn + offset``. Offsets are u32 and start at 0. ``nodeset``,
-    ``replication`` and ``zones`` form its ``QuorumRule``.
+    A record's LSN is ``base_lsn + offset``, where offsets are unsigned 32-bit integers starting at
+    0. ``nodeset``, ``replication`` and ``zones`` form the segment's ``QuorumRule``.
     """
 
     partition: int
@@ -69,7 +69,7 @@ class SegmentParams(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A record as its proposer hands it in. The sequencer adds LSN, epoch and checksum."""
+    """A record to be appended. The sequencer adds the LSN, epoch and checksum."""
 
     kind: int
     payload: bytes
@@ -89,16 +89,14 @@ class CommittedRecord(msgspec.Struct, Generic[C], frozen=True):
 
 
 class Store(msgspec.Struct, frozen=True, array_like=True):
-    """Sequencer to replica: records from ``first_offset`` on.
-
-    ``kgt`` is the known global tail: the sequencer has committed everything below it.
-    """
+    """Sequencer to replica: consecutive records, starting at ``first_offset``."""
 
     partition: int
     segment: int
     epoch: int
     incarnation: int
     first_offset: int
+    # The known global tail: the sequencer has committed everything below it.
     kgt: int
     records: tuple[bytes, ...]
 
@@ -115,15 +113,13 @@ class StoreAck(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreRefused(msgspec.Struct, frozen=True, array_like=True):
-    """The replica rejected the records.
-
-    ``detail`` depends on ``reason``: the tail at the seal, the highest epoch seen, the incarnation
-    of the accepted writer, or the replica's local tail.
-    """
+    """A replica's rejection of a store, seal or repair."""
 
     partition: int
     segment: int
     reason: str  # one of the REFUSED_ constants
+    # Depending on the reason, this is the tail at the seal, the highest epoch seen, the accepted
+    # writer's incarnation, the local tail or the closed tail.
     detail: int
 
 
@@ -143,11 +139,7 @@ class Release(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SegmentState(msgspec.Struct, frozen=True, array_like=True):
-    """The state of a replica, as it answers ``Hello`` and the requests of operators.
-
-    Everything below ``durable_tail`` is synced, everything below ``local_tail`` is written.
-    ``closed_tail`` is the segment's end according to the chain, or None.
-    """
+    """A replica's reported state. See ``log_replica.Segment`` for the fields."""
 
     ref: SegmentRef
     local_tail: int

@@ -1,8 +1,9 @@
-"""The registers of the cluster and its nodes, ``cluster`` and ``nodes/<id>``, and their changes.
+"""Cluster membership: the ``cluster`` and ``nodes/<id>`` registers and their state transitions.
 
-The functions are pure: they take values and return changed ones, or refuse. Node ids are dense,
-start at 1 and are never used again. A removed node keeps its register, marked as removed. A reader
-therefore knows all nodes once it has read ``nodes/1``, ``nodes/2``, … up to the first missing one.
+Each transition takes the current value and either returns the new one or raises
+``MembershipRefused``. Node ids are consecutive, start at 1 and are never reused, and a removed
+node's register remains as a tombstone. A reader can therefore find all nodes by reading
+``nodes/1``, ``nodes/2`` and so on until one is missing.
 """
 
 from collections.abc import Collection, Mapping
@@ -17,8 +18,8 @@ from perdure.core.errors import MembershipRefused
 
 CLUSTER_KEY = "cluster"
 CLUSTER_FORMAT_VERSION = 1
-# A cluster gets this format with the zone quorum. Releases before 0.6.0 refuse it: they would
-# recover a segment by the wrong rule, and drop its zones when they change the chain.
+# Enabling the zone quorum upgrades a cluster to this format, which locks out releases before 0.6.0.
+# They would recover segments by the wrong rule, and drop the zones when rewriting a chain.
 ZONE_QUORUM_FORMAT_VERSION = 2
 CLUSTER_FORMAT_VERSION_MAX = ZONE_QUORUM_FORMAT_VERSION
 NODES_PREFIX = "nodes/"
@@ -45,7 +46,7 @@ class StorageState(StrEnum):
 
 
 class WorkerState(StrEnum):
-    """The state of a node as a place for partitions."""
+    """Whether a node accepts partitions."""
 
     ACTIVE = "active"
     DRAINING = "draining"
@@ -53,16 +54,17 @@ class WorkerState(StrEnum):
 
 
 class MemberState(StrEnum):
-    """A node's part in the metadata quorum."""
+    """A node's role in the metadata quorum."""
 
     STANDBY = "standby"
     VOTER = "voter"
 
 
 class ZoneQuorum(StrEnum):
-    """Whether new segments commit a record only when it is in two zones.
+    """Whether new segments require a record to be in two zones before it commits.
 
-    ``AUTO``: not yet, but as soon as the cluster is ready for it. ``OFF``: an operator disabled it.
+    ``AUTO`` means that the zone quorum is off, but will be enabled once the cluster is ready.
+    ``OFF`` means that an operator has disabled it.
     """
 
     AUTO = "auto"
@@ -97,30 +99,26 @@ _WORKER_STEPS = {
 
 
 class ClusterMeta(msgspec.Struct, frozen=True):
-    """The value of the register ``cluster``.
-
-    ``replication`` is the number of copies that commit a record, ``partition_replicas`` the number
-    of nodes that hold a partition's tables. The promotion of a single node to a cluster changes
-    these two.
-
-    ``continued_in`` is the zone in which an operator continued after the loss of the other one,
-    until the zone quorum is on again. If that zone has too few nodes, ``replication`` is lowered
-    and ``full_replication`` has the value to return to; otherwise it is 0.
-    """
+    """The value of the ``cluster`` register."""
 
     format: int
     name: str
     fingerprint: str
     partition_count: int
+    # The number of copies needed to commit a record.
     replication: int = 1
+    # The number of nodes that hold each partition's tables. Like ``replication``, it is raised when
+    # a single node is promoted to a cluster.
     partition_replicas: int = 1
     zone_quorum: ZoneQuorum = ZoneQuorum.AUTO
+    # The surviving zone after ``continue-in-zone``, until the zone quorum is enabled again.
     continued_in: str = ""
+    # The value to restore if ``replication`` was lowered for lack of nodes, and otherwise 0.
     full_replication: int = 0
 
 
 class Addresses(msgspec.Struct, frozen=True):
-    """Addresses of a node: ``fabric`` is ``host:port``, the others are URLs."""
+    """A node's addresses. ``fabric`` has the form ``host:port``, and the others are URLs."""
 
     fabric: str = ""
     ingress: str = ""
@@ -128,14 +126,7 @@ class Addresses(msgspec.Struct, frozen=True):
 
 
 class NodeMeta(msgspec.Struct, frozen=True):
-    """The value of a register ``nodes/<id>``. ``lost_uuids`` are disks that never count again.
-
-    A single node writes the value without the later fields. Nodes with the same ``host`` run on
-    one machine and fail together. If ``host`` is empty, the node is its own host.
-    ``may_be_outdated``: the register was restored from a copy that may lack the node's last starts.
-    ``removed_at_ms``: when the node was removed by force; 0 after a planned removal.
-    ``leaving_at_ms``: when the drain for the node's removal began; 0 if there is none.
-    """
+    """The value of a ``nodes/<id>`` register. A single node omits the optional fields."""
 
     name: str
     generation: int
@@ -148,12 +139,18 @@ class NodeMeta(msgspec.Struct, frozen=True):
     worker: WorkerState = WorkerState.ACTIVE
     metadata: MemberState = MemberState.STANDBY
     software: str = ""
+    # Disks that must never count towards a quorum again (I-22).
     lost_uuids: tuple[str, ...] = ()
     is_removed: bool = False
+    # Nodes with the same host share a machine and fail together. If empty, the node is its own
+    # host.
     host: str = ""
+    # True if the register was restored from a copy that may lack the node's latest generations.
     may_be_outdated: bool = False
     leader_zones: tuple[str, ...] = ()
+    # When the node was removed by force. It stays 0 for a planned removal.
     removed_at_ms: int = 0
+    # When the node started draining in order to be removed, or 0.
     leaving_at_ms: int = 0
 
     @property
@@ -162,12 +159,12 @@ class NodeMeta(msgspec.Struct, frozen=True):
         return self.leaving_at_ms > 0
 
     def peer(self, node: NodeId) -> Peer:
-        """Returns the identity that the node's latest published run shows to other nodes."""
+        """Returns the handshake identity of the node's latest published process."""
         disk = bytes.fromhex(self.storage_uuid)
         return Peer(node, self.generation, self.incarnation, disk)
 
     def writer(self, node: NodeId) -> Writer:
-        """Returns the node's latest published run."""
+        """Returns the writer identity of the node's latest published process."""
         return Writer(node, self.generation, self.incarnation)
 
     def member(self, node: NodeId) -> Member:
@@ -186,7 +183,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
 
     @property
     def has_log(self) -> bool:
-        """True if the node's disk may hold log records that count."""
+        """True if the node's disk may hold log records that count towards quorums."""
         return self.storage in (StorageState.READ_WRITE, StorageState.READ_ONLY)
 
     @property
@@ -205,7 +202,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
 
     @property
     def may_work(self) -> bool:
-        """True if the node may get partitions."""
+        """True if partitions may be placed on the node."""
         return (
             not self.is_removed
             and NodeRole.WORKER in self.roles
@@ -245,7 +242,7 @@ def lose_storage(value: NodeMeta, storage_uuid: str) -> NodeMeta:
 
 
 def serve_storage(node: NodeMeta) -> NodeMeta:
-    """Lets new segments use the node, because its log is open and its disk has a marker."""
+    """Makes the node's storage writable, once its log is open and its marker is written."""
     _check_disk(node)
     return _to_storage(node, StorageState.READ_WRITE)
 
@@ -265,9 +262,7 @@ def restore_dropped(node: NodeMeta, published: NodeMeta) -> NodeMeta | None:
 
 
 def resume(node: NodeMeta) -> NodeMeta:
-    """Lets a node offer storage again after its disk was lost or its storage disabled.
-
-    May be repeated, also after the node offers storage again.
+    """Returns a node's lost or disabled storage to service. This is idempotent.
 
     Raises:
         MembershipRefused: the node still has the lost disk, or is being drained.
@@ -285,17 +280,18 @@ def resume(node: NodeMeta) -> NodeMeta:
 
 
 def mark_lost(node: NodeMeta) -> NodeMeta:
-    """Marks the node's disk as lost for good, on behalf of an operator. May be repeated."""
+    """Marks the node's disk as permanently lost, at an operator's request. This is idempotent."""
+    # This call only validates the transition.
     _to_storage(node, StorageState.DATA_LOSS)
     return lose_storage(node, node.storage_uuid)
 
 
 def drain(nodes: Nodes, node: NodeId, replication: int) -> NodeMeta:
-    """Starts to move all partitions and log segments off a node. May be repeated.
+    """Starts moving all partitions and log segments off a node. This is idempotent.
 
     Raises:
-        MembershipRefused: the node can't be drained, or the others can't keep ``replication``
-            copies.
+        MembershipRefused: the node can't be drained, or the remaining nodes can't store
+            ``replication`` copies.
     """
     value = _existing(nodes, node)
     if value.worker is not WorkerState.ACTIVE:
@@ -331,7 +327,7 @@ def check_remaining(
     hosts = [
         other.host_name
         for other in others
-        if other.may_store and other.worker is WorkerState.ACTIVE  # not leaving itself
+        if other.may_store and other.worker is WorkerState.ACTIVE  # not draining too
     ]
     if len(hosts) < replication:
         raise MembershipRefused(
@@ -346,9 +342,9 @@ def check_remaining(
 
 
 def undrain(node: NodeMeta) -> NodeMeta:
-    """Ends a drain at any point: the node may get partitions and segments again.
+    """Cancels a drain at any stage, so that the node accepts partitions and segments again.
 
-    If its storage is disabled already, the node itself offers it again (``serve_storage``).
+    If its storage is already disabled, the node re-enables it through ``serve_storage``.
     """
     if node.storage is StorageState.READ_ONLY:
         node = _to_storage(node, StorageState.READ_WRITE)
@@ -359,10 +355,10 @@ def undrain(node: NodeMeta) -> NodeMeta:
 
 
 def advance_drain(nodes: Nodes, node: NodeId, partitions: Partitions) -> NodeMeta | None:
-    """Returns the next step of a drain, or None while it isn't possible yet.
+    """Returns the node's register after the next drain step, or None if no step is due.
 
-    First the partitions move away. Then the node's storage becomes read-only, and it is disabled
-    when no chain lists the node.
+    The partitions move away first. The storage then becomes read-only, and is disabled once no
+    chain lists the node.
     """
     value = nodes[node]
     if value.is_removed or value.worker is WorkerState.ACTIVE:
@@ -380,7 +376,7 @@ def advance_drain(nodes: Nodes, node: NodeId, partitions: Partitions) -> NodeMet
 
 
 def removal_blockers(nodes: Nodes, node: NodeId, partitions: Partitions) -> list[str]:
-    """Returns all reasons why a node can't be removed yet, for operators."""
+    """Returns human-readable reasons why a node can't be removed yet."""
     value = _existing(nodes, node)
     blockers: list[str] = []
     if value.worker is WorkerState.ACTIVE:
@@ -479,7 +475,7 @@ def _log_blockers(node: NodeId, partitions: Partitions) -> list[str]:
 
 
 def _partition_list(what: str, partitions: list[int]) -> list[str]:
-    """Returns one line that lists the partitions, or none."""
+    """Returns a single line that lists the partitions, or an empty list if there are none."""
     if not partitions:
         return []
     numbers = ", ".join(str(partition) for partition in sorted(partitions))

@@ -1,12 +1,13 @@
-"""Messages between nodes, and their encoding as the protobuf messages of proto/cluster.
+"""Base classes for messages between nodes, and their protobuf wire encoding.
 
-A message is a frozen struct. Its number (``tag``) is that of its field in ``Envelope`` of
-proto/cluster/session.proto, and its fields are those of the field's type there. Each area has 256
-numbers: 0x01__ log, 0x02__ membership, 0x03__ metadata, 0x04__ partitions, 0x06__ queries, 0x7f__
-tests.
+A message is a frozen struct. Its ``tag`` is its field number in ``Envelope`` (see
+proto/cluster/session.proto), and its fields mirror that field's protobuf type:
 
     class GetInfo(Request[Info], frozen=True, tag=0x0105):
         partition: int
+
+The tag's high byte identifies the area: 0x01 for the log, 0x02 for membership, 0x03 for metadata,
+0x04 for partitions, 0x06 for queries and 0x7f for tests.
 """
 
 import zlib
@@ -20,7 +21,7 @@ from perdure.cluster.protocol.log_types import Member, NodeId, Writer
 from perdure.core import limits
 from perdure.core.invariant import invariant
 
-if TYPE_CHECKING:  # a node that runs alone exchanges no messages, and loads no protobuf for them
+if TYPE_CHECKING:  # Protobuf is imported lazily, because a single node exchanges no messages.
     from perdure.cluster.protocol.protobuf_codec import Converter, Read
 
 
@@ -32,17 +33,17 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 class Request(Message, Generic[R_co], frozen=True):
-    """A message with one response, whose class stands in the brackets."""
+    """A message that expects a response. The type parameter is the response's class."""
 
 
 M = TypeVar("M", bound=Message)
 
 
 class Peer(Message, frozen=True, tag=0x0206):
-    """The process at the other end of a session: one run of a node, and its disk.
+    """The identity of the process at one end of a session, including its disk.
 
-    Node 0 is a guest, a process that isn't a member of the cluster. It may send only the requests
-    that are open to guests.
+    Node 0 denotes a *guest*, a process that isn't a cluster member. It may send only requests that
+    are explicitly open to guests.
     """
 
     node: NodeId
@@ -63,26 +64,27 @@ GUEST = NodeId(0)
 
 
 class Part(Message, frozen=True, tag=3):
-    """A piece of a frame that is too long to be sent at once."""
+    """A chunk of a frame that is too large to send whole."""
 
     content: bytes
     is_last: bool
 
 
 class Ping(Message, frozen=True, tag=4):
-    """Shows that the sender is alive. ``accepts_deflated``: from now on, in this session."""
+    """A keep-alive."""
 
+    # Announces that the sender accepts compressed frames for the rest of the session.
     accepts_deflated: bool = False
 
 
 class Deflated(Message, frozen=True, tag=7):
-    """A frame in the zlib format."""
+    """A zlib-compressed frame."""
 
     content: bytes
 
 
 class Credit(Message, frozen=True, tag=5):
-    """In message streams: the reader accepts ``bytes`` more."""
+    """Flow control for message streams: the reader accepts this many additional bytes."""
 
     bytes: int
 
@@ -92,15 +94,15 @@ class StreamEnd(Message, frozen=True, tag=6):
 
 
 class BadFrame(Exception):
-    """The bytes are not a frame of a node: the connection must be closed."""
+    """A frame is malformed, and the connection must be closed."""
 
 
 class BadMessage(Exception):
-    """A message that this release doesn't know, or with invalid content."""
+    """A message is invalid, or unknown to this release."""
 
 
 class Received(msgspec.Struct, frozen=True):
-    """A message with the numbers of its envelope (0: none)."""
+    """A decoded message with the request ids from its envelope, which are 0 if unset."""
 
     request: int
     response_to: int
@@ -108,7 +110,7 @@ class Received(msgspec.Struct, frozen=True):
 
 
 def encode(message: Message, *, request: int = 0, response_to: int = 0) -> list[bytes]:
-    """Returns a message as one or more frames. Frames may be joined to a larger one."""
+    """Encodes a message as one or more frames. Concatenated frames form a valid frame."""
     frame = _contract().Frame()
     envelope = frame.envelopes.add()
     if request:
@@ -128,7 +130,7 @@ def encode(message: Message, *, request: int = 0, response_to: int = 0) -> list[
 
 
 def encode_alone(message: Message) -> bytes:
-    """Returns a message without an envelope, as single gRPC calls carry it."""
+    """Encodes a message without an envelope, for use in a unary gRPC call."""
     name, converter = _field_of(type(message))
     envelope = _contract().Envelope()
     converter.fill(envelope, message)
@@ -137,7 +139,7 @@ def encode_alone(message: Message) -> bytes:
 
 
 def decode_alone(kind: type[Message], data: bytes) -> Message | BadMessage:
-    """Returns the message that ``encode_alone`` has encoded."""
+    """The inverse of ``encode_alone``."""
     from google.protobuf.message import DecodeError
 
     envelope = _contract().Envelope()
@@ -151,7 +153,7 @@ def decode_alone(kind: type[Message], data: bytes) -> Message | BadMessage:
 
 
 class FrameDecoder:
-    """Decodes the frames of one direction."""
+    """Decodes incoming frames and reassembles chunked messages."""
 
     __slots__ = ("_parts", "_parts_bytes")
 
@@ -171,7 +173,8 @@ class FrameDecoder:
             frame = _contract().Frame.FromString(data)
         except DecodeError as failure:
             raise BadFrame("the received bytes are not a frame") from failure
-        for envelope in frame.envelopes[:]:  # a slice: see protobuf_codec
+        # Iterating over a slice is faster (see protobuf_codec).
+        for envelope in frame.envelopes[:]:
             message = _read(envelope)
             if isinstance(message, Part):
                 if (whole := self._join(message)) is not None:
@@ -184,7 +187,7 @@ class FrameDecoder:
                 yield Received(envelope.request, envelope.response_to, message)
 
     def _join(self, part: Part) -> bytes | None:
-        """Adds a part; returns the whole after the last one."""
+        """Buffers a chunk, and returns the reassembled frame after the last one."""
         self._parts_bytes += len(part.content)
         if self._parts_bytes > limits.FABRIC_MESSAGE_BYTES_MAX or not part.content:
             raise BadFrame(f"a message exceeds {limits.FABRIC_MESSAGE_BYTES_MAX} bytes")
@@ -226,7 +229,7 @@ def _read(envelope: Any) -> Message | BadMessage:
 
 @cache
 def _contract() -> Any:
-    """Returns the bindings of proto/cluster. A node that runs alone exchanges no messages."""
+    """Imports the protobuf bindings on first use, so that a single node never loads them."""
     from perdure.proto.cluster import session_pb2
 
     return session_pb2
@@ -250,7 +253,7 @@ def _readers() -> "dict[str, Read]":
 
 @cache
 def replies_of(kind: type[Request[Any]]) -> tuple[type[Message], ...]:
-    """Returns the classes that may answer a request."""
+    """Returns a request's possible response classes."""
     for base in getattr(kind, "__orig_bases__", ()):
         for reply in get_args(base):
             return get_args(reply) or (reply,)
@@ -258,9 +261,9 @@ def replies_of(kind: type[Request[Any]]) -> tuple[type[Message], ...]:
 
 
 def catalogue() -> dict[int, type[Message]]:
-    """Returns all message classes by number. Two classes with the same number are a bug.
+    """Returns all message classes by tag, and checks that the tags are unique.
 
-    Modules are also imported in other threads. A class whose creation isn't over has no number.
+    A class that another thread is still creating has no tag yet, and is skipped.
     """
     types: dict[int, type[Message]] = {}
     pending: list[type[Message]] = [Message]
@@ -271,7 +274,7 @@ def catalogue() -> dict[int, type[Message]]:
         if not isinstance(number, int):
             continue
         other = types.setdefault(number, kind)
-        # ``slots=True`` and the like create a second class, and the first one may still exist.
+        # Options such as ``slots=True`` recreate a class, and the original may still exist.
         same = other.__qualname__ == kind.__qualname__ and other.__module__ == kind.__module__
         invariant(same, "message numbers are unique", one=other.__name__, other=kind.__name__)
     return types

@@ -1,7 +1,7 @@
-"""Plans ``perdure nodes replace`` and ``perdure nodes remove --drain``. Pure.
+"""Plans ``perdure nodes replace`` and ``perdure nodes remove --drain``.
 
-A plan depends only on the present state of the cluster. Nothing records how far a change has come,
-so it can be interrupted anywhere and continued through any node.
+A plan is derived entirely from the cluster's current state. No progress is stored, so a change can
+be interrupted at any point and resumed through any node.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -31,20 +31,19 @@ from perdure.core.errors import MembershipRefused, NotFound
 
 # These releases neither let a removed node finish its requests, nor copy the logs that they lead.
 _EARLIER_RELEASES = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.", "0.6.")
-# How long a node serves while it reports that it isn't ready, before it is removed. The readiness
-# probe in deploy/kubernetes needs four seconds to notice, and the routes change after that.
+# How long a node keeps serving after it starts failing its readiness check. The probe in
+# deploy/kubernetes takes four seconds to notice, and the routes are updated only after that.
 LEAVING_MS = 10_000
 
 
 class QuorumState(msgspec.Struct, frozen=True, kw_only=True):
-    """The metadata quorum. With etcd it is empty.
+    """The observed state of the metadata quorum. With etcd, all fields have their defaults."""
 
-    ``disks``: by voter name, the disk on which it may vote; the first quorum has no such list.
-    ``silent``: the voters whose member doesn't respond. ``is_moving``: a move hasn't finished.
-    """
-
+    # The disk with which each voter may vote, by name. The initial quorum doesn't record disks.
     disks: Mapping[str, str] = {}
+    # The voters whose metadata member doesn't respond.
     silent: Collection[str] = ()
+    # True while the metadata is moving to another quorum.
     is_moving: bool = False
     is_automatic: bool = False
 
@@ -60,10 +59,7 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, kw_only=True):
-    """The actions that are due, in the order of the fields, and what the change waits for.
-
-    ``losses`` describes the data that may be lost by fencing the disks in ``fence``.
-    """
+    """The actions that are due, in field order, and the conditions that the change waits for."""
 
     drain: list[NodeId] = []
     fence: list[NodeId] = []
@@ -71,6 +67,7 @@ class Plan(msgspec.Struct, kw_only=True):
     voters: frozenset[NodeId] | None = None
     remove: list[NodeId] = []
     waiting: list[str] = []
+    # Descriptions of the data that may be lost by fencing the disks in ``fence``.
     losses: list[str] = []
 
     def steps(self, nodes: Nodes) -> list[str]:
@@ -112,7 +109,9 @@ def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
 def plan_replacement(
     seen: Situation, name: str, targets: Sequence[NodeId], disks: Collection[str]
 ) -> Plan:
-    """Plans the next steps of a replacement. Only ``disks`` may be fenced, never their successors.
+    """Plans the next steps of a replacement.
+
+    Only ``disks`` may be fenced, so a repeated call never fences the replacement disk.
 
     Raises:
         MembershipRefused: a node is being drained.
@@ -245,16 +244,17 @@ def _wait_for_stop(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str]:
         yield f"you to stop {names}, for example by restarting {host} with fewer --engine-processes"
     elif earlier := _earlier_nodes(seen):
         yield f"you to stop {names}, because the release on {earlier} can't do so gracefully"
-    # Another node's clock wrote the time. If it is far ahead, it mustn't hold up the removal.
+    # The timestamp comes from another node's clock, which mustn't block the removal if it is far
+    # ahead.
     elif any(abs(seen.now_ms - nodes[node].leaving_at_ms) < LEAVING_MS for node in running):
         yield f"load balancers to notice that {host} isn't ready"
 
 
-# --- Parts of both ------------------------------------------------------------------------------
+# --- Shared steps -------------------------------------------------------------------------------
 
 
 def _plan_voters(seen: Situation, voters: frozenset[NodeId], plan: Plan) -> None:
-    """Voters that are down keep their places, provided that the others are a majority."""
+    """Plans a move to ``voters``, provided that a majority of them are running."""
     if 2 * len(voters & seen.running) > len(voters):
         plan.voters = voters
     else:

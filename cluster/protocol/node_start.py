@@ -1,7 +1,7 @@
-"""Decides what a starting node writes to its disk and to metadata before it may serve.
+"""Node startup: decides what a process must write to disk and publish before it may serve.
 
-The node writes the marker on its disk first and publishes its new run by compare-and-set afterwards
-(I-19, I-21). ``disk_generation`` decides whether the disk still counts.
+The node first writes its new generation to the marker on disk, and then publishes it by
+compare-and-set (I-19, I-21). ``disk_generation`` relies on that order to detect data loss.
 """
 
 import msgspec
@@ -25,10 +25,7 @@ RELEASES_BEFORE_0_6 = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 
 class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings and new ids of a starting process.
-
-    An empty disk gets ``new_disk_uuid``. ``metadata`` says whether the node runs a metadata member.
-    """
+    """The settings and freshly generated ids of a starting process."""
 
     name: str
     addresses: Addresses
@@ -36,7 +33,9 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
     roles: tuple[NodeRole, ...]
     software: str
     incarnation: int
+    # The id to assign to the disk if it is empty.
     new_disk_uuid: str
+    # Whether the node runs a metadata member.
     metadata: MemberState = MemberState.STANDBY
     host: str = ""
     leader_zones: tuple[str, ...] = ()
@@ -51,14 +50,15 @@ class DiskMarker(msgspec.Struct, frozen=True):
 
 
 class StartPlan(msgspec.Struct, frozen=True):
-    """The marker and register that a start writes, in this order.
+    """What a starting node must write.
 
-    First write a marker with ``node`` and the generation and uuid of ``value``. Then publish
-    ``value``. ``is_new``: the node's register must not exist yet.
+    The caller first writes a marker with ``node`` and the generation and storage id from ``value``,
+    and then publishes ``value``.
     """
 
     node: NodeId
     value: NodeMeta
+    # If true, the node's register must not exist yet.
     is_new: bool
     decision: StartDecision
 
@@ -66,11 +66,11 @@ class StartPlan(msgspec.Struct, frozen=True):
 def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) -> StartPlan:
     """Returns what a process must write and publish before it may serve.
 
-    ``marker`` is None if the directory was never used.
+    ``marker`` is None if the directory has never been used.
 
     Raises:
         DataDirectoryForeign: the directory belongs to another node, or to a removed one.
-        MetadataRegressed: metadata has lost a start of this node.
+        MetadataRegressed: the metadata has forgotten a generation of this node.
     """
     if marker is not None and _was_never_published(nodes, marker):
         return _plan_join(nodes, profile, marker.storage_uuid)
@@ -102,6 +102,8 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
     is_other_disk = (
         marker.storage_uuid != known.storage_uuid or marker.storage_uuid in known.lost_uuids
     )
+    # The expected disk is gone, and this one may have forgotten acks and seals, so neither may
+    # count towards a quorum again (I-22).
     if decision is StartDecision.DATA_LOSS or is_other_disk:
         value = lose_storage(_next_run(known, profile, marker.storage_uuid), known.storage_uuid)
         value = lose_storage(value, marker.storage_uuid)
@@ -112,9 +114,9 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
 
 
 def _was_never_published(nodes: Nodes, marker: DiskMarker) -> bool:
-    """True if the first start ended after writing the marker and before publishing the node.
+    """Returns whether the first startup was interrupted between the marker and the register.
 
-    Another node may have got the id since.
+    The id in the marker may have been assigned to another node since.
     """
     known = nodes.get(marker.node)
     return marker.generation == 1 and (known is None or known.storage_uuid != marker.storage_uuid)
@@ -132,7 +134,7 @@ def _plan_join(nodes: Nodes, profile: NodeProfile, storage_uuid: str) -> StartPl
 
 
 def _check_hosts_known(nodes: Nodes, profile: NodeProfile) -> None:
-    """Refuses a second node on a host while an older release may put two copies on that host."""
+    """Rejects a shared host while any node's release might place two copies on one host."""
     if profile.host in ("", profile.name):
         return
     older = [
@@ -140,7 +142,7 @@ def _check_hosts_known(nodes: Nodes, profile: NodeProfile) -> None:
         for value in nodes.values()
         if value.software.startswith(RELEASES_BEFORE_0_6)
         and not value.is_removed
-        and value.host_name != profile.host  # it is restarting with this release
+        and value.host_name != profile.host  # This host is being upgraded right now.
     ]
     if older:
         raise MembershipRefused(
@@ -151,10 +153,10 @@ def _check_hosts_known(nodes: Nodes, profile: NodeProfile) -> None:
 
 
 def _plan_empty_disk(node: NodeId, known: NodeMeta, profile: NodeProfile) -> StartPlan:
-    """Plans the start of a known node with an empty disk.
+    """Plans the startup of a known node with an empty disk.
 
-    If the old disk is marked lost, the new one replaces it at once. If the old disk may hold
-    records, the node reports data loss.
+    If the old disk is marked lost, the new one replaces it immediately. If the old disk may still
+    hold records, the node reports data loss.
     """
     started = _next_run(known, profile, profile.new_disk_uuid)
     decision = check_generation(None, known.generation, was_writable=known.has_log)

@@ -1,4 +1,4 @@
-"""Decides which open segments the controller replaces, because their nodesets could be better."""
+"""Nodeset renewal: decides when to replace an open segment to give it better replicas."""
 
 from collections.abc import Callable, Collection
 
@@ -16,23 +16,25 @@ from perdure.cluster.protocol.nodesets import (
 from perdure.cluster.protocol.quorum_math import QuorumRule
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 
-# If a new segment didn't get the better nodeset that the controller expected, the leader sees the
-# cluster differently. The controller then waits this long, because each attempt pauses calls.
+# The backoff after a renewal that didn't improve the nodeset, which happens if the leader sees the
+# cluster differently. It is long because every renewal briefly stalls calls.
 NODESET_RETRY_MS = 5 * 60 * 1000
-# Nodesets that the controller rates in one round. Each takes up to half a millisecond.
+# The maximum number of nodesets rated per round. Each rating takes up to half a millisecond.
 NODESET_RATINGS_MAX = 64
 
 
 class _Servers(msgspec.Struct, frozen=True):
-    """The log servers, as a leader would see them now, and with brief outages ignored."""
+    """Two views of the log servers."""
 
     cluster: ClusterMeta
+    # As a leader would see them right now.
     now: list[LogCandidate]
+    # With brief outages ignored, so that a restart doesn't trigger renewals.
     lasting: list[LogCandidate]
 
 
 class _Verdict(msgspec.Struct, frozen=True):
-    """Whether the segment of ``epoch`` could be improved, and since when it may be renewed."""
+    """Whether the segment of ``epoch`` could be improved, and the earliest time to renew it."""
 
     request: NodesetRequest
     epoch: int
@@ -77,7 +79,7 @@ class NodesetRenewal:
         is_alive: Callable[[NodeId], bool],
         lost: Collection[NodeId],
     ) -> None:
-        """Begins a round. The ``lost`` nodes have been dead for so long that they are replaced."""
+        """Starts a round. ``lost`` lists the nodes that have been dead long enough to replace."""
         lasting = log_candidates(nodes, lambda node: node not in lost)
         servers = _Servers(cluster, log_candidates(nodes, is_alive), lasting)
         self._ratings_left = NODESET_RATINGS_MAX

@@ -1,12 +1,12 @@
-"""Chooses the replicas of a new segment, and rates nodesets by the failures that they survive.
+"""Log placement: chooses a new segment's replicas by rating the failures that they survive.
 
-A nodeset normally has 2R - 1 members, of which R commit a record. With the zone quorum that may not
-be enough: in zones (a, a, b), nothing commits without the one node in b. The nodeset then gets one
-or two more members and one more copy, as in (a, a, b, b) with three copies, which keeps I-20.
-The same applies to two hosts that run several nodes each.
+A nodeset normally has 2R - 1 members, any R of which commit a record. That may not be enough with
+the zone quorum: in zones (a, a, b), nothing commits without the only node in b. The nodeset is then
+given one or two more members, and one more copy to preserve I-20, as in (a, a, b, b) with R = 3.
+The same applies to two hosts that each run several nodes.
 
-The leader chooses, and the controller renews a segment only if the same choice rates higher than
-the present nodeset. A renewal therefore removes its own cause.
+The leader makes the choice. The controller runs the same algorithm and renews a segment only if the
+result rates higher than the current nodeset, so renewals converge.
 """
 
 from collections import Counter
@@ -23,16 +23,15 @@ from perdure.core.hashing import hash_parts
 
 
 class LogCandidate(msgspec.Struct, frozen=True):
-    """A log server that may store new segments.
-
-    ``load`` counts the open segments that it stores already. ``is_alive`` is the failure detector's
-    opinion. If ``host`` is empty, the node is its own host.
-    """
+    """A log server that may store new segments."""
 
     member: Member
     zone: str = ""
+    # The number of open segments that it already stores.
     load: int = 0
+    # According to the failure detector.
     is_alive: bool = True
+    # If empty, the node is its own host.
     host: str = ""
 
     @property
@@ -41,22 +40,21 @@ class LogCandidate(msgspec.Struct, frozen=True):
 
 
 class NodesetRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """The segment that ``leader`` will write.
-
-    ``tables`` are the nodes with the partition's tables, and ``previous`` the members of its last
-    segment. ``spans_zones``: a commit needs two zones.
-    """
+    """The requirements for the nodeset of a segment that ``leader`` is about to open."""
 
     partition: int
     leader: NodeId
     replication: int
+    # Whether a commit requires two zones.
     spans_zones: bool = False
+    # The nodes that hold the partition's tables.
     tables: Collection[NodeId] = ()
+    # The members of the previous segment.
     previous: Collection[NodeId] = ()
 
 
 class Tolerance(IntEnum):
-    """The largest failure domain of which a segment can lose any one and still commit."""
+    """The largest kind of failure domain whose loss never prevents a segment from committing."""
 
     NONE = 0
     NODE = 1
@@ -65,7 +63,7 @@ class Tolerance(IntEnum):
 
 
 class Rating(NamedTuple):
-    """The merits of a nodeset, most important first. In each field, higher is better."""
+    """A nodeset's score, compared lexicographically. Higher is better in every field."""
 
     has_distinct_hosts: bool
     commits_span_hosts: bool
@@ -94,12 +92,12 @@ def log_candidates(
 def choose_nodeset(
     request: NodesetRequest, candidates: Sequence[LogCandidate]
 ) -> QuorumRule | None:
-    """Returns the replicas and the rule of a new segment, or None if it could not commit now.
+    """Chooses a new segment's quorum rule. Returns None if no nodeset could commit right now.
 
-    The leader comes first. The others are spread over hosts and zones, and are preferably the nodes
-    with the tables, so that followers read their own disks. Log servers that are down fill the
-    remaining places. Without them, a segment that is opened while one of three nodes restarts would
-    have two replicas, and could not lose one of them even after the restart.
+    The leader comes first. The other members are spread over hosts and zones, preferring nodes that
+    hold the tables so that followers can read locally. Any remaining slots are filled with log
+    servers that are down. Otherwise, a segment opened while one of three nodes is restarting would
+    have only two replicas, and would tolerate no failure even after the restart.
     """
     copies = request.replication
     shapes = [(2 * copies - 1, copies)]
@@ -171,7 +169,8 @@ def _order(
 ) -> list[LogCandidate]:
     """Returns the best candidates in order, enough for the largest nodeset.
 
-    ``prefers_zones``: a dead node in another zone comes before a live one in a zone that is used.
+    With ``prefers_zones``, a dead node in a new zone ranks above a live node in a zone that is
+    already covered.
     """
     share = sum(candidate.load for candidate in candidates) / max(len(candidates), 1) + 1
     left = list(candidates)

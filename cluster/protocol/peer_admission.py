@@ -1,8 +1,8 @@
-"""Decides which processes this node accepts as peers: the latest run of each member, and guests.
+"""Peer admission: accepts connections only from guests and from each member's latest process.
 
-Generations only grow, and each belongs to one process (incarnation) on one disk. Once a later run
-of a node has connected, this node rejects the earlier one until it restarts itself, even if its
-list of members is outdated.
+A node's generation increases with every start, and identifies one process (incarnation) on one
+disk. Once a newer generation has connected, older ones are rejected for the lifetime of this
+process, even if its member list is outdated.
 """
 
 from collections.abc import Mapping, Sequence
@@ -15,7 +15,7 @@ STILL_STARTING = "the dialled node is still starting, and waits for the metadata
 
 
 class Admission:
-    """The latest known run of each member."""
+    """Tracks the latest known process of each member."""
 
     def __init__(self, me: Peer) -> None:
         self.me = me
@@ -23,7 +23,7 @@ class Admission:
         self._latest: dict[NodeId, Peer] = {}
 
     def set_members(self, members: Mapping[NodeId, Peer | None]) -> None:
-        """Replaces the list of members. An identity in it counts only if it is newer."""
+        """Replaces the member list, ignoring identities older than the ones already known."""
         self._members = frozenset(members)
         for peer in members.values():
             if peer is not None and peer.node != self.me.node:
@@ -32,7 +32,7 @@ class Admission:
                     self._latest[peer.node] = peer
 
     def is_current(self, peer: Peer) -> bool:
-        """True if a peer that was admitted earlier still would be."""
+        """Returns whether a previously admitted peer would still be admitted."""
         if peer.node == GUEST:
             return True
         return peer.node in self._members and self._latest.get(peer.node, peer) == peer
@@ -40,11 +40,11 @@ class Admission:
     def check(self, peer: Peer, expected: NodeId | None = None) -> None:
         """Checks whether ``peer`` may connect.
 
-        ``expected`` is the node that was dialled; None accepts any.
+        ``expected`` is the node that was dialled, or None to accept any node.
 
         Raises:
-            UnknownMember: another node was expected, or the node isn't a member.
-            StaleGeneration: a later run of the node is known.
+            UnknownMember: another node was expected, or the peer isn't a member.
+            StaleGeneration: a later generation of the node is known.
             IdentityConflict: another process or disk has the same generation.
         """
         if expected is not None and peer.node != expected:
@@ -72,10 +72,10 @@ class Admission:
             )
 
     def remember(self, peer: Peer) -> bool:
-        """Notes a peer as its node's latest run. Returns True if that ends an earlier run.
+        """Records a peer as its node's latest process. Returns whether it supersedes another.
 
-        Call this only after ``check`` and the proof of identity. Otherwise a stranger could lock
-        members out.
+        Call this only after ``check`` and authentication. Otherwise, anyone could lock out a member
+        by claiming a higher generation.
         """
         if peer.node == GUEST:
             return False
@@ -96,7 +96,7 @@ class Admission:
 
 
 def names_match(names: Sequence[str], allowed: Sequence[str]) -> bool:
-    """True if a name of the certificate is allowed. ``*.suffix`` allows one label before it."""
+    """Returns whether any certificate name is allowed. A leading ``*`` matches one label."""
     for name in names:
         _, _, parent = name.partition(".")
         if name in allowed or (parent and f"*.{parent}" in allowed):

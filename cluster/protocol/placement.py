@@ -1,8 +1,8 @@
-"""Chooses replica sets for partitions, and leaders among the replicas.
+"""Placement of partitions' replica sets, and of leaders among the replicas.
 
-Both functions change as little as possible, spread over zones first, and then balance. They
-are deterministic: every node computes the same result. The result is balanced if no node has two
-more than another, unless no move (for leaders: no chain of moves) could improve it.
+Placement moves as little as possible, and spreads replicas over failure domains before it balances
+load. It is deterministic, so every node computes the same result. Balancing stops when the nodes'
+loads differ by at most one, or when no move (for leaders, no chain of moves) would improve them.
 """
 
 from collections import deque
@@ -17,16 +17,15 @@ ReplicaSets = Mapping[int, tuple[NodeId, ...]]
 
 
 class WorkerCandidate(msgspec.Struct, frozen=True):
-    """A node that may hold a partition's tables. Without a ``host``, it is its own host.
-
-    Replicas never move to a node that is down. ``is_lost``: it has been down for so long that its
-    replicas should be replaced.
-    """
+    """A node that may hold a partition's tables."""
 
     node: NodeId
     zone: str = ""
+    # If empty, the node is its own host.
     host: str = ""
+    # Existing replicas are never moved to a node that is down.
     is_down: bool = False
+    # True if the node has been down for so long that its replicas should be replaced.
     is_lost: bool = False
 
 
@@ -80,10 +79,10 @@ _Crowding = tuple[int, bool, bool, int, int]
 
 
 class _ReplicaPlan:
-    """Spreads each set as well as possible, then balances with moves that keep that spread.
+    """Spreads each replica set over failure domains, then balances without reducing the spread.
 
-    Each move lowers a set's crowding, or else the imbalance. So placing always ends, and placing
-    its result again changes nothing.
+    Every move reduces either a set's crowding or the imbalance, so the algorithm terminates and its
+    result is a fixed point.
     """
 
     def __init__(
@@ -141,9 +140,9 @@ class _ReplicaPlan:
         return len(self._hosted[node])
 
     def _crowding(self, node: NodeId, nodes: Sequence[NodeId], without: NodeId) -> _Crowding:
-        """Rates ``node`` as an addition to ``nodes`` other than ``without``. Lower is better.
+        """Rates adding ``node`` to ``nodes``, disregarding ``without``. Lower is better.
 
-        A new zone is always a new host, so comparing hosts first never leaves a zone unused.
+        A new zone always implies a new host, so comparing hosts first never leaves a zone unused.
         """
         candidate, host = self._nodes[node], self._host[node]
         in_zone = on_host = 0
@@ -167,7 +166,7 @@ class _ReplicaPlan:
         return self._spread(nodes)
 
     def _worst_first(self, partition: int) -> list[NodeId]:
-        """Returns a partition's replicas in the order in which it should give them up."""
+        """Returns a partition's replicas, starting with the best one to remove."""
         nodes = self._sets[partition]
         return sorted(
             nodes,
@@ -188,7 +187,7 @@ class _ReplicaPlan:
         return crowding, self._nodes[node].is_down, self._load(node), hash_parts(partition, node)
 
     def _fill(self, partition: int) -> None:
-        """Adds missing replicas, but leaves a place empty rather than share a host needlessly."""
+        """Adds missing replicas, but leaves a slot empty rather than share a host needlessly."""
         nodes = self._sets[partition]
         while len(nodes) < self._copies:
             ranks = {n: self._rank_add(partition, n, n) for n in self._nodes if n not in nodes}
@@ -212,9 +211,9 @@ class _ReplicaPlan:
         return False
 
     def _balance(self) -> bool:
-        """Moves replicas to nodes that have at least two fewer. Returns True if any has moved.
+        """Evens out load differences of two or more. Returns whether any replica moved.
 
-        A pair of nodes without a possible move isn't examined again in the same pass.
+        A pair of nodes with no possible move isn't examined again in the same pass.
         """
         stuck: set[tuple[NodeId, NodeId]] = set()
         has_moved = False
@@ -253,8 +252,8 @@ def place_leaders(
 ) -> dict[int, NodeId]:
     """Returns a leader for each partition that has candidates, spread as evenly as possible.
 
-    ``candidates`` are in order of preference. A leader moves only if its node has at least two more
-    than another one. ``fixed`` partitions keep their leader.
+    ``candidates`` are in order of preference. Leaders move only to even out a difference of at
+    least two partitions between nodes. The ``fixed`` partitions aren't rebalanced.
     """
     return _LeaderPlan(candidates, current, fixed).place()
 
@@ -292,7 +291,7 @@ class _LeaderPlan:
         self._led[node].add(partition)
 
     def _improve(self) -> bool:
-        """Moves leaders along a chain of nodes that ends at one with at least two fewer."""
+        """Shifts one unit of load along an augmenting path. Returns False if there is none."""
         least = min((len(led) for led in self._led.values()), default=0)
         for source in sorted(self._led, key=lambda node: (-len(self._led[node]), node)):
             if len(self._led[source]) - least < 2:

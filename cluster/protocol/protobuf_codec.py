@@ -1,17 +1,17 @@
-"""Converts structs to the protobuf messages of proto/cluster, and back.
+"""Converts between structs and the protobuf messages in proto/cluster.
 
-Structs are what the code works with; the protobuf messages are the contract with other releases and
-languages. A struct has the same fields as its protobuf message. The types correspond like this:
+The code works with structs, while the protobuf messages are the wire contract with other releases
+and languages. A struct must have the same fields as its message, and types are mapped as follows:
 
-    int, str, bytes, bool, enum    the same; with ``| None`` the field is optional
+    int, str, bytes, bool, enum    the same scalar; ``| None`` makes the field optional
     tuple[X, ...], list[X]         repeated X
     dict[K, V]                     map<K, V>
-    A | B                          a oneof, with a field for each type in the same order
-    tuple[A, B]                    a message whose fields are A and B, in this order
-    one of them inside another     a message with this one field
+    A | B                          a oneof with one field per type, in the same order
+    tuple[A, B]                    a message with the fields A and B, in that order
+    any of these, nested           a wrapper message with a single field
 
-The functions of a converter are generated as source code with one assignment for each field: most
-of a message's cost would otherwise be calls for its fields.
+Converters are compiled from generated source code with one statement per field, because a function
+call per field would dominate the cost of a message.
 """
 
 from collections.abc import Callable, Iterator
@@ -25,10 +25,10 @@ import msgspec
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, OneofDescriptor
 
 Fill = Callable[[Any, Any], None]
-"""Fills a protobuf message, the first argument, from a value."""
+"""A function that fills a protobuf message (its first argument) from a value."""
 
 Read = Callable[[Any], Any]
-"""Returns the value in a protobuf message."""
+"""A function that extracts a value from a protobuf message."""
 
 
 class Converter(NamedTuple):
@@ -56,7 +56,7 @@ def struct_converter(kind: type[msgspec.Struct], descriptor: Descriptor) -> Conv
 
 
 def field_converter(kind: type[msgspec.Struct], field: FieldDescriptor) -> Converter:
-    """Returns the converter between a struct and the message that has it in this field."""
+    """Returns a converter that stores a struct in ``field`` of the enclosing message."""
     source = _Source()
     return source.compile(source.add(kind, field, "value"))
 
@@ -66,7 +66,7 @@ def _members(descriptor: Descriptor) -> Iterator[FieldDescriptor | OneofDescript
     seen = set[str]()
     for field in descriptor.fields:
         oneof = field.containing_oneof
-        if oneof is None or oneof.name.startswith("_"):  # made by protobuf for an optional field
+        if oneof is None or oneof.name.startswith("_"):  # the synthetic oneof of an optional field
             yield field
         elif oneof.name not in seen:
             seen.add(oneof.name)
@@ -74,14 +74,14 @@ def _members(descriptor: Descriptor) -> Iterator[FieldDescriptor | OneofDescript
 
 
 class _Source:
-    """The source of a converter. Its functions call the protobuf message ``m``."""
+    """Builds a converter's source code, in which the protobuf message is named ``m``."""
 
     def __init__(self) -> None:
         self._fills: list[str] = []
         self._names: dict[str, Any] = {}
 
     def name(self, value: Any) -> str:
-        """Returns a name for an object that the source uses."""
+        """Binds an object to a fresh global name in the generated code, and returns the name."""
         name = f"x{len(self._names)}"
         self._names[name] = value
         return name
@@ -119,19 +119,20 @@ class _Source:
 
     def _single(self, hint: Any, field: FieldDescriptor, value: str) -> tuple[str, str]:
         part = f"m.{field.name}"
-        if iskeyword(field.name):  # in the envelope; a struct can't have such a field
+        if iskeyword(field.name):  # Only envelope fields can be named after keywords.
             part = f"getattr(m, '{field.name}')"
         if field.message_type is None:
             restore = _enum_of(hint, field)
             read = part if restore is None else f"{self.name(restore)}({part})"
             return f"{part} = {value}", read
         fill_part, read_part = map(self.name, _element(hint, field.message_type))
-        # A message is present even if all its fields are zero.
+        # SetInParent marks the submessage as present even if all its fields are zero.
         fill = f"part = {part}; part.SetInParent(); {fill_part}(part, {value})"
         return fill, f"{read_part}({part})"
 
     def _repeated(self, hint: Any, field: FieldDescriptor, value: str) -> tuple[str, str]:
-        # Reading a slice is faster: protobuf ends an iteration by an exception.
+        # Iterating over a slice is faster, because protobuf raises an exception to end an
+        # iteration.
         parts, message = f"m.{field.name}", field.message_type
         if message is not None and message.GetOptions().map_entry:
             of = message.fields_by_name["value"].message_type
@@ -176,9 +177,10 @@ def _reject_missing(message: Any) -> Any:
 
 @cache
 def _element(hint: Any, descriptor: Descriptor) -> Converter:
-    """Returns the converter between a value and a protobuf message of its own.
+    """Returns the converter between a value and an entire protobuf message.
 
-    A value without a class is a tuple of fixed length, or the only field of its message.
+    Structs and fixed-length tuples map to the message's fields. Any other value is stored in its
+    only field.
     """
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
         return struct_converter(hint, descriptor)

@@ -16,17 +16,16 @@ from perdure.core.invariant import invariant
 
 
 class QuorumRule(msgspec.Struct, frozen=True):
-    """The replicas of a segment, and which sets of them commit a record.
+    """A segment's replicas, and the rule for which subsets of them can commit a record.
 
-    ``zones`` is empty if only the number of copies matters. Otherwise it has the zone of each
-    member of ``nodeset`` at the time the segment was opened. A member without a zone counts as a
-    copy but not as a zone, because it may be in any of them.
-
-    The methods take distinct nodes of the nodeset.
+    Nodes passed to the methods must be distinct members of the nodeset.
     """
 
     nodeset: tuple[Member, ...]
     replication: int
+    # Each member's zone when the segment was opened, or empty if only the number of copies matters.
+    # A member without a zone counts as a copy but not as a zone, because it could be in any of
+    # them.
     zones: tuple[str, ...] = ()
 
     @property
@@ -53,9 +52,10 @@ class QuorumRule(msgspec.Struct, frozen=True):
     def complete_quorum(
         self, holders: Collection[NodeId], candidates: Sequence[NodeId]
     ) -> list[NodeId] | None:
-        """Returns the candidates that ``holders`` need for a write quorum, or None if all fail to.
+        """Returns the candidates to add to ``holders`` to form a write quorum.
 
-        Earlier candidates are preferred, and none of the result is redundant.
+        Earlier candidates are preferred, and the result has no redundant nodes. Returns None if
+        even all candidates together aren't enough.
         """
         for count in range(len(candidates) + 1):
             if self.is_write_quorum([*holders, *candidates[:count]]):
@@ -63,6 +63,7 @@ class QuorumRule(msgspec.Struct, frozen=True):
         else:
             return None
         needed = list(candidates[:count])
+        # Reaching a second zone may have collected more nodes of the first zone than necessary.
         for node in reversed(needed[:-1]):
             others = [other for other in needed if other != node]
             if self.is_write_quorum([*holders, *others]):
@@ -80,7 +81,6 @@ class QuorumRule(msgspec.Struct, frozen=True):
 
 
 def rule_of(params: SegmentParams) -> QuorumRule:
-    """Returns the quorum rule of a segment."""
     return QuorumRule(params.nodeset, params.replication, params.zones)
 
 
@@ -110,11 +110,10 @@ def recovered_tail(kgt: int, held: Iterable[int]) -> int:
 
 
 class Confirmations:
-    """Collects the replicas that confirm that their segment isn't sealed.
+    """Tallies replicas' confirmations that a segment is unsealed, like Raft's ReadIndex.
 
-    A write quorum of confirmations proves that no later segment existed when the replicas were
-    asked. A process that opens a later segment first seals a seal quorum, which includes one of
-    them.
+    A write quorum of confirmations proves that no later segment existed when the requests were
+    sent. A successor must first seal a seal quorum, which would include one of these replicas.
     """
 
     def __init__(self, rule: QuorumRule) -> None:

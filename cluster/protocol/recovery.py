@@ -1,4 +1,4 @@
-"""Decides which nodes a recovery gives up, and which partitions may lose records as a result."""
+"""Disaster recovery: decides which nodes to abandon, and which partitions may lose records."""
 
 from collections.abc import Collection, Iterable
 
@@ -16,10 +16,10 @@ from perdure.core.errors import MembershipRefused
 
 
 def find_lost(nodes: Nodes, names: Iterable[str], present: Collection[NodeId] = ()) -> Nodes:
-    """Returns the members with these names. The name of a host stands for all of its nodes.
+    """Returns the members with these names. A host name selects all of the host's nodes.
 
-    Nodes that were given up already are left out, so that a recovery can be repeated. So are their
-    successors, which join under the same name as soon as the metadata works again.
+    To make recovery repeatable, this skips nodes that have already been abandoned. It also skips
+    their replacements, which join under the same name as soon as the metadata is available again.
 
     Raises:
         MembershipRefused: a name is unknown.
@@ -40,7 +40,7 @@ def find_lost(nodes: Nodes, names: Iterable[str], present: Collection[NodeId] = 
 
 
 def could_commit_alone(cluster: ClusterMeta, lost: Nodes) -> bool:
-    """True if these nodes could have opened a segment and committed to it without any other."""
+    """Returns whether the lost nodes could have formed a write quorum on their own."""
     storing = [each for each in lost.values() if each.storage is not StorageState.DISABLED]
     zones = {each.zone for each in storing} - {""}
     has_zones = cluster.zone_quorum is not ZoneQuorum.ON or len(zones) > 1
@@ -58,10 +58,12 @@ def may_lose_records(nodes: Nodes, meta: PartitionMeta) -> bool:
 
 
 def partitions_at_risk(nodes: Nodes, partitions: Partitions) -> list[int]:
-    """Returns the partitions that may lose records. In ``nodes``, the lost ones are removed.
+    """Returns the partitions that may lose records.
+
+    The lost nodes must already be marked as removed in ``nodes``.
 
     Raises:
-        MembershipRefused: a partition's tables were all on removed nodes.
+        MembershipRefused: all of a partition's tables were on removed nodes.
     """
     gone = {node for node, value in nodes.items() if value.is_removed}
     without_tables = [

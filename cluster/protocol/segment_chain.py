@@ -1,9 +1,11 @@
-"""The register of a partition: its leader's epoch, the latest claim, and the chain of log segments.
+"""A partition's register: the leader epoch, the latest claim and the chain of log segments.
 
-Everything is one value, so one compare-and-set changes it as a whole. The functions here are pure:
-they take a value and return the next one. Invariants: versions, epochs and segment indices only
-grow, and a closed segment keeps its bounds (I-11). Only the last segment is open. Each segment
-begins at the LSN where the one before it ends.
+They form a single value so that one compare-and-set updates them atomically. The functions here
+take the current value and return the next one.
+
+Versions, epochs and segment indices never decrease, and a closed segment's bounds never change
+(I-11). Only the last segment is open, and each segment starts at the LSN where its predecessor
+ends.
 """
 
 import msgspec
@@ -17,20 +19,19 @@ FIRST_LSN = 1
 
 
 class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
-    """A segment in the chain. ``tail_lsn`` is its exclusive end, or None while the segment is open.
-
-    ``is_under_replicated``: the segment was closed with fewer than ``replication`` copies of its
-    last records, because an operator's policy allowed that. ``zones``: as in ``QuorumRule``.
-    """
+    """A segment's entry in the chain."""
 
     index: int
     base_lsn: int
+    # The exclusive end, or None while the segment is open.
     tail_lsn: int | None
     epoch: int
     writer: Writer
     nodeset: tuple[Member, ...]
     replication: int
+    # True if lost disks forced the segment to close with too few copies of its last records.
     is_under_replicated: bool = False
+    # See ``QuorumRule.zones``.
     zones: tuple[str, ...] = ()
 
     @property
@@ -52,7 +53,7 @@ class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
-    """A process that may extend the chain in ``epoch``, until another one claims a later epoch."""
+    """A process's right to extend the chain in ``epoch``, valid until a later epoch is claimed."""
 
     writer: Writer
     epoch: int
@@ -60,13 +61,11 @@ class Claim(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Replicas(msgspec.Struct, frozen=True, array_like=True):
-    """The nodes that hold the partition's tables, preferred leaders first.
+    """The nodes that hold the partition's tables, preferred leaders first."""
 
-    ``following`` is the next replica set. It becomes the current one when its new members have
-    caught up. Without current replicas the partition was never placed, and any node may take it.
-    """
-
+    # Empty if the partition hasn't been placed yet, in which case any node may take it.
     current: tuple[NodeId, ...] = ()
+    # The next replica set, which becomes current once its new members have caught up.
     following: tuple[NodeId, ...] | None = None
 
     @property
@@ -77,45 +76,35 @@ class Replicas(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LeaderPolicy(msgspec.Struct, frozen=True, array_like=True):
-    """An operator's wishes for the leader.
+    """An operator's constraints on leader placement."""
 
-    The ``pinned`` node leads whenever it can. If ``is_frozen``, the leader isn't moved for balance.
-    """
-
+    # This node leads whenever it can.
     pinned: NodeId | None = None
+    # If true, rebalancing doesn't move the leader.
     is_frozen: bool = False
 
 
 class UnsafeClose(msgspec.Struct, frozen=True, array_like=True):
-    """An operator's permission to end ``segment`` without a quorum of its replicas.
-
-    ``counted`` are the replicas that were left, ``by`` is the operator. ``tail_lsn`` is the
-    segment's exclusive end; while the close is only permitted, it is the lowest end that is
-    allowed. Records below ``begins_lsn`` may be missing, so the log begins there after the close.
-    ``kept_epoch``: the segment's own epoch, if the close also covers later segments that only lost
-    disks had; otherwise 0.
-    """
+    """An operator's authorization to close ``segment`` without a seal quorum."""
 
     segment: int
     epoch: int
+    # The segment's exclusive end. Until the close has been carried out, this is a lower bound.
     tail_lsn: int
+    # Records below this LSN may be missing, so the log starts here after the close.
     begins_lsn: int
+    # The surviving replicas.
     counted: tuple[Member, ...]
+    # The operator who authorized the close.
     by: str
     at_ms: int
+    # The segment's own epoch if the close also covers later segments that existed only on lost
+    # disks, and otherwise 0.
     kept_epoch: int = 0
 
 
 class PartitionMeta(msgspec.Struct, frozen=True, array_like=True):
-    """The value of a partition's register.
-
-    ``allowed`` permits an unsafe close of the open segment. ``unsafe`` lists all unsafe closes so
-    far. The list is never shortened, because an old disk with the removed records may return at any
-    time.
-
-    ``witnesses`` is set if the register was restored from a copy that may lack the latest segments.
-    The next takeover completes the chain from these disks (``stale_chain``).
-    """
+    """The value of a partition's register."""
 
     epoch: int
     claim: Claim | None
@@ -123,8 +112,13 @@ class PartitionMeta(msgspec.Struct, frozen=True, array_like=True):
     chain: tuple[SegmentMeta, ...]
     replicas: Replicas = Replicas()
     policy: LeaderPolicy = LeaderPolicy()
+    # A pending authorization to close the open segment unsafely.
     allowed: UnsafeClose | None = None
+    # All past unsafe closes. They are never pruned, because a disk with the discarded records may
+    # return at any time.
     unsafe: tuple[UnsafeClose, ...] = ()
+    # Set if the register was restored from a copy that may lack the latest segments. The next
+    # takeover completes the chain from these disks (see ``stale_chain``).
     witnesses: tuple[Member, ...] = ()
 
 
@@ -134,7 +128,7 @@ def empty() -> PartitionMeta:
 
 
 def claim(meta: PartitionMeta, writer: Writer, reason: str) -> PartitionMeta:
-    """Returns the value with a claim of the next epoch."""
+    """Returns the register with the next epoch claimed by ``writer``."""
     epoch = meta.epoch + 1
     return msgspec.structs.replace(meta, epoch=epoch, claim=Claim(writer, epoch, reason))
 
@@ -150,9 +144,10 @@ def extend(
 ) -> PartitionMeta | None:
     """Closes the open segment at ``tail_offset`` and opens the next one in the claimed epoch.
 
-    The next segment may have another nodeset. A leader that wants to change its nodeset therefore
-    claims its own partition again. Returns None if another process has claimed the partition since.
+    The new segment may have a different nodeset, so a leader changes its nodeset by claiming its
+    own partition again. Returns None if another process has claimed the partition in the meantime.
     """
+    # Competing recoverers may have found different tails. Only the latest claimant's tail counts.
     if meta.claim != own_claim:
         return None
     chain = list(meta.chain)
@@ -172,6 +167,7 @@ def extend(
     chain.append(
         SegmentMeta(index, base_lsn, None, epoch, writer, nodeset, replication, False, zones)
     )
+    # An authorization for an unsafe close must not carry over to the new segment.
     return msgspec.structs.replace(meta, chain=tuple(chain), allowed=None)
 
 
@@ -216,11 +212,12 @@ def last_unsafe_epoch(meta: PartitionMeta) -> int:
 def close_that_cut_off(
     meta: PartitionMeta, applied_lsn: int, applied_epoch: int
 ) -> UnsafeClose | None:
-    """Returns the unsafe close that removed records which these tables have applied, or None.
+    """Returns the unsafe close that discarded the tables' last applied record, if any.
 
-    Records carry their segment's epoch (I-13). A record at or beyond the tail of the closed segment
-    was therefore removed, unless its epoch is a later one. So was a record of a lost later segment,
-    even below that tail, unless the log begins right after it.
+    The next segment reuses the discarded LSNs, so records are told apart by their epoch (I-13). A
+    record at or beyond the closed tail was discarded unless it has a later epoch than the close. A
+    record from a lost later segment was discarded even if it is below that tail, unless the log now
+    starts immediately after it.
     """
     for close in meta.unsafe:
         is_start = applied_lsn + 1 == close.tail_lsn == close.begins_lsn
@@ -270,7 +267,7 @@ def pin(meta: PartitionMeta, node: NodeId | None) -> PartitionMeta:
 
 
 def freeze(meta: PartitionMeta, is_frozen: bool) -> PartitionMeta:
-    """Forbids or allows moving the leader for balance."""
+    """Sets whether the leader is exempt from rebalancing."""
     policy = msgspec.structs.replace(meta.policy, is_frozen=is_frozen)
     return msgspec.structs.replace(meta, policy=policy)
 

@@ -1,8 +1,8 @@
-"""Decides which closed segments are copied to other disks, and records the result. Pure.
+"""Re-replication: decides which closed segments to copy to other disks, and records the result.
 
-A closed segment moves if it lists a disk that is lost or being drained, or has fewer copies than
-the cluster wants. It moves to the replicas of the open segment, which the leader has already chosen
-well. Its records and bounds stay the same (I-11).
+A closed segment moves if it lists a lost or draining disk, or has fewer copies than the cluster
+requires. It moves to the replicas of the open segment, which reuses the leader's placement
+decision. Its records and bounds don't change (I-11).
 """
 
 from msgspec.structs import replace
@@ -24,7 +24,7 @@ def is_writable(nodes: Nodes, member: Member) -> bool:
 
 
 def segments_to_move(nodes: Nodes, meta: PartitionMeta, replication: int) -> list[SegmentMeta]:
-    """Returns the closed segments to copy. There are none until the open one is on good disks."""
+    """Returns the closed segments to copy, provided that the open segment's disks are writable."""
 
     def is_on_good_disks(segment: SegmentMeta) -> bool:
         return all(is_writable(nodes, member) for member in segment.nodeset)
@@ -40,10 +40,10 @@ def segments_to_move(nodes: Nodes, meta: PartitionMeta, replication: int) -> lis
 def move_segment(
     meta: PartitionMeta, copied: SegmentMeta, opened: SegmentMeta, first_offset: int
 ) -> PartitionMeta | None:
-    """Gives ``copied`` the replicas of ``opened``, which have it from ``first_offset`` on.
+    """Reassigns ``copied`` to the replicas of ``opened``, which store it from ``first_offset``.
 
-    Returns None if either segment has changed since. As long as ``opened`` is open, the chain lists
-    its replicas, so none of them can have finished a drain during the copy.
+    Returns None if either segment changed during the copy. While ``opened`` is open, the chain
+    lists its replicas, so none of them can have finished draining.
     """
     if copied not in meta.chain or open_segment(meta) != opened:
         return None

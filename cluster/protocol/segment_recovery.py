@@ -1,16 +1,17 @@
-"""Recovery of a segment whose writer is gone: seals replicas, finds the tail, repairs, then closes.
+"""Segment recovery: seals a segment whose writer is gone, finds its tail and repairs it.
 
-The caller passes responses and failures in, and ``step`` returns what to do next. Several nodes may
-recover the same segment at once: each finds a tail that covers every commit, and the chain's
-compare-and-set accepts one of them. Nothing is kept on disk. If a recoverer dies, another starts
-over.
+The caller feeds in responses and failures, and ``step`` returns the next action. Several nodes may
+recover the same segment concurrently. They may find different tails, but each tail covers every
+commit, and the compare-and-set on the chain accepts only one. Recovery has no persistent state: if
+a recoverer dies, another starts over.
 
-Invariants: only members of the nodeset with a synced seal count, identified by node and disk. The
-tail is the first offset at or above the highest kgt that none of them holds (I-8). Recovery ends
-only when every offset from kgt to the tail is on a write quorum (I-9), unless less is allowed.
+Only nodeset members with a synced seal count, and they are identified by both node and disk. The
+tail is the first offset at or above the highest kgt that none of them holds (I-8). Recovery
+finishes when every offset between the kgt and the tail is on a write quorum (I-9), unless
+``RecoveryOverrides`` permits fewer copies.
 
-With ``Survivors``, recovery needs no quorum: an operator confirmed that the other disks are lost.
-Then all survivors must respond, and commits that none of them has are lost.
+An unsafe close needs no quorum, because an operator has confirmed that the other disks are lost.
+Instead, all ``Survivors`` must respond, and any commit that none of them has is lost.
 """
 
 from collections.abc import Collection
@@ -25,7 +26,7 @@ _RANGE_RECORDS_MAX = 1024
 
 
 class Seal(msgspec.Struct, frozen=True):
-    """Too few replicas are sealed: request a seal from ``members``, if necessary again."""
+    """Send or resend a seal request to ``members``, because too few replicas are sealed."""
 
     members: tuple[Member, ...]
 
@@ -40,7 +41,7 @@ class Repair(msgspec.Struct, frozen=True):
 
 
 class Copy(msgspec.Struct, frozen=True):
-    """Repairs to make, in any order or at the same time."""
+    """Perform these repairs, in any order or concurrently."""
 
     repairs: tuple[Repair, ...]
 
@@ -53,35 +54,29 @@ class Wait(msgspec.Struct, frozen=True):
 
 
 class Survivors(msgspec.Struct, frozen=True):
-    """All replicas that are left of a segment after an operator confirmed the loss of the others.
-
-    Everything below ``tail_min`` was committed, whether the survivors have it or not.
-    """
+    """The replicas that remain after an operator has confirmed the loss of the others."""
 
     members: tuple[Member, ...]
+    # Everything below this offset was committed, whether or not the survivors have it.
     tail_min: int
 
 
 class RecoveryOverrides(msgspec.Struct, frozen=True):
-    """Exceptions from the rules of recovery, because disks are lost for good.
+    """Relaxations of the recovery rules, for when disks are permanently lost."""
 
-    ``is_degraded_allowed``: close the segment although its last records have too few copies.
-    ``survivors``: the replicas for an unsafe close, if an operator has permitted one.
-    """
-
+    # Close the segment even if its last records have too few copies.
     is_degraded_allowed: bool = False
+    # The replicas to use for an unsafe close, if an operator has authorized one.
     survivors: Survivors | None = None
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """The result: everything below ``tail`` is committed or synced on a write quorum.
-
-    With ``Survivors``, records below ``holes_below`` may be missing; 0 means that none above kgt
-    are.
-    """
+    """Recovery has finished: everything below ``tail`` is committed or on a write quorum."""
 
     tail: int
     is_under_replicated: bool = False
+    # After an unsafe close, records below this offset may be missing. It is 0 if there are no holes
+    # above the kgt.
     holes_below: int = 0
 
 
@@ -89,7 +84,7 @@ Step = Seal | Copy | Wait | Recovered
 
 
 class RecoveryCore:
-    """Recovers one segment, once."""
+    """The state machine of one attempt to recover a segment."""
 
     def __init__(self, params: SegmentParams, permissions: RecoveryOverrides) -> None:
         self._rule = rule_of(params)
@@ -113,8 +108,10 @@ class RecoveryCore:
     # --- Events ---------------------------------------------------------------------------------
 
     def on_sealed(self, reply: SealOk) -> None:
-        """Handles a replica's response: it is sealed, and the seal is synced."""
+        """Handles a replica's confirmation that its seal is synced."""
         member = reply.member
+        # A replacement disk knows nothing of earlier commits, so it must not count (I-22). Late
+        # responses aren't needed either: the first seal quorum already covers every commit.
         if member not in self._members or self._tail is not None:
             return
         self._unavailable.discard(member)
@@ -123,7 +120,7 @@ class RecoveryCore:
             self._find_tail()
 
     def on_repaired(self, repair: Repair) -> None:
-        """Notes that the copies of a repair are synced."""
+        """Records that the target has synced the repaired records."""
         for offset in range(repair.first_offset, repair.first_offset + repair.count):
             self._copies[offset].add(repair.target)
         self._unavailable.discard(repair.target)
@@ -133,13 +130,13 @@ class RecoveryCore:
         self._unavailable.add(member)
 
     def retry(self) -> None:
-        """Allows requests to unavailable members again. Called after a pause."""
+        """Makes the unavailable members eligible again. Call this after the retry delay."""
         self._unavailable.clear()
 
     # --- The next step --------------------------------------------------------------------------
 
     def step(self) -> Step:
-        """Returns the next thing to do."""
+        """Returns the next action for the caller to perform."""
         if self._tail is None:
             queried = tuple(m for m in self.awaited_members if m not in self._unavailable)
             return Seal(queried) if queried else Wait("seal_quorum", self.awaited_members)
@@ -152,7 +149,7 @@ class RecoveryCore:
             if self._rule.is_write_quorum([member.node for member in copies]):
                 continue
             sources = [m for m in self._members if m in copies - self._unavailable]
-            if copies != previous:  # neighbouring offsets are mostly on the same replicas
+            if copies != previous:  # Adjacent offsets are usually on the same replicas.
                 previous = copies
                 targets, is_complete = self._targets(copies)
                 is_short = is_short or not is_complete
@@ -162,6 +159,8 @@ class RecoveryCore:
                 repairs.setdefault((sources[0], target), []).append(offset)
         if repairs:
             return Copy(tuple(_ranges(repairs)))
+        # Closing the segment commits these records. With too few copies, a failure that the cluster
+        # should tolerate could then lose records that have been applied (I-9).
         if is_short and not self._is_degraded_allowed:
             return Wait("repair_copies", tuple(m for m in self._members if m in self._unavailable))
         if self._survivors is not None:
@@ -174,6 +173,7 @@ class RecoveryCore:
         return next((offset + 1 for offset in offsets if offset not in self._copies), 0)
 
     def _has_enough_seals(self) -> bool:
+        # Without a quorum, any one survivor may have the only copy of a committed record.
         if self._survivors is not None:
             return not self.awaited_members
         return self._rule.is_seal_quorum([member.node for member in self._replies])
@@ -188,6 +188,8 @@ class RecoveryCore:
         return [member for member in available if member.node in needed], True
 
     def _find_tail(self) -> None:
+        # Start at the highest kgt. Replicas may have skipped records below it, so a hole there
+        # doesn't mark the end of the segment (I-5).
         self._kgt = max((reply.kgt for reply in self._replies.values()), default=0)
         for reply in self._replies.values():
             for offset, crc in reply.held:
@@ -199,11 +201,14 @@ class RecoveryCore:
                 )
                 self._copies.setdefault(offset, set()).add(reply.member)
         known = self._survivors.tail_min if self._survivors is not None else 0
+        # A seal quorum may share just one replica with a write quorum, so a record with a single
+        # known copy may have been committed and must be kept (I-8).
         self._tail = recovered_tail(max(self._kgt, known), self._copies)
+        # Commits form a prefix, so nothing beyond the first hole was committed (I-4).
         self._copies = {o: members for o, members in self._copies.items() if o < self._tail}
 
     def check(self, first_offset: int, crcs: Collection[int]) -> None:
-        """Checks that records to be copied are the ones that the sealed replicas named."""
+        """Verifies the records to be copied against the CRCs in the seal responses."""
         for offset, crc in enumerate(crcs, first_offset):
             invariant(self._crcs[offset] == crc, "an offset has one content (I-2)", offset=offset)
 

@@ -1,15 +1,17 @@
-"""The only writer of an open segment: assigns offsets, sends batches to the replicas, and commits.
+"""The sequencer: the single writer of an open segment, comparable to a Raft leader.
 
-An offset is assigned once (I-1). It is committed when a write quorum has acknowledged a tail above
-it to *this* sequencer; commits form a prefix (I-4). A replica may skip only records below the
-committed tail that the same message names (I-5). A new process or epoch opens a new segment.
+It assigns each offset exactly once (I-1), sends batches of records to the replicas, and commits an
+offset when a write quorum has acknowledged a tail above it to *this* sequencer. Commits therefore
+form a prefix (I-4). A new process or epoch always opens a new segment, so there are never
+conflicting records to overwrite.
 
-A batch goes at once to as many replicas as a commit needs. The others are *deferred*: they get what
-has gathered, once per tick, and replace a replica that is down or slow. Batches stay in memory
-until all replicas have them. A replica that lags too far skips committed records.
+A batch is sent immediately to only as many replicas as a commit needs. The other replicas are
+*deferred*: they receive the accumulated records periodically, and step in for a replica that is
+down or slow. If the segment spans zones, the sequencer measures round-trip times and defers the
+distant replicas.
 
-If the segment spans zones, the sequencer measures how long each replica takes to acknowledge, and
-defers the distant ones.
+Batches stay in memory until all replicas have them. To bound that memory, a replica that falls too
+far behind skips records, but only below the committed tail carried by the same message (I-5).
 """
 
 from collections import deque
@@ -45,36 +47,36 @@ from perdure.core.limits import (
 )
 from perdure.storage.wal_format import Record, encode_own_record, encode_record
 
-# Records of one segment that are sent to a replica and not acknowledged.
+# The maximum size of a segment's unacknowledged records, per replica.
 PEER_IN_FLIGHT_BYTES_MAX = 32 * MIB
-# Records are sent again after this time without an acknowledgement. Sessions deliver in order and
-# report when they break, so this only happens if a response is lost.
+# Records are resent after this long without an acknowledgement. Sessions deliver in order and
+# report failures, so this only matters if a response is lost or an overloaded replica drops a
+# store.
 STORE_RETRY_MS = 2_000
 # A replica that takes longer than this to acknowledge is skipped if another one can take its place.
 PEER_SLOW_MS = 100
-# Across zones, a deferred replica replaces another one if it acknowledges this much sooner. Without
-# a margin, replicas at the same distance would keep changing places.
+# Across zones, a deferred replica replaces an active one only if its round trip is this much
+# shorter. Without a margin, equally distant replicas would keep swapping roles.
 PEER_NEARER_MS = 2
 # How long committed records stay in memory for a lagging replica. After that, it reads them from
 # other replicas.
 REPLICA_BACKLOG_MS_MAX = 10_000
-# Without a commit for this long, the leader chooses other replicas.
+# A stall is reported if proposals wait this long without any commit.
 COMMIT_STALL_MS = 5_000
 
 
 _OFFSETS_MAX = 1 << 31
-# Weight of a round trip that is longer than the estimate. A shorter one replaces the estimate.
+# The smoothing factor for round trips above the estimate. A lower sample replaces the estimate.
 _ROUND_TRIP_GAIN = 0.125
 
 
 class Batch(msgspec.Struct):
-    """A store that the sequencer keeps until all replicas have acknowledged it.
-
-    ``end`` is the exclusive tail, ``size`` the number of record bytes.
-    """
+    """A store that is retained until all replicas have acknowledged it."""
 
     store: Store
+    # The offset after the last record.
     end: int
+    # The total size of the records, in bytes.
     size: int
     committed_at: float | None = None
 
@@ -86,7 +88,7 @@ class Committed(msgspec.Struct, frozen=True):
 
 
 class Stopped(msgspec.Struct, frozen=True):
-    """The sequencer accepts nothing more. The outcome of uncommitted proposals is unknown."""
+    """The sequencer has stopped permanently. Uncommitted proposals have an unknown outcome."""
 
     reason: str
 
@@ -99,14 +101,14 @@ class ReplicaSealed(msgspec.Struct, frozen=True):
 
 
 class ReplicaLost(msgspec.Struct, frozen=True):
-    """A replica stops counting for commits: a new disk, no storage, or lost records."""
+    """A replica no longer counts: its disk was replaced, is out of service or has lost records."""
 
     node: NodeId
     reason: str
 
 
 class Stalled(msgspec.Struct, frozen=True):
-    """Proposals wait, and nothing was committed for a while. The ``absent`` nodes take no part."""
+    """Commits have stalled. ``absent`` lists the replicas that are down, sealed or lost."""
 
     absent: tuple[NodeId, ...]
 
@@ -124,28 +126,31 @@ class PeerState(Enum):
 
 
 class ReplicaProgress(msgspec.Struct):
-    """A replica of the segment. ``acked <= sent``; both are exclusive tails.
-
-    ``waiting_since`` is when the wait for an ack began. ``rewound_to`` is the tail of the last GAP
-    refusal: further refusals for the same gap cause no resend. ``kgt`` is the committed tail that
-    the replica was sent last. Commits wait for a replica that ``is_slow``, and not for one that
-    ``is_deferred``.
-
-    ``round_trip_s`` estimates the time from a store to its ack, if the segment spans zones. The
-    store that is being timed was sent at ``timed_since`` and ends at ``timed_tail``, or that is 0.
-    """
+    """The sequencer's view of one replica."""
 
     member: Member
     is_local: bool
     state: PeerState
+    # The replica has synced all records below this offset, except committed ones that it skipped.
     acked: int = 0
+    # Records in [acked, sent) are in flight. Invariant: acked <= sent.
     sent: int = 0
+    # When the current wait for an ack started.
     waiting_since: float = 0.0
+    # The offset that we last rewound to after the replica reported a gap. Every batch in flight
+    # reports the same gap, so this prevents resending the records once per batch.
     rewound_to: int | None = None
+    # The committed tail that was last sent to the replica.
     kgt: int = 0
+    # True if the other replicas already form a write quorum. This replica then receives records in
+    # larger, less frequent batches.
     is_deferred: bool = False
+    # True if an ack is overdue or the send queue is full. A slow replica still receives records and
+    # its acks still count, but the sequencer doesn't rely on it for the quorum.
     is_slow: bool = False
+    # The estimated time from a store to its ack. Only measured if the segment spans zones.
     round_trip_s: float | None = None
+    # The end offset and send time of the store being timed. The offset is 0 if there is none.
     timed_tail: int = 0
     timed_since: float = 0.0
 
@@ -156,9 +161,10 @@ class ReplicaProgress(msgspec.Struct):
 
 
 class SequencerCore:
-    """Sequences one segment. ``committed`` and ``next_offset`` are exclusive tails.
+    """The state machine of one segment's sequencer.
 
-    ``queued`` returns how many bytes wait for the network on the way to a node.
+    ``committed`` and ``next_offset`` are exclusive tails, with ``committed <= next_offset``. The
+    ``queued`` callback returns the number of bytes in the send queue for a node.
     """
 
     def __init__(
@@ -175,6 +181,7 @@ class SequencerCore:
         self.committed = 0
         self.stopped: str | None = None
         local = params.writer.node
+        # Remote replicas start as DOWN, so nothing is sent until a Hello has verified their disk.
         self._peers = {
             member.node: ReplicaProgress(
                 member,
@@ -183,9 +190,9 @@ class SequencerCore:
             )
             for member in params.nodeset
         }
-        self._local_peers = [peer for peer in self._peers.values() if peer.is_local]  # one, or none
+        self._local_peers = [peer for peer in self._peers.values() if peer.is_local]  # at most one
         self._remote_peers = [peer for peer in self._peers.values() if not peer.is_local]
-        # Partitions start with different replicas, which spreads the load.
+        # Rotate the order by partition to spread the load over the replicas.
         self._remote_peers.sort(key=lambda p: (p.member.node + params.partition) % len(self._peers))
         self._preferred: Sequence[NodeId] = ()
         self._batch: list[bytes] = []
@@ -194,30 +201,30 @@ class SequencerCore:
         self._window_bytes = 0
         self._retained: deque[Batch] = deque()
         self._retained_bytes = 0
-        self._uncommitted: deque[Batch] = deque()  # the last items of ``_retained``
+        self._uncommitted: deque[Batch] = deque()  # a suffix of ``_retained``
         self._progress_at = 0.0
 
     @property
     def window_bytes(self) -> int:
-        """The size of all records that are proposed and not committed."""
+        """The total size of the uncommitted records."""
         return self._window_bytes
 
     @property
     def retained_bytes(self) -> int:
-        """The size of the batches that are kept for slower replicas."""
+        """The total size of the batches retained for remote replicas."""
         return self._retained_bytes
 
     def has_capacity(self) -> bool:
-        """True if the window accepts another record. An empty one accepts any record."""
+        """Returns whether the window accepts another record, which may overshoot the byte limit."""
         return (
             self.next_offset - self.committed < WINDOW_RECORDS_MAX
             and self._window_bytes < WINDOW_BYTES_MAX
         )
 
     def prefer_replicas(self, nodes: Sequence[NodeId]) -> None:
-        """Sends records first to these nodes, because followers read there.
+        """Prefers these nodes for the write quorum, because followers read from them.
 
-        In a segment that spans zones, distance decides instead.
+        This has no effect if the segment spans zones, where the nearest replicas are preferred.
         """
         if nodes != self._preferred and not self._spans_zones:
             self._preferred = nodes
@@ -248,7 +255,7 @@ class SequencerCore:
                     proposal.payload,
                 )
             )
-        else:  # without an object for each record
+        else:  # Fast path that avoids allocating a Record.
             record = encode_own_record(
                 lsn,
                 params.epoch,
@@ -284,7 +291,7 @@ class SequencerCore:
         )
         if self._remote_peers:
             if self._batch_first == self.committed:
-                self._progress_at = now  # it was idle: the wait for a commit begins now
+                self._progress_at = now  # Idle time must not count as a stall.
             for batch in _batches_of(store):
                 self._retained.append(batch)
                 self._uncommitted.append(batch)
@@ -298,7 +305,8 @@ class SequencerCore:
     def outgoing(self, now: float, *, to_deferred: bool = False) -> list[tuple[NodeId, Store]]:
         """Returns the stores to send, in order.
 
-        Deferred replicas get theirs if ``to_deferred`` is set or many bytes are retained.
+        Deferred replicas are included if ``to_deferred`` is set or the backlog exceeds
+        ``DEFERRED_BYTES_MAX``.
         """
         to_deferred = to_deferred or self._retained_bytes > DEFERRED_BYTES_MAX
         sends: list[tuple[NodeId, Store]] = []
@@ -310,11 +318,13 @@ class SequencerCore:
             if peer.is_deferred and not to_deferred:
                 continue
             capacity = FABRIC_QUEUE_BYTES_HIGH - self._queued(peer.member.node)
-            if capacity <= 0:  # the batch stays in memory until the next tick
+            if capacity <= 0:  # Backpressure: the batch is retained, and a later tick retries.
                 self._mark_slow(peer)
                 continue
             peer.start_timeout(now)
             first = self._retained[0].store.first_offset
+            # The replica's next records have already been freed, so it skips them. It accepts the
+            # gap because the store carries a kgt that covers it.
             if peer.sent < first:
                 invariant(first <= self.committed, "only committed records are skipped (I-5)")
                 peer.sent = first
@@ -326,7 +336,7 @@ class SequencerCore:
     def _next_batches(self, peer: ReplicaProgress, capacity: int) -> list[Store]:
         batches: list[Batch] = []
         in_flight = 0
-        # Backwards: other replicas may lack thousands of batches, and this one only a few.
+        # Scan backwards: thousands of batches may be retained for another, slower replica.
         for batch in reversed(self._retained):
             if batch.end > peer.sent:
                 batches.append(batch)
@@ -345,12 +355,14 @@ class SequencerCore:
             return []
         peer.sent = chosen[-1].end
         peer.kgt = self.committed
+        # A store is reused only if its kgt is current. With an old kgt, a replica that has to skip
+        # records would reject it as a gap.
         if len(chosen) == 1 and chosen[0].store.kgt == self.committed:
             return [chosen[0].store]
         return _join_batches(chosen, self.committed)
 
     def release(self, *, to_deferred: bool) -> list[NodeId]:
-        """Returns the nodes that must be sent the committed tail: no store has carried it."""
+        """Returns the nodes that haven't been sent the committed tail yet, and marks it as sent."""
         recipients: list[NodeId] = []
         for node, peer in self._peers.items():
             if peer.kgt < self.committed and (to_deferred or not peer.is_deferred):
@@ -361,13 +373,19 @@ class SequencerCore:
     # --- Responses ------------------------------------------------------------------------------
 
     def on_ack(self, node: NodeId, ack: StoreAck, now: float = 0.0) -> Committed | None:
-        """Notes a replica's synced tail. Returns the new committed tail if it has moved."""
+        """Records a replica's synced tail. Returns the new committed tail if it has advanced."""
         invariant(ack.local_tail <= self.next_offset, "an ack is at most the next offset", ack=ack)
         peer = self._peers[node]
+        # A delayed ack from a lost disk refers to records that no longer exist (I-22). An ack
+        # doesn't identify the writer, so once a second writer is known, it could refer to that
+        # writer's records (I-20). Acks from sealed replicas still count: those records were
+        # accepted before the seal, so recovery finds them.
         if peer.state is PeerState.LOST or self.stopped == REFUSED_WRONG_WRITER:
             return None
+        # A duplicate or reordered ack must not move the tail backwards.
         if ack.local_tail > peer.acked:
             peer.acked = ack.local_tail
+            # After a rewind, an ack for the original stores can be ahead of the resent ones.
             peer.sent = max(peer.sent, peer.acked)
             peer.waiting_since = now
             peer.rewound_to = None
@@ -379,7 +397,12 @@ class SequencerCore:
         return self._commit(now)
 
     def begin_hello(self, node: NodeId) -> int | None:
-        """Returns the tail that a replica must still have, or None if it needs no Hello."""
+        """Returns the tail that a replica must still have, or None if no Hello is needed.
+
+        A Hello is the ``GetSegmentStates`` request that precedes the first store on a session. The
+        tail is captured before it is sent, because an ack that overtakes the response would
+        otherwise make the replica appear to have lost records.
+        """
         peer = self._peers.get(node)
         if peer is None or peer.is_local or self.stopped is not None:
             return None
@@ -393,28 +416,37 @@ class SequencerCore:
         acked_before: int,
         now: float,
     ) -> Event | None:
-        """Handles a replica's answer to Hello; ``state`` is what it has of the segment."""
+        """Handles a replica's response to a Hello.
+
+        ``state`` is None if the replica doesn't have the segment. ``acked_before`` is the result of
+        ``begin_hello``.
+        """
         peer = self._peers.get(member.node)
         if peer is None or peer.is_local or self.stopped is not None:
             return None
+        # Both states are final, so a delayed response must not revive the replica.
         if peer.state in (PeerState.LOST, PeerState.SEALED):
             return None
+        # The node came back with a new disk. Recovery only asks the disks in the nodeset, so it
+        # would never find records that were committed with this one (I-22).
         if member != peer.member:
             return self._exclude(peer, "another disk")
         if not is_authoritative:
             return self._exclude(peer, "no storage")
+        # The metadata gave the same segment index to two writers (I-20).
         if state is not None and state.ref != self.params.ref:
             return self._stop(REFUSED_WRONG_WRITER)
         tail = state.durable_tail if state is not None else 0
         invariant(tail <= self.next_offset, "only this sequencer writes (I-1)", state=state)
         if state is not None and state.tail_at_seal is not None:
-            if tail < acked_before:  # the segment was trimmed since, so these acks no longer count
+            if tail < acked_before:  # The segment has been dropped, so the old acks are void.
                 peer.acked = 0
             return self._on_sealed(peer, REFUSED_SEALED)
+        # The disk has lost synced records, for example because it was restored from a backup.
         if tail < acked_before:
             return self._exclude(peer, "regressed")
         peer.state = PeerState.LIVE
-        peer.acked = peer.sent = max(tail, peer.acked)  # an ack may have overtaken the answer
+        peer.acked = peer.sent = max(tail, peer.acked)  # An ack may have overtaken the response.
         peer.kgt = state.kgt if state is not None else 0
         peer.waiting_since = now
         peer.rewound_to = None
@@ -437,14 +469,14 @@ class SequencerCore:
         return self._exclude(peer, rejection.reason)
 
     def on_down(self, node: NodeId) -> None:
-        """Notes a lost connection. Stores without an acknowledgement may be lost, too."""
+        """Handles a lost connection. Unacknowledged stores are resent after the next Hello."""
         peer = self._peers.get(node)
         if peer is not None and peer.state is PeerState.LIVE and not peer.is_local:
             peer.state = PeerState.DOWN
             self._assign_deferred()
 
     def on_tick(self, now: float) -> Stalled | None:
-        """Replaces slow replicas, repeats lost stores and frees memory. Returns a stall, if any."""
+        """Replaces slow replicas, resends lost stores and frees memory. Returns a stall, if any."""
         for peer in self._peers.values():
             waits = peer.state is PeerState.LIVE and peer.sent > peer.acked
             waited_ms = (now - peer.waiting_since) * 1000 if waits else 0.0
@@ -452,7 +484,7 @@ class SequencerCore:
                 self._mark_slow(peer)
             if waited_ms > STORE_RETRY_MS and not peer.is_local:
                 peer.waiting_since = now
-                if not self._queued(peer.member.node):  # else it may still be queued
+                if not self._queued(peer.member.node):  # Don't duplicate stores that are queued.
                     peer.sent = peer.acked
                     peer.rewound_to = None
         if self._has_new_round_trips:
@@ -467,7 +499,7 @@ class SequencerCore:
         return Stalled(tuple(absent))
 
     def stop(self, reason: str) -> Stopped:
-        """Stops the sequencer, because the caller knows that another segment follows."""
+        """Stops the sequencer when the caller has learned of a later segment."""
         return self._stop(reason)
 
     # --- Internals ------------------------------------------------------------------------------
@@ -480,6 +512,7 @@ class SequencerCore:
             tail = committed_tail(tails, self.params.replication)
         else:
             tail = self._rule.committed_tail({n: peer.acked for n, peer in self._peers.items()})
+        # The quorum's tail can fall when a replica is excluded, but a commit is never revoked.
         has_advanced = tail > self.committed
         for _ in range(tail - self.committed):
             self._window_bytes -= self._sizes.popleft()
@@ -489,11 +522,12 @@ class SequencerCore:
             while self._uncommitted and self._uncommitted[0].end <= tail:
                 self._uncommitted.popleft().committed_at = now
         if self._retained_bytes > DEFERRED_BYTES_MAX:
-            self._release_batches(now)  # otherwise the next tick does it
+            self._release_batches(now)  # Smaller backlogs can wait for the next tick.
         return Committed(self.params.base_lsn + tail) if has_advanced else None
 
     def _release_batches(self, now: float) -> None:
         """Frees committed batches that all replicas have, or that lagging replicas may skip."""
+        # A replica that is down may reconnect. A sealed or lost one never needs records again.
         acked_tails = [
             peer.acked
             for peer in self._remote_peers
@@ -502,6 +536,7 @@ class SequencerCore:
         acked_by_all = min(acked_tails, default=self.committed)
         while self._retained:
             batch = self._retained[0]
+            # No replica may skip an uncommitted record (I-5), so these batches must stay.
             if batch.committed_at is None:
                 break
             is_old = now - batch.committed_at > REPLICA_BACKLOG_MS_MAX / 1000
@@ -532,9 +567,9 @@ class SequencerCore:
         self._assign_deferred()
 
     def _assign_deferred(self) -> None:
-        """Defers the replicas that no commit needs while enough others are live and fast.
+        """Defers the replicas that aren't needed to form a write quorum of live, fast replicas.
 
-        A replica at an unknown distance is neither deferred nor relied on.
+        Across zones, a replica whose round trip is still unknown is neither deferred nor relied on.
         """
         local = [p.member.node for p in self._local_peers if self._is_reliable(p)]
         remote = [p.member.node for p in self._remote_peers if self._is_reliable(p)]
@@ -548,6 +583,7 @@ class SequencerCore:
         return peer.state is PeerState.LIVE and not peer.is_slow and is_measured
 
     def _rewind(self, peer: ReplicaProgress, tail: int, now: float) -> None:
+        # A rejection below the acknowledged tail is stale: the gap has been filled since.
         if tail >= peer.acked and peer.rewound_to != tail:
             peer.rewound_to = peer.sent = tail
             peer.waiting_since = now
@@ -558,13 +594,15 @@ class SequencerCore:
         peer.state = PeerState.SEALED
         self._assign_deferred()
         sealed = [n for n, each in self._peers.items() if each.state is PeerState.SEALED]
+        # A takeover may be abandoned after sealing only some replicas, so keep going as long as the
+        # unsealed ones can form a write quorum.
         if self._rule.is_seal_quorum(sealed):
             return self._stop(reason)
         return ReplicaSealed(peer.member.node, reason)
 
     def _exclude(self, peer: ReplicaProgress, reason: str) -> ReplicaLost:
         peer.state = PeerState.LOST
-        peer.acked = 0  # records that it had must not count for later commits
+        peer.acked = 0  # Its copies may be gone, so they must not count towards later commits.
         self._assign_deferred()
         return ReplicaLost(peer.member.node, reason)
 
@@ -593,9 +631,9 @@ def _batches_of(store: Store) -> Iterator[Batch]:
 
 
 def _join_batches(batches: list[Batch], kgt: int) -> list[Store]:
-    """Returns the records of consecutive batches in as few stores as their size allows."""
+    """Merges consecutive batches into as few stores as the size limit allows."""
     stores: list[Store] = []
-    records: list[bytes] = []  # there may be thousands
+    records: list[bytes] = []
     first = batches[0].store
     size = 0
     for batch in batches:

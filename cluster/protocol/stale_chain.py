@@ -17,8 +17,9 @@ from perdure.cluster.protocol.log_types import Member, SegmentRef, SegmentState,
 from perdure.cluster.protocol.segment_chain import PartitionMeta, SegmentMeta
 from perdure.core.errors import MetadataRegressed
 
-# More epochs, and so more segments, than the lost metadata can have handed out since the copy.
-# Epochs must stay below 2^24 (see OUTBOX_ERA_COUNT), which leaves room for 300 restores.
+# An upper bound on the epochs, and thus segments, that the lost metadata can have assigned since
+# the copy was made. Epochs must stay below 2^24 (see OUTBOX_ERA_COUNT), which allows for 300
+# restores.
 _EPOCHS_SINCE = 50_000
 
 
@@ -40,7 +41,10 @@ class WitnessedSegment(msgspec.Struct, frozen=True):
 
 
 def mark_stale(meta: PartitionMeta, witnesses: Iterable[Member]) -> PartitionMeta:
-    """Returns the register to restore: its next takeover asks the witnesses, in a new epoch."""
+    """Prepares a register for a restore by listing its witnesses and skipping epochs.
+
+    The jump ensures that the next leader outranks any leader that only the lost metadata knew.
+    """
     return replace(meta, epoch=meta.epoch + _EPOCHS_SINCE, witnesses=tuple(witnesses))
 
 
@@ -79,15 +83,15 @@ def complete(
     base_lsns: Mapping[SegmentRef, int],
     lost: Sequence[Member] = (),
 ) -> PartitionMeta:
-    """Returns the register with the missing segments appended; the last one is open.
+    """Returns the register with the missing segments appended, the last of them open.
 
-    ``base_lsns`` has the first LSN of those whose records could be read. Their original nodesets
-    are unknown, so each gets the witnesses that have it, and a rule that needs all of them to seal.
-
-    If witnesses are ``lost``, the open segment needs them too, so it can only be closed unsafely.
+    ``base_lsns`` maps each missing segment to its first LSN, if any of its records could be read.
+    The original nodesets are unknown, so each segment is assigned the witnesses that have it, with
+    a rule that requires all of them for a seal. Any ``lost`` witnesses are added to the open
+    segment, which can then only be closed unsafely.
 
     Raises:
-        MetadataRegressed: no witness is lost, but it is unknown where a missing segment begins.
+        MetadataRegressed: a missing segment's first LSN is unknown, although no witness is lost.
     """
     completed = _append_missing(meta, sightings, base_lsns, is_witness_lost=bool(lost))
     if not lost:
@@ -96,6 +100,7 @@ def complete(
         SegmentMeta(0, meta.trim_lsn, None, 1, Writer(lost[0].node, 0, 0), (), 1),
     )
     holders = [m for s in sightings if _ref_identity(s.ref) == _identity(opened) for m in s.states]
+    # With R = 1, the only seal quorum is the entire nodeset.
     opened = replace(opened, nodeset=(*holders, *lost), replication=1, zones=())
     return replace(completed, chain=(*closed, opened))
 
@@ -106,18 +111,18 @@ def known_tail(opened: SegmentMeta, sightings: Sequence[WitnessedSegment]) -> in
         if _ref_identity(sighting.ref) == _identity(opened):
             return sighting.closed_tail
         if sighting.ref.segment == opened.index:
-            return 0  # another segment got this index, so this one never had a writer
+            return 0  # Another segment took this index, so this one was never written to.
     return None
 
 
 def finish(
     meta: PartitionMeta, sightings: Sequence[WitnessedSegment], lost: Sequence[Member] = ()
 ) -> PartitionMeta:
-    """Gives the segment that was just opened an index that no witness has, and ends the search."""
+    """Gives the new segment an index that no witness has used, and clears the witnesses."""
     opened = meta.chain[-1]
     index = max([opened.index, *(each.ref.segment + 1 for each in sightings)])
     if lost:
-        index += _EPOCHS_SINCE  # a lost disk may return with segments that no other witness has
+        index += _EPOCHS_SINCE  # A lost disk may return with segments that no other witness has.
     return replace(meta, chain=(*meta.chain[:-1], replace(opened, index=index)), witnesses=())
 
 
@@ -133,7 +138,8 @@ def _append_missing(
         return meta
     sighted = {_ref_identity(each.ref): each for each in sightings}
     chain = [segment for segment in meta.chain if segment.index < missing[0].ref.segment]
-    # These are empty, were trimmed, or come from a write that the metadata never committed.
+    # Drop trailing segments that no witness has. They are empty, were trimmed, or come from a write
+    # that the metadata never committed.
     while chain and _identity(chain[-1]) not in sighted:
         chain.pop()
     completed = meta
@@ -153,7 +159,7 @@ def _append_missing(
         may_have_gap = is_witness_lost and not is_next if end_lsn is None else end_lsn < base_lsn
         if chain and not may_have_gap:
             chain[-1] = replace(chain[-1], tail_lsn=base_lsn)
-        else:  # the log begins here, and replicas that need earlier records copy tables
+        else:  # The log now starts here. Replicas that need earlier records copy tables instead.
             chain, completed = [], replace(completed, trim_lsn=base_lsn)
         holders = tuple(sighting.states)
         writer = Writer(holders[0].node, 0, ref.incarnation)  # no process has generation 0

@@ -1,8 +1,8 @@
-"""Decides which replicas of a partition have the right tables, from digests in their reports.
+"""Divergence detection: compares digests to find the replicas whose tables are correct.
 
-Replicas that applied the same records have the same tables (I-16). After some records, each replica
-reports a digest of its tables as of that record. If they differ, the tables that most replicas have
-count, and with a tie those of the leader: clients have seen these.
+Replicas that have applied the same records must have identical tables (I-16). At certain LSNs, each
+replica reports a digest of its tables. If the digests differ, the most common one wins. A tie goes
+to the leader, because clients have seen its state.
 """
 
 from collections import Counter
@@ -16,10 +16,7 @@ from perdure.cluster.protocol.segment_chain import PartitionMeta, open_segment
 
 
 class TablesComparison(msgspec.Struct, frozen=True):
-    """The tables of all replicas as of record ``lsn``.
-
-    Those of the nodes in ``wrong`` differ from those in ``right``.
-    """
+    """The nodes whose tables are correct as of ``lsn``, and the nodes that have diverged."""
 
     lsn: int
     right: tuple[NodeId, ...]
@@ -29,7 +26,7 @@ class TablesComparison(msgspec.Struct, frozen=True):
 def compare_replicas(
     detector: FailureDetector, partition: int, meta: PartitionMeta
 ) -> TablesComparison | None:
-    """Compares the tables of the partition's replicas that are up, as ``compare_tables`` does."""
+    """Runs ``compare_tables`` on the partition's live replicas."""
     opened = open_segment(meta)
     leader = opened.writer.node if opened is not None else None
     return compare_tables(live_replicas(detector, partition, meta), leader)
@@ -38,9 +35,9 @@ def compare_replicas(
 def live_replicas(
     detector: FailureDetector, partition: int, meta: PartitionMeta
 ) -> dict[NodeId, ReplicaReport]:
-    """Returns the reports of the partition's replicas that are up and have tables.
+    """Returns the reports of the partition's live replicas that have tables.
 
-    If the report of a replica isn't known yet, it counts without a digest.
+    A replica that hasn't reported yet is included with an empty digest.
     """
     live: dict[NodeId, ReplicaReport] = {}
     for node in meta.replicas.current:
@@ -55,10 +52,7 @@ def live_replicas(
 def compare_tables(
     reports: Mapping[NodeId, ReplicaReport], leader: NodeId | None
 ) -> TablesComparison | None:
-    """Compares the digests that replicas have reported.
-
-    Returns None until all of them have reported one as of the same record.
-    """
+    """Compares the replicas' digests. Returns None until they all refer to the same LSN."""
     digests = {node: (report.digest_lsn, report.digest) for node, report in reports.items()}
     lsns = {lsn for lsn, _ in digests.values()}
     if len(lsns) != 1 or lsns == {0}:

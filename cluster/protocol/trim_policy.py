@@ -1,28 +1,28 @@
-"""Decides how far a partition's log may be trimmed, and when.
+"""Log trimming policy: decides when and how far a partition's log may be trimmed.
 
-The *floor* is the last LSN that the log no longer needs, because snapshots or the replicas' tables
-have it. The log is trimmed up to the floor only after the floor has stood for the trim delay. A
-replica that was briefly away therefore still finds its records.
+The *floor* is the last LSN that the log no longer needs, because it is covered by snapshots or by
+the replicas' tables. The log is trimmed to a floor only after that floor has held for the trim
+delay, so a replica can still catch up after a brief outage.
 
-Invariant I-24: trim point <= floor <= committed LSN, and the trim point never falls.
+Invariant I-24: trim point <= floor <= committed LSN, and the trim point never decreases.
 
 | mode | floor |
 | --- | --- |
-| none | 0: nothing is trimmed |
+| none | 0, so nothing is trimmed |
 | replicas | the LSN that every replica has in its tables |
-| snapshot | the archived LSN: what the oldest retained snapshot has |
+| snapshot | the archived LSN, which the oldest retained snapshot covers |
 | both | the lower of these two |
-| balanced | as both, but without dead replicas that are away for too long or lag too far |
+| balanced | like both, but ignores dead replicas that have been down too long or lag too far |
 
-If the policy sets ``copies_min``, a record must be in the tables of at least that many replicas,
-and two modes differ. ``replicas`` ignores dead replicas as ``balanced`` does; they copy tables from
-others when they return. ``balanced`` needs no snapshot once the log is too long: a failing object
+Setting ``copies_min`` relaxes two modes for records that are in the tables of at least that many
+replicas. ``replicas`` then ignores dead replicas as ``balanced`` does, and they copy tables when
+they return. ``balanced`` stops waiting for snapshots once the log is too long: a failing object
 store must not fill the disk, because a full disk prevents further snapshots.
 
-In every mode, a record that no snapshot has stays in the log until the tables of ``domains_min``
-failure domains have it. Otherwise one zone or host could end up with its only copies. If the
-cluster commits without a domain that is down, that domain counts only as long as a dead replica
-does: it has none of the new records, and waiting for it would fill the disks that have them.
+In every mode, a record that isn't in a snapshot stays in the log until it is in the tables of
+``domains_min`` failure domains. Otherwise, one zone or host could end up with its only copies. If
+the cluster can commit while a domain is down, trimming waits for that domain only as long as for a
+dead replica, because waiting longer would fill the remaining disks.
 """
 
 from collections import deque
@@ -42,7 +42,7 @@ DEAD_REPLICA_LAG_MS_MAX = 24 * 3_600_000
 
 
 class DurabilityMode(Enum):
-    """The places that must have a record before the log may delete it, named as in the settings."""
+    """Where a record must be stored before it may be trimmed. The values match the settings."""
 
     NONE = "none"
     REPLICAS = "replica-set-only"
@@ -52,56 +52,49 @@ class DurabilityMode(Enum):
 
 
 class ReplicaDurability(msgspec.Struct, frozen=True, kw_only=True):
-    """The durability of one current replica, as far as this node knows.
-
-    ``durable_lsn`` is the last LSN that is synced to its tables, or 0 if it never reported one.
-    ``dead_ms`` is how long it has been dead, or None if it is alive. ``lag_bytes`` is how much log
-    it still has to read. ``domain`` is its zone or host, or None if its disk no longer counts.
-    """
+    """This node's view of what one current replica has made durable."""
 
     node: int
+    # The last LSN synced to the replica's tables, or 0 if it has never reported one.
     durable_lsn: int
+    # How long the replica has been dead, or None if it is alive.
     dead_ms: int | None = None
+    # The size of the log that it has yet to read.
     lag_bytes: int = 0
+    # Its zone or host, or None if its disk no longer counts.
     domain: str | None = None
 
 
 class Durability(msgspec.Struct, frozen=True, kw_only=True):
-    """The durability of a partition's records at one moment.
+    """A point-in-time view of where a partition's records are stored."""
 
-    ``archived_lsn`` is None without a snapshot, and also while the object store breaks its
-    guarantees: automatic trimming must not rely on it then. ``committed_lsn`` is inclusive.
-    ``domains_min`` is the number of zones or hosts whose tables must have a record.
-    """
-
+    # The last committed record (inclusive).
     committed_lsn: int
+    # None if there is no snapshot, or if the object store is violating its guarantees and so can't
+    # be relied on for automatic trimming.
     archived_lsn: int | None
     replicas: Sequence[ReplicaDurability]
+    # The number of zones or hosts whose tables must contain a record.
     domains_min: int = 1
 
 
 class TrimPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """Rules for trimming a log.
-
-    The floor waits for a dead replica until one of its limits is exceeded. ``copies_min`` is how
-    many replicas must have a record in their tables before the log stops waiting for dead replicas
-    (mode ``REPLICAS``) or for snapshots (``BALANCED``). With None it always waits.
-    """
+    """The settings for trimming a log."""
 
     mode: DurabilityMode
+    # How many replicas must have a record in their tables before trimming may stop waiting for dead
+    # replicas (in ``REPLICAS`` mode) or snapshots (in ``BALANCED`` mode). None waits forever.
     copies_min: int | None = None
     delay_ms: int = TRIM_DELAY_MS
 
 
 class TrimStatistics(msgspec.Struct, frozen=True):
-    """Trimming of a partition that this node leads.
-
-    ``held_records`` counts committed records that are not trimmed. ``floor_age_ms`` is how long the
-    floor has not moved.
-    """
+    """Trimming statistics for a partition that this node leads."""
 
     partition: int
+    # The number of committed records that haven't been trimmed.
     held_records: int
+    # The time since the floor last moved.
     floor_age_ms: int
 
 
@@ -126,7 +119,7 @@ def failure_domains(nodes: Nodes) -> dict[NodeId, str]:
 def required_domains(
     policy: TrimPolicy, nodes: Sequence[ReplicaDurability], *, has_zone_quorum: bool
 ) -> int:
-    """Returns ``Durability.domains_min``. ``nodes`` has every node, with or without tables."""
+    """Computes ``Durability.domains_min``. ``nodes`` must include nodes without tables too."""
     domains = {each.domain for each in nodes if has_zone_quorum or _is_required(each)} - {None}
     return min(2, len(domains), policy.copies_min or 1)
 
@@ -169,7 +162,7 @@ def _bounds(policy: TrimPolicy, durability: Durability) -> list[int]:
 
 
 def _is_log_too_long(durability: Durability) -> bool:
-    """True if the log is longer than a dead replica may lag."""
+    """Returns whether any replica's backlog exceeds ``DEAD_REPLICA_LAG_BYTES_MAX``."""
     return any(item.lag_bytes > DEAD_REPLICA_LAG_BYTES_MAX for item in durability.replicas)
 
 
@@ -184,7 +177,7 @@ def _required_lsns(durability: Durability) -> list[int]:
 
 
 def _is_required(replica: ReplicaDurability) -> bool:
-    """True unless the replica is dead, and away for too long or too far behind."""
+    """Returns whether trimming must still wait for this replica."""
     return replica.dead_ms is None or (
         replica.dead_ms <= DEAD_REPLICA_LAG_MS_MAX
         and replica.lag_bytes <= DEAD_REPLICA_LAG_BYTES_MAX
@@ -192,17 +185,17 @@ def _is_required(replica: ReplicaDurability) -> bool:
 
 
 class TrimCore:
-    """Follows the floor of one partition and decides when to trim up to it."""
+    """Tracks one partition's floor and applies the trim delay to it."""
 
     def __init__(self, policy: TrimPolicy, trimmed_lsn: int) -> None:
         self.policy = policy
         self.trimmed_lsn = trimmed_lsn
         self._last_step_ms: int | None = None
-        # (when it was first seen, floor): both grow.
+        # Pairs of (time first seen, floor), ascending in both.
         self._floors: deque[tuple[int, int]] = deque()
 
     def step(self, now_ms: int, durability: Durability) -> int | None:
-        """Returns a new trim point (inclusive), or None. ``now_ms`` must not go back."""
+        """Returns the new trim point (inclusive), if any. ``now_ms`` must be monotonic."""
         invariant(
             self._last_step_ms is None or now_ms >= self._last_step_ms,
             "the trim clock only grows",
@@ -211,8 +204,8 @@ class TrimCore:
         )
         self._last_step_ms = now_ms
         floor = trim_floor(self.policy, durability)
-        # If the floor falls (a new replica, a lost archive), higher floors are void. The lower one
-        # counts as seen since the first of them.
+        # The floor falls if a replica is added or the archive is lost, which invalidates higher
+        # floors. The lower floor has held all along, so it inherits their earliest timestamp.
         first_seen_ms = now_ms
         while self._floors and self._floors[-1][1] > floor:
             first_seen_ms = self._floors.pop()[0]
@@ -222,7 +215,7 @@ class TrimCore:
         while self._floors and now_ms - self._floors[0][0] >= self.policy.delay_ms:
             due = self._floors[0][1]
             if len(self._floors) == 1:
-                break  # keep it: otherwise its delay would start again
+                break  # Keep the current floor, or its delay would restart.
             self._floors.popleft()
         if due <= self.trimmed_lsn:
             return None

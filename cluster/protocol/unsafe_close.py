@@ -25,27 +25,29 @@ class SurvivingReplica(msgspec.Struct, frozen=True):
 
 
 class UnsafeCloseAssessment(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a segment that lost disks. Any ``needed`` replicas allow a regular takeover.
-
-    ``unreachable`` replicas may still return, ``lost`` ones don't. Everything below ``known_lsn``
-    was committed. The segment ends at or above ``tail_lsn``. Records below ``begins_lsn`` may be
-    missing, so they exist in tables only. ``refusal`` says why the segment must not be closed
-    unsafely, or is None.
-    """
+    """An assessment of whether and where a segment with lost disks can be closed."""
 
     segment: SegmentMeta
+    # Any set of this many replicas is enough for a regular takeover.
     needed: int
     counted: tuple[SurvivingReplica, ...]
+    # Replicas that don't respond, but may still return.
     unreachable: tuple[Member, ...]
+    # Replicas that will never return.
     lost: tuple[Member, ...]
+    # The applied LSN of each live node.
     tables: tuple[tuple[NodeId, int], ...]
+    # Everything below this LSN is known to be committed.
     known_lsn: int
+    # The segment will end at or above this LSN.
     tail_lsn: int
+    # Records below this LSN may be missing from the log, and survive only in tables.
     begins_lsn: int
+    # The reason why the segment must not be closed unsafely, if any.
     refusal: str | None = None
 
     def close(self, by: str, at_ms: int) -> UnsafeClose:
-        """Returns the permission that an operator writes into the register."""
+        """Returns the authorization to store in the partition's register."""
         return UnsafeClose(
             self.segment.index,
             self.segment.epoch,
@@ -58,7 +60,7 @@ class UnsafeCloseAssessment(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_permanently_lost(nodes: Nodes, member: Member) -> bool:
-    """True if the disk never counts again: marked lost, replaced, or its node removed."""
+    """Returns whether the disk was marked lost or replaced, or its node was removed."""
     known = nodes.get(member.node)
     if known is None or known.is_removed:
         return True
@@ -74,12 +76,16 @@ def examine(
     holes: Iterable[tuple[int, int]],
     applied_epoch: int = 0,
 ) -> UnsafeCloseAssessment:
-    """Examines an open segment.
+    """Assesses an open segment for an unsafe close.
 
-    ``states`` has the state of each replica that responds and may vote, or None if it has nothing
-    of the segment. ``tables`` has the applied LSNs of live nodes. ``holes`` are half-open LSN
-    ranges of committed records that no surviving replica has, in the whole log. ``applied_epoch``
-    is the latest epoch in any tables.
+    Args:
+        states: The state of each authoritative replica that responded, or None if the replica
+            doesn't have the segment.
+        lost: The disks that are permanently lost.
+        tables: The applied LSN of each live node.
+        holes: Half-open LSN ranges of committed records, anywhere in the log, that no surviving
+            replica has.
+        applied_epoch: The highest epoch that any node's tables have applied.
     """
     base_lsn = segment.base_lsn
     counted = tuple(
@@ -96,6 +102,7 @@ def examine(
     committed = max((replica.committed_lsn for replica in counted), default=base_lsn)
     held = max((replica.tail_lsn for replica in counted), default=base_lsn)
     applied = max(tables.values(), default=0)
+    # Only committed records are applied (I-10), so tables are evidence of commits too.
     known_lsn = max(committed, applied + 1, base_lsn)
     # Each replica has every record between its kgt and its tail, so there are no other holes.
     ends = [end for _, end in holes]

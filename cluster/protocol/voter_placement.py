@@ -1,8 +1,9 @@
-"""Decides when the metadata moves to other voters without an operator, and to which ones.
+"""Automatic placement of metadata voters: decides when to change the voters, and to which nodes.
 
-A move can't be undone once the old quorum is stopped. So the voters that stay always work and are a
-majority of the new quorum: the metadata remains available even if the newcomers never vote. The
-only exception is the step from one voter to three. The number of voters never falls automatically.
+A move can't be undone once the old quorum has stopped. The voters that stay must therefore be
+healthy and form a majority of the new quorum, so that the metadata remains available even if the
+newcomers never vote. The only exception is growing from one voter to three. The number of voters is
+never reduced automatically.
 """
 
 from collections import Counter
@@ -15,7 +16,7 @@ from perdure.cluster.protocol.log_types import NodeId, Writer
 from perdure.cluster.protocol.membership import MemberState, NodeMeta, NodeRole, Nodes, WorkerState
 from perdure.core.limits import METADATA_MEMBERS_MAX
 
-# A voter counts as failed after it hasn't voted for this long. Most nodes return earlier.
+# A voter counts as failed after this long without voting. Most outages are shorter.
 VOTER_REPAIR_MS = 5 * 60 * 1000
 # The metadata moves automatically only after the same move has been the best one for this long,
 # with none of its nodes restarting. This is also the shortest time between two automatic moves.
@@ -26,24 +27,22 @@ VOTER_RETRY_MS = 30 * 60 * 1000
 
 
 class VoterView(msgspec.Struct, frozen=True, kw_only=True):
-    """The planner's input, while the metadata is readable and isn't moving.
+    """The planner's input, which exists only while the metadata is readable and not moving."""
 
-    ``quorum`` is the number of the current quorum. ``voting`` has the voters whose member process
-    responds and knows a Raft leader. ``fit`` has the nodes that run this release, have a working
-    disk, and are alive.
-    """
-
+    # The current quorum's sequence number.
     quorum: int
     nodes: Nodes
     states: Mapping[NodeId, NodeState]
+    # The voters whose member process responds and knows a Raft leader.
     voting: Collection[NodeId]
+    # The live nodes that run this release and have a healthy disk.
     fit: Collection[NodeId]
 
 
 class VoterPlanner:
-    """Proposes a move once the same one has been the best for ``VOTER_SETTLE_MS``.
+    """Proposes a move once it has been the best option for ``VOTER_SETTLE_MS``.
 
-    That delay starts again after each move, so it also limits their rate.
+    The delay restarts after each move, so it also acts as a rate limit.
     """
 
     def __init__(self) -> None:
@@ -61,7 +60,7 @@ class VoterPlanner:
         self._proposal = None
 
     def postpone(self, now: int, newcomers: Iterable[NodeId]) -> None:
-        """Passes over these nodes for ``VOTER_RETRY_MS``, because their ports failed the check."""
+        """Excludes these nodes for ``VOTER_RETRY_MS`` after a failed connectivity check."""
         self._postponed_until |= dict.fromkeys(newcomers, now + VOTER_RETRY_MS)
 
     def decide(self, now: int, view: VoterView) -> frozenset[NodeId] | None:
@@ -81,6 +80,7 @@ class VoterPlanner:
         self._silent_since = {node: self._silent_since.get(node, now) for node in silent}
         failed = {n for n, since in self._silent_since.items() if now - since >= VOTER_REPAIR_MS}
         self._unable |= {nodes[n].writer(n) for n in failed if view.states[n] is NodeState.ALIVE}
+        # Wait while any voter is in doubt, because the new quorum depends on the voters that stay.
         if not (voters - failed).issubset(view.fit) or silent != failed:
             return None
         spare = [
@@ -97,19 +97,19 @@ class VoterPlanner:
 
 
 def voters_of(nodes: Nodes) -> frozenset[NodeId]:
-    """Returns the nodes that hold the metadata. There are none with etcd."""
+    """Returns the metadata voters. There are none with etcd."""
     known = ((node, value) for node, value in nodes.items() if not value.is_removed)
     return frozenset(node for node, value in known if value.metadata is MemberState.VOTER)
 
 
 def can_vote(value: NodeMeta) -> bool:
-    """True if the node may hold the metadata and isn't leaving the cluster."""
+    """Returns whether the node is eligible as a voter and isn't leaving the cluster."""
     is_staying = not value.is_removed and value.worker is WorkerState.ACTIVE
     return is_staying and NodeRole.METADATA in value.roles and not value.is_disk_lost
 
 
 def choose_voters(nodes: Nodes, fit: Collection[NodeId], count: int) -> set[NodeId]:
-    """Returns ``count`` of the ``fit`` nodes, spread over hosts and zones, present voters first."""
+    """Chooses ``count`` fit nodes, spread over hosts and zones, preferring current voters."""
     ordered = sorted(fit, key=lambda node: (nodes[node].metadata is not MemberState.VOTER, node))
     chosen: set[NodeId] = set()
     while len(chosen) < count:
@@ -140,10 +140,10 @@ def replace_voters(
 def grow_voters(
     nodes: Nodes, voters: frozenset[NodeId], spare: Collection[NodeId]
 ) -> frozenset[NodeId] | None:
-    """Returns the voters with two more, or None if these wouldn't make the metadata safer.
+    """Returns the voters plus two new ones, or None if that wouldn't improve fault tolerance.
 
-    Each newcomer needs a host of its own. If the metadata survives the loss of any zone, it must
-    continue to do so.
+    Each new voter needs its own host. If the metadata currently survives the loss of any zone, it
+    must continue to do so.
     """
     target = _add_voters(nodes, voters, spare, len(voters) + 2)
     if not len(voters) + 2 == len(target) <= METADATA_MEMBERS_MAX:
@@ -158,7 +158,7 @@ def voters_without(
 ) -> frozenset[NodeId]:
     """Returns the voters with the ``leaving`` ones replaced by ``running`` nodes.
 
-    If there are too few of these, it returns the next lower odd number of voters.
+    If there aren't enough replacements, the quorum shrinks to the next lower odd size.
     """
     voters = voters_of(nodes)
     spare = [node for node in running if node not in leaving and can_vote(nodes[node])]

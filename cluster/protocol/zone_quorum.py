@@ -1,7 +1,7 @@
-"""Decides when a cluster commits records in two zones, and how it continues after losing one.
+"""The zone quorum: decides when commits require two zones, and how to continue after losing one.
 
-The functions are pure: they take the registers of the cluster and its nodes, and return changed
-ones or refuse. The register only determines the rule of new segments. Each segment keeps the rule
+The functions take the cluster and node registers, and either return updated values or raise
+``MembershipRefused``. The setting affects only new segments, because each segment retains the rule
 that it was opened with.
 """
 
@@ -101,10 +101,10 @@ def advance(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> Cl
 
 
 def enable(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> ClusterMeta:
-    """Turns the zone quorum on, even if the loss of one node then stops writes. May be repeated.
+    """Ensures that the zone quorum is on, even if one node failure would then stop writes.
 
     Raises:
-        MembershipRefused: the cluster could not commit with it, or has nodes of older releases.
+        MembershipRefused: the cluster couldn't commit with it, or some nodes run older releases.
     """
     if cluster.zone_quorum is ZoneQuorum.ON:
         return cluster
@@ -148,10 +148,10 @@ def check_drain(cluster: ClusterMeta, nodes: Nodes, node: NodeId) -> None:
 def continue_in_zone(
     cluster: ClusterMeta, nodes: Nodes, zone: str, now_ms: int = 0
 ) -> Continuation:
-    """Removes all nodes outside a zone, and lets the zone commit alone. May be repeated.
+    """Removes all nodes outside a zone, and lets the zone commit alone. This is idempotent.
 
-    The nodes are removed rather than marked lost, so that the others refuse their connections. The
-    zone quorum turns on again by itself once there are enough nodes in a second zone.
+    The nodes are removed rather than marked lost, so that the survivors reject their connections.
+    The zone quorum is re-enabled automatically once a second zone has enough nodes.
 
     Raises:
         MembershipRefused: the zone may lack acknowledged records.
@@ -170,6 +170,7 @@ def continue_in_zone(
             "mark lost disks with `perdure nodes mark-lost`, then follow `perdure cluster status`"
         )
     others = {value.zone for value in outside.values() if value.zone and not value.is_disk_lost}
+    # Two other zones could have formed a write quorum without this one.
     if len(others) > 1:
         raise MembershipRefused(
             f"acknowledged records may exist only in zones {', '.join(sorted(others))}: start the "
@@ -215,7 +216,7 @@ def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
 
 
 def give_up(value: NodeMeta, now_ms: int = 0) -> NodeMeta:
-    """Returns the register of a node that is removed with its disk, although it is in use."""
+    """Returns the register of a node that is removed by force, with its disk marked lost."""
     return replace(
         lose_storage(value, value.storage_uuid),
         storage=StorageState.DISABLED,
@@ -256,7 +257,10 @@ def _choose(cluster: ClusterMeta, candidates: list[LogCandidate]) -> QuorumRule 
 
 
 def _survives_one_failure(cluster: ClusterMeta, candidates: list[LogCandidate]) -> bool:
-    """True if the zone quorum tolerates the loss of any node, and of any host if counting does."""
+    """Returns whether the zone quorum would tolerate the loss of any one node.
+
+    If the cluster has a spare host, it must tolerate the loss of any one host as well.
+    """
     rule = _choose(cluster, candidates)
     has_spare_host = len({each.host_key for each in candidates}) > cluster.replication
     required = Tolerance.HOST if has_spare_host else Tolerance.NODE
