@@ -1,7 +1,7 @@
-"""The trace of one attempt: its span, a child span for each step, and headers for the service.
+"""Tracing for one attempt: its span, a child span per step, and context propagation.
 
-A repeated step has no new command, because an earlier attempt recorded it. So steps are also found
-among the journal entries that are sent to the service.
+A retried step doesn't send a new command, because an earlier attempt already recorded it. Steps are
+therefore also detected in the journal entries that are replayed to the service.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ from perdure.proto.frames import MessageType as T
 from perdure.proto.journal_commands import type_name
 from perdure.web.codec_interface import Headers
 
-# Commands that the span of an attempt lists. 128 is the usual limit for events of a span.
+# The maximum number of commands recorded as events on an attempt's span. 128 is the usual limit.
 TRACE_EVENTS_MAX = 128
 
 
@@ -35,7 +35,7 @@ _WITHOUT_EVENT = frozenset((T.RUN_COMMAND, T.OUTPUT_COMMAND))
 
 
 class Spans(Protocol):
-    """The tracer, as attempts use it (tracer.py)."""
+    """The part of ``Tracer`` that attempts use."""
 
     def emit(self, span: Span) -> None: ...
 
@@ -50,7 +50,7 @@ class _Step(msgspec.Struct):
 
 
 class AttemptTrace:
-    """The span of an attempt and its steps, until ``end`` is called."""
+    """Tracks the open spans of an attempt and its steps."""
 
     def __init__(
         self,
@@ -80,20 +80,20 @@ class AttemptTrace:
         return headers
 
     def resolver(self, inner: Resolver) -> Resolver:
-        """Returns a resolver that passes the trace on to called handlers."""
+        """Wraps a resolver so that it propagates the trace context to called handlers."""
         return _TracingResolver(inner, self.context)
 
     def sent(self, entry: Entry) -> None:
-        """Begins or ends a step with a journal entry that is sent to the service."""
+        """Tracks pending steps from a journal entry that is sent to the service."""
         if not self.context.is_sampled:
             return
-        if entry.type == T.RUN_COMMAND and self._is_replaying:  # `received` has seen later ones
+        if entry.type == T.RUN_COMMAND and self._is_replaying:  # `received` handles new commands
             self._begin_step(entry.payload)
         elif entry.type == T.RUN_COMPLETION:
             self._steps.pop(pb.NotificationMessage.FromString(entry.payload).completion_id, None)
 
     def received(self, effects: Sequence[Effect]) -> None:
-        """Adds steps and events for effects that the service sent."""
+        """Records step spans and events for the effects that the service sent."""
         if not self.context.is_sampled:
             return
         for effect in effects:

@@ -1,4 +1,4 @@
-"""Reads the address of an OpenTelemetry collector, which receives spans over gRPC or HTTP. Pure."""
+"""Derives an OpenTelemetry collector's protocol and address from its configured URL."""
 
 from urllib.parse import urlsplit
 
@@ -10,10 +10,11 @@ _SECURE = ("https", "grpcs", "otlp+https")
 
 
 class CollectorAddress(msgspec.Struct, frozen=True):
-    """``target`` is ``host:port`` for gRPC, and the URL of requests for HTTP."""
+    """One way to reach a collector."""
 
     is_grpc: bool
     is_secure: bool
+    # ``host:port`` for gRPC, or the request URL for HTTP.
     target: str
 
     @property
@@ -22,10 +23,10 @@ class CollectorAddress(msgspec.Struct, frozen=True):
 
 
 def read_collector_addresses(url: str) -> tuple[CollectorAddress, ...]:
-    """Returns how the collector at the URL of ``tracing-endpoint`` may be reached, best first.
+    """Returns the addresses to try for a ``tracing-endpoint`` URL, most likely first.
 
-    Plain ``http`` and ``https`` leave the protocol open, unless there is a path. Collectors expect
-    gRPC on port 4317. For HTTP, a URL without a path gets the standard one.
+    An ``http`` or ``https`` URL without a path could mean either protocol. gRPC is tried first on
+    its standard port, 4317. For HTTP, the path defaults to ``/v1/traces``.
     """
     parts = urlsplit(url)
     is_secure = parts.scheme in _SECURE

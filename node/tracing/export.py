@@ -1,4 +1,4 @@
-"""Starts and stops the export of spans."""
+"""Starts and stops the span exporter, importing OpenTelemetry only when it is needed."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
@@ -12,22 +12,22 @@ log = logger("traces")
 
 
 class Sink(Protocol):
-    """The exporter of spans (otlp.py)."""
+    """The destination for finished spans, implemented in ``otlp``."""
 
     def emit(self, span: Span) -> None: ...
 
     @property
     def problem(self) -> str:
-        """The reason why the last spans were lost, or ""."""
+        """The reason why the last export failed, or an empty string."""
         ...
 
     def close(self) -> None:
-        """Sends queued spans; may block for a while."""
+        """Flushes queued spans. This may block."""
         ...
 
 
 class Tracing:
-    """An exporter of spans, and the thread on which it is closed."""
+    """Owns a span sink, and closes it without blocking the event loop."""
 
     def __init__(self, sink: Sink, closing: Executor) -> None:
         self._sink = sink
@@ -36,11 +36,11 @@ class Tracing:
 
     @property
     def problem(self) -> str:
-        """The reason why the last spans were lost, or ""."""
+        """The reason why the last export failed, or an empty string."""
         return self._sink.problem
 
     async def aclose(self, *, is_clean: bool) -> None:
-        """Sends queued spans, unless the process must end quickly."""
+        """Stops tracing. Queued spans are flushed only on a clean shutdown."""
         if is_clean:
             await run_in_executor(self._closing, self._sink.close)
         self._closing.close()
@@ -49,7 +49,7 @@ class Tracing:
 def start_tracing(
     endpoint: str, headers: Sequence[tuple[str, str]], resource: Mapping[str, Value]
 ) -> Tracing:
-    """Starts the export of spans to a collector.
+    """Starts exporting spans to a collector.
 
     Raises:
         InvalidConfiguration: the OpenTelemetry libraries are not installed.

@@ -1,7 +1,7 @@
-"""Exports spans to an OTLP collector, in batches, on a thread of its own.
+"""Exports batches of spans to an OTLP collector from a background thread.
 
-The module is imported only if tracing is configured. If the collector is unreachable or slow, spans
-are dropped, and nothing else is affected.
+This module is imported only if tracing is configured. If the collector is slow or unreachable,
+spans are dropped rather than delaying the node.
 """
 
 import logging
@@ -32,7 +32,7 @@ class Exporter(Protocol):
     """A connection to the collector (otlp_http.py, otlp_grpc.py)."""
 
     def export(self, request: bytes) -> bool:
-        """Returns whether the collector has accepted an encoded batch."""
+        """Sends an encoded batch, and returns whether the collector accepted it."""
         ...
 
     def close(self) -> None: ...
@@ -43,7 +43,7 @@ class OtlpSink:
 
     def __init__(self, exporter: "StoppableExporter", resource: Mapping[str, Value]) -> None:
         self._exporter = exporter
-        # OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES come first: an operator has set them.
+        # The operator's OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES override our attributes.
         detected = OTELResourceDetector().detect().attributes
         self._resource = {**resource, **{name: str(value) for name, value in detected.items()}}
         self._waiting = deque[Span](maxlen=TRACE_SPANS_WAITING_MAX)
@@ -82,7 +82,7 @@ class OtlpSink:
 
 
 class Sender:
-    """An exporter for one protocol, which ``make`` makes when it is first needed."""
+    """A lazily created exporter for one protocol."""
 
     def __init__(self, protocol: str, make: Callable[[], Exporter]) -> None:
         self.protocol = protocol
@@ -90,7 +90,7 @@ class Sender:
         self._exporter: Exporter | None = None
 
     def open(self) -> Exporter:
-        """Connects if that wasn't done yet.
+        """Returns the exporter, creating it on first use.
 
         Raises:
             InvalidConfiguration: the certificate for the collector can't be read.
@@ -105,11 +105,11 @@ class Sender:
 
 
 class StoppableExporter:
-    """Sends batches over the protocol that the collector speaks, and ends soon with the node.
+    """Detects the collector's protocol, and bounds the time spent exporting at shutdown.
 
-    If the first of ``senders`` fails, the next one gets the same batch. The one that succeeds is
-    kept. After ``begin_shutdown``, the first failure or the deadline ends the export, so that a
-    dead collector isn't tried once for each queued batch.
+    The ``senders`` are tried in order, and the first to succeed is used from then on. After
+    ``begin_shutdown``, exporting stops at the deadline or the first failure, so that a dead
+    collector doesn't cause one timeout per queued batch.
     """
 
     def __init__(self, senders: Sequence[Sender], endpoint: str, clock: Clock) -> None:
@@ -121,7 +121,7 @@ class StoppableExporter:
 
     @property
     def problem(self) -> str:
-        """The reason why the last batch was lost, or ""."""
+        """The reason why the last export failed, or an empty string."""
         protocols = " and ".join(each.protocol for each in self._senders)
         return (
             f"the collector hasn't accepted any traces over {protocols}" if self._has_failed else ""
@@ -133,7 +133,7 @@ class StoppableExporter:
         self._shutdown_deadline = self._clock.monotonic() + TRACE_EXPORT_MS / 1000
 
     def export(self, encode: Callable[[], bytes]) -> bool:
-        """Sends a batch, unless the node stops and the export has failed or the time is over."""
+        """Encodes and sends a batch, and returns whether the collector accepted it."""
         if self._is_late() or (self._shutdown_deadline is not None and self._has_failed):
             return False
         try:
@@ -148,7 +148,7 @@ class StoppableExporter:
         return not has_failed
 
     def shutdown(self) -> None:
-        """Ends the connections of all protocols that were tried."""
+        """Closes every exporter that was opened."""
         for sender in self._senders:
             sender.close()
 
@@ -178,16 +178,16 @@ class StoppableExporter:
 def open_sink(
     endpoint: str, headers: Sequence[tuple[str, str]], resource: Mapping[str, Value]
 ) -> OtlpSink:
-    """Returns an exporter to the OTLP collector at a URL of ``tracing-endpoint``.
+    """Returns a sink that exports to the collector at a ``tracing-endpoint`` URL.
 
     Raises:
         InvalidConfiguration: the certificate for the collector can't be read.
     """
-    # The library's own messages would appear as plain text between the log's events.
+    # Silence the library, whose plain-text messages would corrupt the structured log.
     logging.getLogger("opentelemetry").addHandler(logging.NullHandler())
     addresses = read_collector_addresses(endpoint)
     senders = [Sender(each.protocol, partial(_open_exporter, each, headers)) for each in addresses]
-    senders[0].open()  # a certificate that can't be read ends the start
+    senders[0].open()  # fail at startup if the certificate is unreadable
     return OtlpSink(StoppableExporter(senders, endpoint, SystemClock()), resource)
 
 

@@ -1,4 +1,4 @@
-"""Sends spans to a collector over gRPC. Imported only with such an endpoint."""
+"""The OTLP/gRPC exporter. It is imported only when gRPC is actually tried."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -29,7 +29,7 @@ class GrpcExporter:
         self._call = make_call(_METHOD)
 
     def export(self, request: bytes) -> bool:
-        """Sends a batch. Waits for a connection, but not longer than for a response."""
+        """Sends a batch. The export timeout includes the time spent waiting for a connection."""
         try:
             self._call(
                 request,
@@ -42,12 +42,12 @@ class GrpcExporter:
         return True
 
     def close(self) -> None:
-        """Ends the connection to the collector; further batches fail."""
+        """Closes the channel. Any further export fails."""
         self._channel.close()
 
 
 def _read_authority() -> bytes | None:
-    """Returns the authority's certificate, or None for those of the system."""
+    """Returns the configured CA certificate, or None to use the default roots."""
     if not (path := read_variable("CERTIFICATE")):
         return None
     try:

@@ -45,7 +45,7 @@ class HttpExporter:
             self._session.cert = (certificate, key) if key else certificate
 
     def export(self, request: bytes) -> bool:
-        """Returns whether the collector has accepted a batch. Retries until the export timeout."""
+        """Sends a batch, retrying transient failures, and returns whether it was accepted."""
         body = request if self._compress is None else self._compress(request)
         clock = SystemClock()
         deadline = clock.monotonic() + TRACE_EXPORT_MS / 1000

@@ -1,7 +1,7 @@
-"""Spans, and the trace contexts that connect them across processes.
+"""Spans, and the W3C trace contexts that link them across processes.
 
-A context is sent in the header ``traceparent`` (W3C Trace Context). If a caller sends none, ids are
-derived from the invocation's id, so they are the same after a restart.
+A context is propagated in the ``traceparent`` header. If the caller doesn't send one, trace and
+span IDs are derived from the invocation ID, so they are stable across restarts.
 """
 
 import hashlib
@@ -18,14 +18,14 @@ _TRACEPARENT = re.compile(
     r"(?!ff)([0-9a-f]{2})-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})(-.*)?",
     re.ASCII,
 )
-# The value is sent in a header again, so it must be valid there.
+# The state is forwarded to services, so it must be a valid header value.
 _TRACESTATE = re.compile(r"[!-~]([ -~]{0,510}[!-~])?", re.ASCII)
 
 Value = str | int | bool
 
 
 class SpanKind(IntEnum):
-    """A span's side of a call, with the numbers of OTLP."""
+    """A span's role in a call. The values match OTLP's."""
 
     INTERNAL = 1
     SERVER = 2
@@ -33,15 +33,16 @@ class SpanKind(IntEnum):
 
 
 class Context(msgspec.Struct, frozen=True, gc=False):
-    """A position in a trace. ``state`` has the fields of tracing vendors, which are passed on."""
+    """The trace context that identifies a span."""
 
     trace_id: int
     span_id: int
     is_sampled: bool = True
+    # The vendor-specific ``tracestate``, which is propagated unchanged.
     state: str = ""
 
     def traceparent(self) -> str:
-        """Returns the header that makes spans of another process children of this one."""
+        """Formats this context as a ``traceparent`` header value."""
         return f"00-{self.trace_id:032x}-{self.span_id:016x}-{int(self.is_sampled):02x}"
 
 
@@ -54,23 +55,25 @@ class SpanEvent(msgspec.Struct, frozen=True, gc=False):
 
 
 class Span(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """A finished span. ``parent_id`` 0: the root of a trace. ``error`` None: it succeeded."""
+    """A finished span."""
 
     name: str
     kind: SpanKind
     context: Context
+    # 0 for the root span of a trace.
     parent_id: int
     start_ns: int
     end_ns: int
     attributes: dict[str, Value]
     events: tuple[SpanEvent, ...] = ()
+    # None if the operation succeeded.
     error: str | None = None
 
 
 def parse_traceparent(text: str, state: str = "") -> Context | None:
-    """Returns the context in a header, or None if it is invalid.
+    """Parses a ``traceparent`` header, returning None if it is invalid.
 
-    A ``state`` that is too long, or that no header can carry, is dropped.
+    ``state`` is dropped if it is too long or is not a valid header value.
     """
     match = _TRACEPARENT.fullmatch(text.strip())
     if match is None or (match[1] == "00" and match[5] is not None):
@@ -85,7 +88,7 @@ def is_in_sample(trace_id: int, ratio: float) -> bool:
 
 
 def trace_of(invocation: InvocationId) -> int:
-    """Returns the trace id of an invocation without a caller's context."""
+    """Derives the trace ID for an invocation whose caller sent no trace context."""
     return _derive(invocation, b"trace", 16)
 
 

@@ -1,7 +1,7 @@
-"""Creates spans for ingress requests, invocations, attempts and their steps.
+"""Creates spans for ingress requests, invocations, attempts and steps.
 
-Spans are passed to ``emit`` when they end, so open ones take only a few fields. Users of the tracer
-hold a ``Tracer | None``: without tracing, each call costs one comparison.
+A span is built only when it ends, so an operation in progress needs just a few fields. Components
+hold a ``Tracer | None``, so disabled tracing costs one comparison per call site.
 """
 
 from collections import OrderedDict
@@ -34,7 +34,7 @@ from perdure.proto import service_pb2 as pb
 from perdure.web.codec_interface import Headers
 from perdure.web.header_fields import combine
 
-# Invocations whose trace context is cached. For others it is read from the tables.
+# The size of the LRU cache of trace contexts. On a miss, the context is read from the tables.
 TRACE_CONTEXTS_MAX = 10_000
 
 
@@ -44,19 +44,19 @@ _CLOCK_DRIFT_NS_MAX = 50_000_000
 
 
 class Tracer:
-    """The tracer of a node, used on the event loop."""
+    """A node's tracer. It must be used only from the event loop."""
 
     def __init__(
         self, emit: Callable[[Span], None], clock: Clock, entropy: Entropy, ratio: float = 1.0
     ) -> None:
-        self._ratio = ratio  # of the traces that start here
+        self._ratio = ratio  # the sampling ratio for traces that start here
         self._emit = emit
         self._clock = clock
         self._entropy = entropy
-        # The wall clock is rounded down to milliseconds, and so are the times of invocations.
-        # Adding one keeps every time from here at or after theirs.
+        # Wall-clock times, including invocations' timestamps, are truncated to milliseconds. Adding
+        # a millisecond ensures that span times never precede those timestamps.
         self._epoch_ns = (clock.now_ms() + 1) * 1_000_000 - int(clock.monotonic() * 1e9)
-        # For recent invocations: the context of their span, and the id of its parent span.
+        # Each recent invocation's span context and parent span ID.
         self._contexts: OrderedDict[InvocationId, tuple[Context, int]] = OrderedDict()
 
     # --- Ingress --------------------------------------------------------------------------------
@@ -69,10 +69,12 @@ class Tracer:
         subject: tuple[InvocationId | None, bool],
         status: int,
     ) -> None:
-        """Adds the span of an ingress request that began at ``started`` (monotonic).
+        """Emits the span for a completed ingress request.
 
-        ``request``: its kind, method and path. ``subject``: the invocation, and whether the request
-        started it.
+        Args:
+            request: The request's kind, method and target.
+            started: The monotonic time at which the request began.
+            subject: The invocation concerned, and whether this request created it.
         """
         kind, method, target = request
         invocation, is_new = subject
@@ -128,7 +130,7 @@ class Tracer:
         version: int,
         failures: int,
     ) -> AttemptTrace:
-        """Begins the span of an attempt, with a protocol version and the failures before it."""
+        """Starts an attempt's span, recording its protocol version and prior failure count."""
         attributes: dict[str, Value] = {
             "restate.deployment.id": route.deployment_id,
             "restate.protocol.version": version,
@@ -155,7 +157,7 @@ class Tracer:
         result: Result,
         outcome: InvocationOutcome,
     ) -> None:
-        """Adds the span of an invocation that has its result."""
+        """Emits the span for a completed invocation."""
         context, parent_id = self._context_of(invocation, spec, store)
         self._contexts.pop(invocation, None)
         if not context.is_sampled:
@@ -203,16 +205,16 @@ class Tracer:
     # --- Used by attempts -----------------------------------------------------------------------
 
     def emit(self, span: Span) -> None:
-        """Passes a span on, if its trace is sampled."""
+        """Exports a span if its trace is sampled."""
         if span.context.is_sampled:
             self._emit(span)
 
     def span_id(self) -> int:
-        """Returns a random span id. The span can't be continued after a restart."""
+        """Returns a random ID, for spans that don't need to survive a restart."""
         return self._entropy.bits(64) or 1
 
     def now_ns(self) -> int:
-        """Returns the wall-clock time in nanoseconds, in the order of the monotonic clock."""
+        """Returns Unix nanoseconds from the monotonic clock, resynchronizing it if it drifts."""
         now = self.at_ns(self._clock.monotonic())
         wall = self._clock.now_ms() * 1_000_000
         if abs(now - wall) > _CLOCK_DRIFT_NS_MAX:
@@ -221,7 +223,7 @@ class Tracer:
         return now
 
     def at_ns(self, monotonic: float) -> int:
-        """Converts a time of the monotonic clock."""
+        """Converts a monotonic time to Unix nanoseconds."""
         return self._epoch_ns + int(monotonic * 1e9)
 
 
@@ -245,7 +247,7 @@ def _caller(headers: Headers) -> Context | None:
 
 
 def _recorded_caller(invocation: InvocationId, store: PartitionStore) -> Context | None:
-    """Returns the context in the invocation's Input, if its journal still exists."""
+    """Returns the trace context recorded in the invocation's input, if the journal has one."""
     entry = store.journal.get(invocation, index_suffix(0))
     if entry is None:
         return None

@@ -1,6 +1,6 @@
-"""The type of a node's tracer, for modules that only pass it on.
+"""The ``Tracer`` type for annotations, without importing its implementation.
 
-Most nodes trace nothing, so they never load the tracer.
+Most nodes have tracing disabled, and never need to load the tracer.
 """
 
 from typing import TYPE_CHECKING, Any
