@@ -1,1 +1,1 @@
-"""Identity of a node, and how it creates, joins or restores a cluster."""
+"""Node identity and cluster bootstrap: creating, joining, restoring and recovering a cluster."""

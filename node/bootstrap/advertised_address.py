@@ -1,4 +1,4 @@
-"""The addresses that a node publishes in its register, and checks of its ports for other nodes."""
+"""Determines the addresses that a node advertises, and validates its cluster ports."""
 
 from perdure.cluster.protocol.membership import Addresses
 from perdure.core.errors import InvalidConfiguration
@@ -10,10 +10,10 @@ log = logger("cluster")
 
 
 def advertised_addresses(config: Config) -> Addresses:
-    """Returns the addresses of this node for other nodes, callers and operators.
+    """Returns the advertised addresses of this node's cluster, ingress and admin ports.
 
     Raises:
-        InvalidConfiguration: other nodes can't connect to this one.
+        InvalidConfiguration: there is no address at which other nodes could connect.
     """
     ingress, admin = (
         advertised(
@@ -28,13 +28,13 @@ def advertised_addresses(config: Config) -> Addresses:
 
 
 def advertised_cluster_address(config: Config) -> str:
-    """Returns the address that this node publishes for other nodes.
+    """Returns the address at which other nodes connect to this node.
 
-    This is ``cluster.advertised-address``, or else the node's entry in ``cluster.members``, or else
-    the address it listens at.
+    In order of preference, this is ``cluster.advertised-address``, the node's entry in
+    ``cluster.members``, or its bind address.
 
     Raises:
-        InvalidConfiguration: other nodes can't connect to this address.
+        InvalidConfiguration: the only candidate is a wildcard bind address.
     """
     cluster, name = config.cluster, config.node_name
     if cluster.advertised_address is not None:
@@ -56,11 +56,11 @@ def advertised_cluster_address(config: Config) -> str:
 
 
 def check_ports(config: Config) -> None:
-    """Checks the port for other nodes, and the next one, which the metadata member uses.
+    """Validates the cluster port and the metadata member's port, which is one higher.
 
     Raises:
-        InvalidConfiguration: other nodes couldn't find this one, or its metadata member would have
-            the port of another listener.
+        InvalidConfiguration: the cluster port is 0, or the member's port is out of range or
+            assigned to another listener.
     """
     bind = config.cluster.bind_address
     if bind.port == 0:

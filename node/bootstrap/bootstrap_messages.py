@@ -1,34 +1,33 @@
-"""Messages between nodes that start: they create the metadata members and agree on the quorum."""
+"""The messages that nodes exchange to create metadata members and agree on the current quorum."""
 
 from perdure.cluster.metadata.raft.configuration import Quorums
 from perdure.cluster.protocol.message_codec import Message, Request
 
 
 class StorageCreated(Message, frozen=True, tag=0x0311):
-    """``cluster`` is the fingerprint of the cluster that the new storage belongs to."""
+    """Confirms that storage exists for the cluster with the given fingerprint."""
 
     cluster: str
 
 
 class CreateStorage(Request[StorageCreated], frozen=True, tag=0x0310):
-    """Asks a node to create the storage of its metadata member, unless it has one."""
+    """Asks a node to create its metadata member's storage, unless it already exists."""
 
     cluster: str
     storages: dict[int, str]
 
 
 class InitialRegisters(Message, frozen=True, tag=0x0321):
-    """``is_here`` is True if the node has storage for the quorum.
+    """The response to ``GetInitialRegisters``."""
 
-    ``content`` has the first registers of the quorum, if the request asks for them.
-    """
-
+    # True if the node has storage for the quorum.
     is_here: bool
+    # The quorum's initial registers, if they were requested.
     content: bytes | None
 
 
 class GetInitialRegisters(Request[InitialRegisters], frozen=True, tag=0x0320):
-    """Asks a node for its storage of a quorum, ``with_content`` also for the first registers."""
+    """Asks whether a node has storage for a quorum, and optionally for its initial registers."""
 
     cluster: str
     quorum: int
@@ -36,10 +35,11 @@ class GetInitialRegisters(Request[InitialRegisters], frozen=True, tag=0x0320):
 
 
 class CurrentQuorum(Message, frozen=True, tag=0x0323):
-    """``is_certain`` is True once the registers have confirmed it since the process started."""
+    """The quorum that a node is using."""
 
     cluster: str
     quorums: Quorums
+    # True if the node has confirmed this against the registers since it started.
     is_certain: bool
 
 
@@ -48,13 +48,14 @@ class GetCurrentQuorum(Request[CurrentQuorum], frozen=True, tag=0x0322):
 
 
 class MemberPortsChecked(Message, frozen=True, tag=0x0325):
-    """``is_listening`` is True if the node accepts connections at its member's port."""
+    """The response to ``CheckMemberPorts``."""
 
+    # True if the node is accepting connections on its member port.
     is_listening: bool
     failures: tuple[str, ...]
 
 
 class CheckMemberPorts(Request[MemberPortsChecked], frozen=True, tag=0x0324):
-    """Asks a node to listen at its member's port for a while, and to dial those of other nodes."""
+    """Asks a node to listen on its member port temporarily, and to dial the given addresses."""
 
     addresses: tuple[str, ...]

@@ -1,16 +1,17 @@
-"""Makes a process a node of a cluster: opens the metadata, joins, and prepares the transport.
+"""Cluster bootstrap: opens the metadata, joins the cluster and prepares the transport.
 
-A new cluster is created in three steps:
+A new cluster is formed in three steps:
 
-1. The first node of ``cluster.members`` chooses the cluster's fingerprint and an id for the storage
-   of each metadata member. It saves them in its data directory and sends them to the other members.
-   No member creates storage by itself: if it has lost its disk, it has also forgotten its votes.
-2. Each of these nodes runs its metadata member in a process of its own, and forwards the requests
-   of other nodes to it.
-3. The first node writes the cluster's register. If it was a single node before, it writes all of
-   its registers (``promotion``). Then every node joins, which gives it its next generation.
+1. The first node in ``cluster.members`` generates the cluster's fingerprint and a storage ID for
+   each metadata member, saves them, and sends them to the other members. A member never creates
+   storage on its own initiative, because it might have lost a disk, and with it its Raft votes.
+2. Each of these nodes runs its metadata member in a separate process, and forwards other nodes'
+   requests to it.
+3. The first node writes the ``cluster`` register, or imports all of its registers if it was
+   promoted from a single node (see ``promotion``). Every node then joins, which assigns its next
+   generation.
 
-With etcd there are no metadata members, and the first two steps don't exist.
+With etcd, there are no metadata members, so the first two steps are skipped.
 """
 
 import asyncio
@@ -105,14 +106,14 @@ _NOT_CREATED = "this member has not created the cluster yet"
 
 
 class _StorageLost(Exception):
-    """The cluster exists, so this node has lost its storage for the first quorum."""
+    """The cluster already exists, so this node must have lost its first quorum's storage."""
 
 
 class OpenRegisters(Registers, Protocol):
     """The cluster's registers, held by metadata members or by etcd."""
 
     async def import_registers(self, registers: dict[str, Versioned]) -> None:
-        """Writes registers into the empty store and keeps their versions."""
+        """Imports registers into an empty store, preserving their versions."""
         ...
 
     async def aclose(self) -> None:
@@ -121,7 +122,7 @@ class OpenRegisters(Registers, Protocol):
 
 
 class BootstrapResult(msgspec.Struct, frozen=True):
-    """Metadata, identity and transport of a node that has joined. It doesn't listen yet."""
+    """The metadata, identity and transport of a node that has joined but isn't listening yet."""
 
     registers: OpenRegisters
     joined: Joined
@@ -133,7 +134,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
         return identity_of(self.joined)
 
     def ports(self, supervisor: Supervisor) -> ClusterPorts:
-        """Returns what the partitions of this node need of the cluster."""
+        """Returns the cluster dependencies for this node's partitions."""
         return ClusterPorts(
             joined=self.joined,
             registers=self.registers,
@@ -145,7 +146,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
 
 
 class ClusterBootstrap:
-    """Creates the cluster that the configuration names, or joins it."""
+    """Creates or joins the configured cluster."""
 
     def __init__(
         self,
@@ -159,7 +160,7 @@ class ClusterBootstrap:
         self.roles = tuple(NodeRole)
         """The roles that the node publishes when it joins."""
         self.before_joining: Callable[[Registers], Awaitable[None]] | None = None
-        """Runs once the metadata can be reached."""
+        """An optional hook that runs once the metadata is reachable, before the node joins."""
         self._config = config
         self._disk = disk
         self._member_folder = folder / MEMBER_FOLDER
@@ -168,7 +169,7 @@ class ClusterBootstrap:
         self._supervisor = supervisor
         self._members = dict(config.cluster.members)
         self._member_number = _member_number_of(config.node_name, list(self._members))
-        # Wrong settings end the start here, before anything waits for other nodes.
+        # Fail on invalid settings now, before waiting for other nodes.
         security = port_security(config)
         self._port = ProtectedPort(
             listen_address(config.cluster.bind_address),
@@ -195,10 +196,10 @@ class ClusterBootstrap:
         self._recovery = RecoveryServer(self._metadata_member, disk, entropy, supervisor)
 
     async def run(self) -> BootstrapResult:
-        """Waits for the metadata and joins. This has no timeout: other nodes may start much later.
+        """Joins the cluster. There is no timeout, because other nodes may start much later.
 
         Raises:
-            PerdureError: this process can't be a node of the cluster.
+            PerdureError: this process can't join the cluster.
         """
         self._port.check()
         check_promoted(self._disk, self._member_number)
@@ -249,7 +250,7 @@ class ClusterBootstrap:
 
             return open_etcd(self._config, self._clock)
         member = self._metadata_member
-        # Starting nodes need answers from each other, so all of them listen before they wait.
+        # Starting nodes depend on each other's responses, so listen before waiting for anything.
         member.serve(guest)
         self._fencing.serve(guest)
         self._recovery.serve(guest)
@@ -265,19 +266,20 @@ class ClusterBootstrap:
     # --- Storage of the first metadata members --------------------------------------------------
 
     async def _obtain_storage(self, guest: Fabric, number: int) -> None:
-        """Waits until this node's member of the first quorum has storage.
+        """Waits until this node has storage for its member of the first quorum.
 
-        Returns without storage if it was lost. The node then runs no member of that quorum.
+        Also returns if the storage turns out to be lost, in which case the node runs no member of
+        that quorum.
         """
         self._disk.make_folder(MEMBER_FOLDER)
         disk = OsDisk(self._member_folder)
         created: asyncio.Future[MemberIdentity] = asyncio.get_running_loop().create_future()
 
         def create(_: Peer, request: CreateStorage, respond: Respond) -> None:
-            if created.cancelled():  # not final: the sender is about to find that cluster too
+            if created.cancelled():  # retryable, since the sender will soon find that cluster too
                 raise MetadataUnavailable("it has found an existing cluster")
             identity = MemberIdentity(request.cluster, number, request.storages)
-            make_storage(disk, identity, self._entropy)  # raises if there is another storage
+            make_storage(disk, identity, self._entropy)  # raises if different storage exists
             if not created.done():
                 created.set_result(identity)
             respond(StorageCreated(request.cluster))
@@ -289,13 +291,14 @@ class ClusterBootstrap:
         plan = read_plan(self._disk)
         has_run = read_marker(self._disk) is not None
         is_new = not has_run or (plan is not None and plan.promoted is not None)
-        # Also with storage: the first node may have crashed before it got the response.
+        # Respond even if the storage exists, because the first node may have crashed before it
+        # received the earlier response.
         if has_storage or is_new:
             guest.serve(CreateStorage, create, guests=True)
         if has_storage:
             return
         try:
-            if not is_new:  # the member had storage and may have voted: it must not get another
+            if not is_new:  # the member may have voted, so it must not get fresh storage
                 reason = "the starting node has lost its metadata storage"
                 await self._unless_storage_lost(self._wait_for_storage(created, reason))
             elif number != 1:
@@ -327,7 +330,7 @@ class ClusterBootstrap:
         log.info("cluster.formed", fingerprint=plan.cluster, members=list(self._members))
 
     def _wrong_member_count(self, storages: dict[int, str], advice: str) -> InvalidConfiguration:
-        """The metadata would wait without end for a majority that isn't listed."""
+        """Builds the error for a changed member list, which could prevent reaching a majority."""
         return InvalidConfiguration(
             f"cluster.members has {len(self._members)} nodes, but the metadata of this cluster was "
             f"created for {len(storages)}: {advice}"
@@ -338,7 +341,7 @@ class ClusterBootstrap:
             await self._create_storage_at(guest, address, plan)
 
     async def _create_storage_at(self, guest: Fabric, address: str, plan: PromotionPlan) -> None:
-        """Repeats the request until the member at ``address`` has its storage."""
+        """Retries ``CreateStorage`` until the member at ``address`` confirms it."""
         waiting = WaitReporter(self._clock)
         request = CreateStorage(plan.cluster, plan.storages)
         while True:
@@ -368,10 +371,10 @@ class ClusterBootstrap:
                 waiting.report(next(iter(self._members.values())), diagnosis)
 
     async def _unless_storage_lost(self, work: Coroutine[None, None, T]) -> T:
-        """Runs ``work``, unless this node turns out to have lost its storage.
+        """Runs ``work``, but raises ``_StorageLost`` if the cluster turns out to exist.
 
-        A cluster exists only after every member got its storage. So if it exists and this node has
-        none, the node has lost it.
+        A cluster is created only after every member has storage. If it exists and this node has
+        none, the storage must have been lost.
         """
         task = asyncio.create_task(work)
         check = asyncio.create_task(self._detect_lost_storage())
@@ -385,13 +388,9 @@ class ClusterBootstrap:
             check.cancel()
 
     async def _detect_lost_storage(self) -> None:
-        """Waits until another member shows that the cluster exists.
-
-        Raises:
-            _StorageLost: it exists.
-        """
+        """Polls the other members, and raises ``_StorageLost`` once the cluster is found."""
         if not (members := self._other_members()):
-            return  # the only member has no other to ask
+            return  # there is no other member to ask
         registers = RaftMetadata(members, self._clock, self._entropy)
         redirects: list[bytes] = []
         registers.on_redirect = redirects.append
@@ -408,7 +407,10 @@ class ClusterBootstrap:
         raise _StorageLost
 
     def _skip_to(self, current: Quorum | None) -> None:
-        """Uses a later quorum. Its members follow the move instead, which creates their storage."""
+        """Switches directly to a later quorum, unless this node is one of its members.
+
+        A member has to follow the normal move instead, because that creates its storage.
+        """
         if current is not None and self._config.node_name not in current.members:
             self._metadata_member.save(Quorums(current))
 
@@ -422,9 +424,9 @@ class ClusterBootstrap:
     # --- Joining --------------------------------------------------------------------------------
 
     async def _ensure_provisioned(self, registers: OpenRegisters) -> None:
-        """Waits until the cluster's register exists.
+        """Waits until the ``cluster`` register exists, creating it if this node is responsible.
 
-        The first metadata member writes it. With etcd every node does, if it isn't there yet.
+        That is the first metadata member's job. With etcd, any node may create the register.
         """
         has_etcd = bool(self._config.etcd.endpoints)
         is_first = self._member_number == 1 and self._metadata_member.quorums.current is None
@@ -439,7 +441,8 @@ class ClusterBootstrap:
                     return
                 waiting.report(first, _NOT_CREATED)
             except PerdureError as failure:
-                # Not empty: an earlier attempt has written it, and its response was lost.
+                # MetadataNotEmpty means that an earlier attempt succeeded but its response was
+                # lost.
                 if not failure.retriable and not isinstance(failure, MetadataNotEmpty):
                     raise
                 if waiting.is_due:
@@ -453,7 +456,7 @@ class ClusterBootstrap:
             await asyncio.sleep(FORMATION_RETRY_MS / 1000)
 
     async def _join(self, registers: OpenRegisters, profile: NodeProfile, guest: Fabric) -> Joined:
-        """Repeats the attempt while the metadata is unavailable, or other nodes join too."""
+        """Joins the cluster, retrying after metadata outages and concurrent joins."""
         name = self._config.cluster_name
         entropy = self._entropy
         return await retry_until_available(
@@ -512,7 +515,7 @@ class ClusterBootstrap:
     # --- Transport ------------------------------------------------------------------------------
 
     def make_guest_fabric(self) -> Fabric:
-        """Returns a transport for a process that isn't a node yet. It doesn't listen."""
+        """Returns a transport for a process that hasn't joined. It isn't listening yet."""
         guest = self._make_fabric(Peer(GUEST, 0, self._entropy.bits(60), b""), b"")
         guest.serve(Identify, lambda _, probe, respond: respond(guest.me), guests=True)
         return guest
@@ -535,7 +538,7 @@ class ClusterBootstrap:
 
 
 async def _hold_upgrade(registers: Registers) -> None:
-    """Runs before the node joins, while its own register still shows its previous release."""
+    """Places the upgrade hold. Call this before joining publishes the node's new release."""
     nodes = decode_nodes(await registers.scan(NODES_PREFIX))
     await place_hold(registers, oldest_version(nodes.values(), APPLY_VERSION), APPLY_VERSION)
 

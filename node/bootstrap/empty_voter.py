@@ -1,7 +1,7 @@
 """Keeps a voter with an empty data directory out of the cluster until an operator replaces it.
 
-Joining would fence the node's old disk permanently. But that disk may just be unmounted, and with
-it the cluster would lose a vote.
+Joining would permanently fence off the node's old disk. That disk may merely be unmounted, and
+fencing it would cost the cluster a vote.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ _LOG_INTERVAL_MS = 60_000
 async def wait_until_replaced(
     store: Registers, profile: NodeProfile, is_running: IsRunning
 ) -> None:
-    """Returns once a process with an empty data directory may try to join."""
+    """Waits until it is safe for a node with an empty data directory to try to join."""
     loop = asyncio.get_running_loop()
     log_at = loop.time()
     while True:

@@ -1,4 +1,4 @@
-"""Opens the etcd that the configuration names. Import this only with etcd: it loads gRPC."""
+"""Opens etcd as the metadata store. Import this module lazily, because it loads gRPC."""
 
 from pathlib import Path
 
@@ -16,7 +16,7 @@ from perdure.node.config.model import Config
 
 
 def open_etcd(config: Config, clock: Clock) -> EtcdMetadata:
-    """Returns the registers in etcd, without connecting to it yet.
+    """Returns an etcd-backed register store, without connecting yet.
 
     Raises:
         InvalidConfiguration: settings contradict each other, or a file can't be read.
@@ -25,10 +25,10 @@ def open_etcd(config: Config, clock: Clock) -> EtcdMetadata:
 
 
 def read_settings(config: Config) -> EtcdSettings:
-    """Reads the settings, and the files that they name.
+    """Validates the etcd settings, and reads the credential files that they refer to.
 
     Raises:
-        InvalidConfiguration: as ``open_etcd``.
+        InvalidConfiguration: the settings conflict, or a file can't be read.
     """
     etcd = config.etcd
     if config.cluster.members:
@@ -70,12 +70,12 @@ def read_settings(config: Config) -> EtcdSettings:
 
 
 async def provision_cluster(config: Config, clock: Clock, entropy: Entropy) -> ClusterMeta:
-    """Creates the cluster in etcd unless it exists, and returns its register.
+    """Creates the cluster in etcd if it doesn't exist, and returns the ``cluster`` register.
 
     Raises:
-        InvalidConfiguration: as ``open_etcd``.
-        MetadataUnavailable: etcd doesn't answer. The cluster may have been created.
-        DataDirectoryTooNew: a later release has created it.
+        InvalidConfiguration: the settings conflict, or a file can't be read.
+        MetadataUnavailable: etcd isn't responding. The cluster may have been created.
+        DataDirectoryTooNew: a newer release created the cluster.
     """
     cluster = config.cluster
     proposed = ClusterMeta(

@@ -1,8 +1,8 @@
-"""Stops a node that was removed from its cluster, even if its own metadata doesn't say so.
+"""Fencing: stops a node that was removed from its cluster, even if its own metadata is stale.
 
-``cluster/protocol/fencing.py`` decides. The removals that a node knows of are stored in its data
-directory, so that it can answer before it has read the metadata, and so that a node that has
-learned of its own removal stays out after a restart.
+Nodes exchange the removals that they know of, and ``cluster/protocol/fencing.py`` decides which
+side must stop. The removals are also stored in the data directory. This lets a node respond before
+it has read the metadata, and keeps a removed node from serving again after a restart.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ from perdure.storage.disk import Disk
 log = logger("membership")
 
 REMOVALS_FILE = "removals"
-# How often a node asks the nodes with which it has no session.
+# How often a node compares removals with the nodes that it has no session with.
 FENCING_CHECK_MS = 2_000
 
 _TIMEOUT_S = 2.0
@@ -51,11 +51,7 @@ def read_removals(disk: Disk) -> Removals:
 
 
 def check_not_removed(disk: Disk) -> None:
-    """Checks that the node of a data directory hasn't learned of its own removal.
-
-    Raises:
-        DataDirectoryForeign: it has.
-    """
+    """Raises ``DataDirectoryForeign`` if the data directory records its own node's removal."""
     known = read_removals(disk)
     if known.node in known.removed:
         raise DataDirectoryForeign(
@@ -76,7 +72,7 @@ class Fencing:
         self._reported: set[NodeId] = set()
 
     def serve(self, transport: Transport) -> None:
-        """Answers other nodes. They connect as guests, because removed nodes are rejected."""
+        """Serves ``CompareRemovals``, allowing guests since removed nodes can't open sessions."""
 
         def compare(_: Peer, request: CompareRemovals, respond: Respond) -> None:
             respond(self._mine)
@@ -86,14 +82,14 @@ class Fencing:
         transport.serve(CompareRemovals, compare, guests=True)
 
     def on_nodes(self, nodes: Nodes) -> None:
-        """Records the removals in the nodes' registers."""
+        """Updates the known removals from the node registers."""
         self._nodes = nodes
         me = self._mine.node
         kept = {n: at for n, at in self._mine.removed.items() if n == me or n not in nodes}
         self._record(kept | {n: each.removed_at_ms for n, each in nodes.items() if each.is_removed})
 
     async def ask(self, guest: Transport, addresses: Iterable[str]) -> set[str]:
-        """Asks the nodes at these addresses. Returns the names of those that have to stop.
+        """Compares removals with the given nodes, and returns the names of any that must stop.
 
         Raises:
             NodeReplaced: this node was removed.
@@ -112,7 +108,7 @@ class Fencing:
         return fenced
 
     async def run(self, transport: Transport, make_guest: Callable[[], Fabric]) -> None:
-        """Keeps asking the nodes with which ``transport`` has no session, until cancelled."""
+        """Periodically compares removals with disconnected nodes, until cancelled or fenced."""
         guest: Fabric | None = None
         try:
             while self._supervisor.failure is None:
@@ -122,7 +118,7 @@ class Fencing:
                     guest = guest or make_guest()
                     await self.ask(guest, addresses)
         except NodeReplaced:
-            return  # the supervisor has the failure already
+            return  # already reported to the supervisor
         finally:
             if guest is not None:
                 await guest.aclose()

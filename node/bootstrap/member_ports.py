@@ -1,8 +1,8 @@
-"""Checks that the voters of the next quorum can reach each other, before the metadata moves.
+"""A connectivity check between the next quorum's voters, run before the metadata moves.
 
-Members use a port of their own, at which nothing listens on other nodes. A firewall that blocks it
-would go unnoticed until the old quorum is stopped, and that can't be undone. So each chosen node
-first listens there for a while, and then dials the ports of the others.
+Metadata members use a separate port, on which non-voters don't listen. A firewall that blocks it
+would otherwise go unnoticed until the old quorum has been stopped, which is irreversible. Each
+prospective voter therefore listens on the port temporarily, and then dials the other voters.
 """
 
 import asyncio
@@ -24,17 +24,17 @@ from perdure.core.task_supervisor import Supervisor
 from perdure.node.bootstrap.bootstrap_messages import CheckMemberPorts, MemberPortsChecked
 from perdure.node.bootstrap.metadata_member_config import member_address
 
-# Before a move, each new voter has this long to connect to the member ports of the others, which
-# stay open for the second time.
+# The timeout for dialling a member port, and how long a temporary listener stays open.
 VOTER_DIAL_MS = 5_000
 VOTER_LISTEN_MS = 20_000
 
 
 class MemberPorts:
-    """Runs the check, and takes part in the checks of other nodes.
+    """Runs the connectivity check, and takes part in checks run by other nodes.
 
-    ``make_network`` returns a network that listens at this node's member port. ``get_member``
-    returns the connection to this node's member process, or None if it has none.
+    Args:
+        make_network: Returns a network that can listen on this node's member port.
+        get_member: Returns the connection to this node's member process, if it has one.
     """
 
     def __init__(
@@ -54,22 +54,23 @@ class MemberPorts:
         self._listens_until: float | None = None
 
     async def check(self, voters: Iterable[NodeMeta]) -> None:
-        """Checks all connections between these nodes, except those of releases that can't tell.
+        """Checks connectivity between all voters, skipping releases that don't support this.
 
         Raises:
-            MembershipRefused: a node can't listen at its member's port, or reach that of another.
+            MembershipRefused: a node can't listen on its member port, or can't reach another voter.
         """
         nodes = {
             value.name: value.addresses.fabric
             for value in voters
             if not value.software.startswith(RELEASES_BEFORE_0_6)
         }
+        # The first round only opens the ports, so that all are listening before anyone dials.
         opened = await self._request_all(nodes, {})
         ports = {name: member_address(nodes[name]) for name in nodes if opened[name].is_listening}
         await self._request_all(nodes, ports)
 
     def serve(self, transport: Transport) -> None:
-        """Answers the requests of other nodes that run the check."""
+        """Serves ``CheckMemberPorts`` requests from other nodes."""
 
         def on_request(_: Peer, request: CheckMemberPorts, respond: Respond) -> None:
             async def reply() -> None:
@@ -127,7 +128,10 @@ class MemberPorts:
         return MemberPortsChecked(is_listening, tuple(filter(None, failures)))
 
     async def _listen(self) -> bool:
-        """Listens for a while, unless a member process needs the port. False: that one is down."""
+        """Opens a temporary listener, unless a member process owns the port.
+
+        Returns False if there is a member process but it isn't responding.
+        """
         async with self._lock:
             if (member := self._get_member()) is None:
                 if self._listens_until is None:
@@ -163,7 +167,7 @@ class MemberPorts:
 
 
 class _Hangup:
-    """A ``Listener`` that accepts connections, and serves nothing."""
+    """A ``Listener`` that immediately closes every connection."""
 
     def accept(self, stream: FrameStream) -> None:
         stream.close()
@@ -174,7 +178,7 @@ class _Hangup:
         respond(Unreachable("this node holds no metadata"))
 
     def reject(self, address: str, error: PerdureError) -> None:
-        """The node that dials reports the failure."""
+        """Does nothing, because the dialling node reports the failure."""
 
     def redeem(self, ticket: str) -> None:
-        """No ticket is valid."""
+        """Rejects every ticket."""

@@ -1,4 +1,4 @@
-"""TLS files, addresses and settings of the metadata member, taken from the node's configuration."""
+"""Derives the metadata member's addresses and security settings from the node's configuration."""
 
 from collections.abc import Mapping
 
@@ -11,10 +11,10 @@ from perdure.node.config.values import Address, parse_address
 
 
 def tls_files(config: Config) -> TlsFiles | None:
-    """Returns the TLS files for connections between nodes, or None without TLS.
+    """Returns the TLS files for connections between nodes, or None if TLS isn't configured.
 
     Raises:
-        InvalidConfiguration: only some of the settings that belong together are set.
+        InvalidConfiguration: the TLS settings are incomplete.
     """
     files = (
         config.cluster.tls_certificate_file,
@@ -43,7 +43,7 @@ def tls_files(config: Config) -> TlsFiles | None:
 
 
 def port_security(config: Config) -> PortSecurity:
-    """Returns how the connections between nodes are protected.
+    """Returns the security settings for connections between nodes.
 
     Raises:
         InvalidConfiguration: only some of the TLS files are set.
@@ -61,10 +61,10 @@ def port_security(config: Config) -> PortSecurity:
 def member_settings(
     config: Config, security: PortSecurity, folder: str, members: Mapping[int, str]
 ) -> MemberSettings:
-    """Returns the settings of this node's metadata member process.
+    """Returns the settings for this node's metadata member process.
 
-    ``security`` is that of the node's own port. ``members`` has the addresses of the member nodes.
-    Each process listens at the port after the one of its node.
+    The member shares ``security`` with the node's cluster port. ``members`` maps member numbers to
+    their nodes' addresses. Each member listens on its node's port plus one.
     """
     return MemberSettings(
         folder=folder,
@@ -89,7 +89,7 @@ def member_address(node_address: str) -> str:
 
 
 def listen_address(address: Address) -> str:
-    """Returns the address to listen at. An empty host means all interfaces, with IPv4 and IPv6."""
+    """Formats a listen address. An empty host means all IPv4 and IPv6 interfaces."""
     return str(address) if address.listen_host else f":{address.port}"
 
 

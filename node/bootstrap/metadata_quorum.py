@@ -1,17 +1,18 @@
-"""Runs the metadata member of this node, and moves the metadata from one quorum to the next.
+"""Runs this node's metadata member, and reconfigures the metadata quorum.
 
-When the register ``quorum`` names new members, every node does the following:
+Members are never added to a running quorum. Instead, the metadata *moves* to a new one. When the
+``quorum`` register lists new members, every node does the following:
 
-1. It saves the next quorum in its data directory, so that a restart continues the change.
-2. If it is a member of the next quorum, it stops the current one and creates its storage with a
-   copy of the registers, taken from the stopped quorum or from another new member.
-3. Once a majority of the new members has storage, it uses the next quorum.
+1. It saves the next quorum in its data directory, so that the move resumes after a restart.
+2. If it belongs to the next quorum, it stops the current one and creates new storage from a copy of
+   the registers. The copy comes from the stopped quorum or from another new member.
+3. It switches to the next quorum once a majority of the new members have storage.
 
-A member creates its storage only once, on the disk that the register names. A node that has lost
-this disk may have voted already. It creates no storage until the register names it again.
+A member creates its storage only once, and only on the disk listed in the register. A node that has
+lost that disk may already have voted, so it creates no storage until it is chosen again.
 
-A quorum that was restored from a backup (metadata_restore) has not stopped the one before. So a
-starting node first asks the running ones which quorum they use.
+Restoring a quorum from a backup (see ``metadata_restore``) doesn't stop the previous one. A
+starting node therefore first asks the running nodes which quorum they use.
 """
 
 import asyncio
@@ -72,13 +73,13 @@ _READ_TIMEOUT_S = 1.0
 _PROBE_TIMEOUT_S = 2.0  # includes a new connection: five round trips, possibly to another continent
 R = TypeVar("R", bound=Message)
 MakeSettings = Callable[[str, Mapping[int, str]], MemberSettings]
-"""Makes the settings of a member process from its folder and the addresses of all members."""
+"""Builds a member process's settings from its folder and the addresses of all members."""
 FindFenced = Callable[[Iterable[str]], Awaitable[Container[str]]]
-"""Asks the nodes at some addresses, and returns the names of those that the cluster has removed."""
+"""Queries the nodes at the given addresses, and returns the names of any that were removed."""
 
 
 class _OwnMember:
-    """Connection to the member process of this node, which is restarted when the quorum changes."""
+    """A stable connection to this node's member process, which restarts on each quorum change."""
 
     def __init__(self) -> None:
         self.inner: MemberPipe | None = None
@@ -90,9 +91,9 @@ class _OwnMember:
 
 
 class _MemberProxy:
-    """Answers metadata requests of other nodes.
+    """Forwards other nodes' metadata requests to this node's member process.
 
-    A node without a member process redirects them to the members of the current quorum.
+    If this node has no member process, it redirects the requests to the current quorum.
     """
 
     def __init__(self, owner: "MetadataMember") -> None:
@@ -108,11 +109,12 @@ class _MemberProxy:
 
 
 class MetadataMember:
-    """Runs the metadata member of this node, and moves it to the next quorum when there is one.
+    """Runs this node's metadata member, and follows moves to new quorums.
 
-    ``seeds`` are the members of the first quorum. ``get_fabric`` returns the transport in use: it
-    is replaced once, when the starting process has become a node. ``make_network`` returns a
-    network that listens at the member's port.
+    Args:
+        seeds: The names and addresses of the first quorum's members.
+        get_fabric: Returns the current transport, which is replaced once the node has joined.
+        make_network: Returns a network that can listen on the member port.
     """
 
     def __init__(
@@ -145,25 +147,25 @@ class MetadataMember:
         self._registers: RaftMetadata
         self._process: asyncio.Task[None] | None = None
         self._wakeup = asyncio.Event()
-        # Whether the registers of all nodes say which of them are members now.
+        # Whether every node's register reflects its role in the current quorum.
         self._are_roles_published = True
         # Whether the registers have confirmed ``quorums`` since this process started.
         self._is_confirmed = False
         self.is_withdrawn = False
-        # Members whose address has changed since the quorum was named.
+        # The members whose addresses have changed since the quorum was chosen.
         self._new_addresses: dict[str, str] = {}
 
     # --- The current quorum ---------------------------------------------------------------------
 
     @property
     def state(self) -> MemberState:
-        """Role of this node in the current quorum."""
+        """This node's role in the current quorum."""
         current = self.quorums.current
         names = current.members if current is not None else self._seeds
         return MemberState.VOTER if self._me in names else MemberState.STANDBY
 
     def check_published_state(self, state: MemberState) -> None:
-        """Corrects the role with which this node has joined, if the quorum changed meanwhile."""
+        """Schedules a correction if this node's role changed while it was joining."""
         if state is not self.state:
             self._are_roles_published = False
             self._wakeup.set()
@@ -189,7 +191,7 @@ class MetadataMember:
         if self.own_member.inner is not None:
             connections = {self._me: self.own_member, **connections}
         elif self._me in members:
-            # The storage of this member is lost. Status reports show it, requests try it last.
+            # This member's storage is lost. Include it for status reports, but try it last.
             connections[self._me] = self.own_member
         self._registers.set_members(
             [*connections.values()],
@@ -209,18 +211,18 @@ class MetadataMember:
         return [RemoteMember(self._get_fabric, address) for address in others]
 
     def save(self, quorums: Quorums) -> None:
-        """Uses these quorums from now on, also after a restart."""
+        """Adopts ``quorums``, and persists them in the data directory."""
         write_quorums(self._disk, quorums)
         self.quorums = quorums
 
     async def adopt_restored_quorum(self, find_fenced: FindFenced) -> None:
-        """Asks running nodes for their quorum, and uses it if it was restored from a backup.
+        """Asks running nodes for their quorum, and adopts it if it was restored from a backup.
 
-        Call this before the member votes: nothing has stopped the quorum from before the restore.
+        Call this before the member can vote, because a restore doesn't stop the previous quorum.
 
         Raises:
-            MetadataForked: the running nodes use different quorums, or one older than this node's.
-            NodeReplaced: they have removed this node.
+            MetadataForked: the running nodes disagree, or use an older quorum than this node.
+            NodeReplaced: this node has been removed from the cluster.
         """
         marker = read_marker(self._disk)
         if marker is None:
@@ -263,7 +265,7 @@ class MetadataMember:
         self.own_member.inner = process.pipe
 
     def serve(self, transport: Transport) -> None:
-        """Answers requests of other nodes for the metadata, and for this node's quorum."""
+        """Serves other nodes' metadata requests, and their queries about this node's quorum."""
 
         def send_initial(_: Peer, request: GetInitialRegisters, respond: Respond) -> None:
             identity = self._identity(request.quorum)
@@ -287,7 +289,7 @@ class MetadataMember:
     # --- Changes of the quorum ------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Follows changes of the register ``quorum``, until cancelled."""
+        """Follows changes to the ``quorum`` register until cancelled."""
         unwatch = self._registers.watch(QUORUM_KEY, lambda _: self._wakeup.set())
         logged = ""
         self._wakeup.set()
@@ -312,7 +314,7 @@ class MetadataMember:
             unwatch()
 
     def _on_redirect(self, register: bytes) -> None:
-        """Called when a stopped quorum names the next one."""
+        """Follows a stopped quorum's redirect to its successor."""
         following = decode_quorums(register).following
         if following is not None and following.number > self.quorums.number:
             self._follow(following)
@@ -349,7 +351,7 @@ class MetadataMember:
             raise MetadataUnavailable("the metadata quorum isn't responding yet") from None
 
     async def _is_ready(self, following: Quorum) -> bool:
-        """True once a majority of the next quorum has its storage: the current one isn't needed."""
+        """Creates this node's storage if needed, and returns whether a majority has storage."""
         await self._ensure_storage(following)
         return await self._count_storages(following) >= following.majority
 
@@ -381,9 +383,9 @@ class MetadataMember:
         self._connect_members()
 
     async def _finish_change(self, seen: Quorums) -> None:
-        """Completes a change once the new quorum answers.
+        """Completes a move once the new quorum is responding.
 
-        Removes the old quorum from the register, publishes the roles of all nodes, and deletes the
+        This removes the old quorum from the register, publishes every node's role, and deletes the
         storage of old quorums.
         """
         number = self.quorums.number
@@ -438,7 +440,7 @@ class MetadataMember:
         self.is_withdrawn = True
 
     def replace_quorum(self, quorum: Quorum, base: bytes | None) -> None:
-        """Uses a restored quorum from the next start on. Its member needs the first registers."""
+        """Adopts a restored quorum for the next startup. Only its voter is given ``base``."""
         if base is not None:
             create_only_member(self._disk, self._root, quorum, base, self._entropy)
         failpoint("recovery.stored")
@@ -450,10 +452,7 @@ class MetadataMember:
         return {name: self._new_addresses.get(name, address) for name, address in members.items()}
 
     async def _request_quorum(self, name: str, address: str) -> CurrentQuorum | None:
-        """Asks a node which quorum it uses.
-
-        If it doesn't answer at the address in the quorum, tries the one in ``cluster.members``.
-        """
+        """Asks a node which quorum it uses, falling back to its address in ``cluster.members``."""
         response = await self._request(address, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
         current = self.quorums.current
         configured = self._seeds.get(name, address)
@@ -464,9 +463,9 @@ class MetadataMember:
         return response
 
     async def _find_new_addresses(self) -> None:
-        """Looks for members at new addresses, because the quorum doesn't answer.
+        """Checks whether an unresponsive quorum's members have changed their addresses.
 
-        If all members have got new addresses, no majority can form with those in the quorum.
+        If they all have, no majority can form at the addresses recorded in the quorum.
         """
         current = self.quorums.current
         before = dict(self._new_addresses)
@@ -502,12 +501,12 @@ class MetadataMember:
         failpoint("quorum.stored")
 
     async def _fetch_initial_registers(self, following: Quorum) -> bytes:
-        """Copies the first registers of a quorum from another member.
+        """Fetches a new quorum's initial registers from another of its members.
 
-        If no member has them yet, stops the current quorum and exports its registers.
+        If no member has them yet, this stops the current quorum and exports its registers instead.
 
         Raises:
-            MetadataUnavailable: neither answers. Try again later.
+            MetadataUnavailable: neither source is responding. The caller should retry.
         """
         for response in await self._request_initial_registers(following, with_content=True):
             if response.content is not None:
@@ -561,7 +560,7 @@ def create_only_member(
 
 
 def with_member_state(node: NodeMeta | None, members: Container[str]) -> NodeMeta | None:
-    """Returns the register of a node with its role in this quorum, or None if nothing changes."""
+    """Returns a node's register with its role updated, or None if no update is needed."""
     if node is None or node.is_removed:
         return None
     state = MemberState.VOTER if node.name in members else MemberState.STANDBY

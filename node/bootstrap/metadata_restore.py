@@ -1,13 +1,13 @@
-"""Restores the registers of a cluster from a backup, into etcd or onto the disk of one node.
+"""Restores a cluster's registers from a backup, into etcd or onto one node's disk.
 
-All nodes must be stopped. A restored register gets a higher version than the one in the backup,
-because nodes and replicas remember the versions they have seen. A node refuses a backup that is
-older than what it has done. For the node that gets the backup, this is checked here already.
+All nodes must be stopped. Restored registers are given higher versions than in the backup, because
+nodes and replicas remember the versions that they have seen. A node rejects a backup that predates
+its own state. For the node that receives the backup, this module checks that in advance.
 
-On a disk the backup is the first state of a new quorum, with this node as its only member. Other
-nodes follow the register ``quorum`` to it, as after any change of members (metadata_quorum). The
-old quorum was never stopped, so its members ask running nodes for the current quorum before they
-vote again.
+On disk, the backup becomes the initial state of a new quorum whose only member is this node. Other
+nodes find it through the ``quorum`` register, as after any change of voters (see
+``metadata_quorum``). Because the old quorum was never stopped, its members ask the running nodes
+for the current quorum before they vote again.
 """
 
 import asyncio
@@ -71,8 +71,8 @@ from perdure.web.happy_eyeballs import connect
 from perdure.web.name_resolution import resolve_host
 
 _CONNECT_S = 2.0
-# Log replicas store the version of a partition's register that they have last used. One leader may
-# have written the register this often since the backup was made.
+# Log replicas remember the last version of a partition's register that they used. This margin
+# covers the writes that a single leader may have made since the backup.
 _VERSIONS_SINCE = 1_000_000
 
 
@@ -98,15 +98,15 @@ def read_backup(file: Path) -> Backup:
     return Backup(*decode_backup(content))
 
 
-# --- Into an etcd ---------------------------------------------------------------------------------
+# --- Into etcd ------------------------------------------------------------------------------------
 
 
 def restore_to_etcd(config: Config, backup: Backup) -> None:
-    """Writes the registers into an empty etcd prefix.
+    """Imports the registers into an empty etcd prefix.
 
     Raises:
-        MetadataNotEmpty: the prefix has registers.
-        MetadataUnavailable: etcd doesn't answer.
+        MetadataNotEmpty: the prefix already contains registers.
+        MetadataUnavailable: etcd isn't responding.
     """
 
     async def fill() -> None:
@@ -148,18 +148,21 @@ def restore_to_node(
     is_replacing: bool,
     fenced: tuple[str, ...] = (),
 ) -> Quorum:
-    """Makes the stopped node the only metadata member, from its next start on.
+    """Restores a backup onto a stopped node, making it the only voter when it next starts.
 
-    ``is_replacing`` allows it to give up metadata that it holds. A crash changes nothing.
-    ``fenced``: as in ``Quorum``.
+    The restore is atomic, so a crash leaves the previous state intact.
+
+    Args:
+        is_replacing: Whether to discard any metadata that the node already stores.
+        fenced: See ``Quorum.fenced``.
 
     Raises:
         DataDirectoryForeign: the backup or the data directory belongs to another cluster or node.
         DataDirectoryDamaged: the backup is incomplete.
-        DataDirectoryLocked: the node runs.
-        MembershipRefused: another node runs.
-        MetadataNotEmpty: the node holds metadata, and ``is_replacing`` is False.
-        MetadataRegressed: since the backup the node was started, or a partition changed its leader.
+        DataDirectoryLocked: the node is running.
+        MembershipRefused: another node is running.
+        MetadataNotEmpty: the node stores metadata, and ``is_replacing`` is False.
+        MetadataRegressed: the node has restarted or a leader has changed since the backup.
     """
     folder = find_data_directory(config)
     lock = lock_folder(folder)
@@ -213,10 +216,10 @@ def _check_start(backup: Backup, marker: Marker) -> Iterable[NodeMeta]:
 
 
 def _check_tables(folder: Path, backup: Backup) -> None:
-    """Checks that no partition of this node has had a new leader since the backup.
+    """Checks that none of this node's partitions has changed leader since the backup.
 
-    Such a partition couldn't get a leader with the backup. Without this check it would show only
-    after other partitions have continued with it.
+    Such a partition could never elect a leader from the restored registers. Without this check, the
+    problem would surface only after other partitions had resumed.
     """
     for path in sorted(folder.glob("*/data.mdb")):
         partition = int(path.parent.name)
@@ -235,7 +238,7 @@ def _check_tables(folder: Path, backup: Backup) -> None:
 
 
 async def check_nodes_stopped(config: Config, nodes: Iterable[NodeMeta]) -> None:
-    """Checks that no other node runs: it would continue with the old metadata."""
+    """Checks that no other node is running, because it would keep using the old metadata."""
     known = {node.name: node.addresses.fabric for node in nodes if not node.is_removed}
     addresses = {**known, **dict(config.cluster.members)}
     del addresses[config.node_name]
@@ -266,7 +269,7 @@ def _check_members(folder: Path, known: Quorums, *, is_replacing: bool) -> None:
 
 
 def check_member(folder: Path, *, is_replacing: bool) -> None:
-    """Checks the same for the storage of one quorum."""
+    """Checks that one quorum's storage is either absent, or idle and allowed to be replaced."""
     if not folder.is_dir() or read_identity(OsDisk(folder)) is None:
         return
     lock = FolderLock(folder)
@@ -310,9 +313,9 @@ def plan_restored_quorum(
     entropy: Entropy,
     fenced: tuple[str, ...],
 ) -> tuple[Quorum, bytes]:
-    """Returns a quorum that follows all in ``seen``, and its encoded first registers.
+    """Returns a quorum that supersedes all of ``seen``, and its encoded initial registers.
 
-    ``voter``: the name, address and disk of its only member.
+    ``voter`` is the name, address and disk ID of the quorum's only member.
     """
     name, address, disk = voter
     proposed = Quorum(

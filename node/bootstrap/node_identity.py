@@ -1,8 +1,8 @@
-"""Gives a single node its identity: node id, storage id and the next generation.
+"""Establishes a standalone node's identity: its node ID, storage ID and next generation.
 
-The generation is written to the marker in the data directory first, and then to the metadata. So a
-start can find out that the disk was swapped, cloned or rolled back
-(cluster/protocol/disk_generation.py).
+The generation is written first to the marker in the data directory, and then to the metadata.
+Comparing the two at startup detects a disk that was swapped, cloned or rolled back (see
+``cluster/protocol/disk_generation.py``).
 """
 
 import msgspec
@@ -42,15 +42,15 @@ async def establish_identity(
     names: tuple[str, str],
     partition_count: int,
 ) -> Identity:
-    """Starts the next generation of the node, and sets up the data directory if it is new.
+    """Starts the node's next generation, initializing the data directory if it is new.
 
-    The caller has locked the directory. ``names`` are those of cluster and node.
-    ``partition_count`` has an effect only at the first start.
+    The caller must hold the directory lock. ``names`` contains the cluster and node names.
+    ``partition_count`` applies only to the first startup.
 
     Raises:
         DataDirectoryForeign: the directory belongs to another node or cluster.
-        DataDirectoryDamaged: files are missing, or of different states.
-        DataDirectoryTooNew: a later release has written it.
+        DataDirectoryDamaged: files are missing or inconsistent with each other.
+        DataDirectoryTooNew: a newer release wrote the directory.
         MetadataRegressed: the metadata is older than the marker.
     """
     cluster_name, node_name = names

@@ -1,7 +1,7 @@
-"""Checks the certificate with which this node identifies itself to others.
+"""Diagnoses problems with this node's own TLS certificate.
 
-A node closes a connection with a certificate that it doesn't trust, without a message. So only the
-owner of the certificate can say what is wrong.
+Peers silently close the connection when they don't trust a certificate, so only the certificate's
+owner can report what is wrong.
 """
 
 from datetime import UTC, datetime
@@ -16,7 +16,7 @@ if TYPE_CHECKING:  # imported only by nodes that have certificates
 
 
 def find_certificate_fault(files: TlsFiles, now_ms: int) -> str | None:
-    """Returns why other nodes reject this node's certificate, or None."""
+    """Returns the reason why peers would reject this node's certificate, or None."""
     try:
         chain = read_certificates(files.certificate)
         authorities = read_certificates(files.authority)
@@ -53,7 +53,7 @@ def read_certificates(path: Path) -> "list[x509.Certificate]":
 
 
 def is_signed(chain: "list[x509.Certificate]", authorities: "list[x509.Certificate]") -> bool:
-    """Returns whether an authority has signed the first certificate, directly or by the others."""
+    """Returns whether the leaf certificate chains up to one of the trusted authorities."""
     return _is_trusted(chain[0], chain[1:], authorities)
 
 

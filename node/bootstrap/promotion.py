@@ -1,14 +1,13 @@
-"""Turns a single node into the first node of a cluster.
+"""Promotes a standalone node to be the first node of a cluster.
 
-1. ``promote`` writes a plan into the data directory of the stopped node: the storage ids of all
-   metadata members, and the LSN up to which each partition's tables are complete.
-2. The next start (cluster_bootstrap) creates the storage of the other members, starts the quorum
-   and writes all registers of the single node to it. It repeats this until it has succeeded.
+1. ``promote`` writes a plan to the stopped node's data directory. The plan contains each metadata
+   member's storage ID, and the LSN up to which each partition's tables are complete.
+2. At the next startup, ``cluster_bootstrap`` creates the other members' storage, starts the quorum
+   and imports the node's registers. It retries until this succeeds.
 
-A crash at any point leaves either a single node or a cluster, because the plan is one file and the
-registers are written in one entry. Node id, fingerprint, tables and log of the node stay as they
-are. Old log segments have only this one copy. They are removed when all replicas have their
-contents in their tables.
+A crash at any point leaves either a standalone node or a cluster, because the plan is a single file
+and the import is a single Raft entry. The node's ID, fingerprint, tables and log are unchanged.
+Existing log segments remain unreplicated, and are trimmed once every replica's tables contain them.
 """
 
 from collections.abc import Mapping
@@ -45,25 +44,22 @@ from perdure.storage.kv_store import LmdbStore
 
 
 class SingleNodeData(msgspec.Struct, frozen=True):
-    """Facts about the single node that the new cluster needs.
+    """The information needed to convert a standalone node's registers for a cluster."""
 
-    ``begins`` has the first LSN of each partition's log that other nodes read. They get everything
-    before it as tables. ``replication`` and ``partition_replicas`` are those of ``ClusterMeta``.
-    """
-
+    # For each partition, the first LSN that other nodes read from the log. They receive everything
+    # before it as a copy of the tables.
     begins: dict[int, int]
+    # These two fields are copied to ``ClusterMeta``.
     replication: int
     partition_replicas: int
 
 
 class PromotionPlan(msgspec.Struct, frozen=True):
-    """The cluster that the first metadata member creates, with a storage id for each member.
-
-    ``promoted`` is None if the cluster begins empty.
-    """
+    """The fingerprint and member storage IDs of the cluster that the first member will create."""
 
     cluster: str
     storages: dict[int, str]
+    # None if the cluster starts empty.
     promoted: SingleNodeData | None = None
 
 
@@ -79,13 +75,13 @@ def write_plan(disk: Disk, plan: PromotionPlan) -> None:
 
 
 async def promote(config: Config, entropy: Entropy) -> PromotionPlan:
-    """Makes the stopped node the first one of its cluster from its next start on. Idempotent.
+    """Prepares a stopped node to form a cluster when it next starts. This is idempotent.
 
     Raises:
-        InvalidConfiguration: the node isn't the first in ``cluster.members``.
-        DataDirectoryForeign: the data directory doesn't belong to this single node.
+        InvalidConfiguration: the node isn't listed first in ``cluster.members``.
+        DataDirectoryForeign: the data directory doesn't belong to this standalone node.
         DataDirectoryDamaged: a partition has never had a leader.
-        DataDirectoryLocked: the node runs.
+        DataDirectoryLocked: the node is running.
     """
     members = [name for name, _ in config.cluster.members]
     if not members or members[0] != config.node_name:
@@ -114,7 +110,7 @@ async def promote(config: Config, entropy: Entropy) -> PromotionPlan:
 
 
 def undo(config: Config) -> None:
-    """Undoes a promotion, if the node has not been started since.
+    """Undoes a promotion, provided that the cluster hasn't been formed yet.
 
     Raises:
         DataDirectoryForeign: the node was not promoted, or its cluster exists already.
@@ -154,7 +150,7 @@ def _promote(key: str, known: Versioned, promoted: SingleNodeData) -> Versioned:
     elif key.startswith(PARTITIONS_PREFIX):
         partition = int(key.removeprefix(PARTITIONS_PREFIX))
         meta = msgspec.msgpack.decode(known.value, type=PartitionMeta)
-        # A single node deletes records once its tables have them, and the chain doesn't show it.
+        # A standalone node deletes records once they are in its tables, without updating the chain.
         begins = promoted.begins[partition]
         meta = segment_chain.trim_prefix(meta, begins)
         value = msgspec.structs.replace(meta, trim_lsn=max(meta.trim_lsn, begins))
@@ -200,11 +196,7 @@ async def _plan(config: Config, folder: Path, disk: Disk, entropy: Entropy) -> P
 
 
 def _check_has_leader(partition: int, registers: Mapping[str, Versioned]) -> None:
-    """Checks that the partition's log has a writer.
-
-    Raises:
-        DataDirectoryDamaged: it has none, so it is not known which records the tables have.
-    """
+    """Checks that the log has a writer, without which the tables' position in it is unknown."""
     stored = registers.get(partition_key(partition))
     meta = (
         msgspec.msgpack.decode(stored.value, type=PartitionMeta)

@@ -1,4 +1,4 @@
-"""The file ``quorum`` in a data directory: which metadata quorum the node uses."""
+"""The data directory's ``quorum`` file, which records the metadata quorum that the node uses."""
 
 import msgspec
 
@@ -8,7 +8,7 @@ from perdure.storage.disk import Disk
 
 
 def read_quorums(disk: Disk) -> Quorums:
-    """Returns the current and the next quorum. Without the file the first quorum is current."""
+    """Returns the current and next quorums. A missing file means the first quorum."""
     if not disk.exists(QUORUM_FILE):
         return Quorums()
     return msgspec.json.decode(disk.read_file(QUORUM_FILE), type=Quorums)

@@ -1,9 +1,9 @@
-"""The first half of ``perdure cluster recover``: replaces a metadata quorum without a majority.
+"""Recovery from the loss of the metadata quorum: the first half of ``perdure cluster recover``.
 
-It runs in the command's process and connects to the survivors as a guest. The newest copy of the
-registers starts a quorum with a single voter, as in ``zone_continuation``. The voter switches last,
-so the new quorum answers only once no survivor follows the old one. Until then every copy is
-intact, and an interrupted recovery simply starts over.
+This code runs in the command's process, and connects to the survivors as a guest. As in
+``zone_continuation``, the newest copy of the registers seeds a new quorum with a single voter. That
+voter switches last, so the new quorum responds only once no survivor follows the old one. Until
+then, every copy remains intact, and an interrupted recovery can simply start over.
 """
 
 import asyncio
@@ -39,17 +39,18 @@ _RESTART_S = 120.0
 
 
 class QuorumPlan(msgspec.Struct, frozen=True):
-    """How a quorum is replaced. ``survivors`` are in the order of their switch, the voter last."""
+    """A plan for replacing a lost quorum."""
 
     lost: tuple[str, ...]
     at_risk: tuple[int, ...]
+    # In the order in which they switch, ending with the new voter.
     survivors: tuple[tuple[NodeMeta, Quorums], ...]
     quorum: Quorum
     base: bytes
 
 
 def has_quorum(surveys: Mapping[str, Survey], seeds: Collection[str]) -> bool:
-    """True if the surveyed nodes can run the latest quorum, and finish a move that has begun."""
+    """Returns whether the surveyed nodes can run the latest quorum and finish any pending move."""
 
     def has_majority(quorum: Quorum | None, *, needs_storage: bool) -> bool:
         names, number = (quorum.members, quorum.number) if quorum else (seeds, Quorums().number)
@@ -96,10 +97,12 @@ class QuorumRecovery:
         self._entropy = entropy
 
     async def plan(self, me: str, address: str, names: Sequence[str]) -> QuorumPlan | None:
-        """Plans a recovery from the node ``me``, and changes nothing. None: the quorum is intact.
+        """Plans a recovery from node ``me``, or returns None if the quorum is intact.
+
+        This makes no changes to the cluster.
 
         Raises:
-            MembershipRefused: a lost node responds, a survivor doesn't, or too much is lost.
+            MembershipRefused: a lost node responds, a survivor doesn't, or too much data is lost.
         """
         if me in names:
             raise MembershipRefused(f"{me} is this node: run the command on a survivor")
@@ -120,7 +123,7 @@ class QuorumRecovery:
                 f"the cluster's nodes changed just before the loss, and {me} doesn't know them "
                 "all: run the command on a surviving metadata voter"
             )
-        # Nodes with an empty disk look for the metadata in cluster.members.
+        # Prefer a voter from cluster.members, where nodes with an empty disk look for the metadata.
         survivors.sort(key=lambda each: (can_vote(each), each.name in self._seeds, each.name))
         recovered = recover_registers(copy.registers, lost, self._clock.now_ms())
         voter = survivors[-1]
@@ -156,14 +159,15 @@ class QuorumRecovery:
             report(f"Restarting {node.name} with the recovered metadata")
             await adopt(node, AdoptQuorum(known, plan.quorum, base, by, plan.lost))
 
-        # Otherwise the first survivor to restart would join the old quorum, or see a fork.
+        # Withdraw the old quorum everywhere first. Otherwise, the first survivor to restart would
+        # rejoin it or detect a fork.
         await run_together(*(adopt(node, AdoptQuorum(known)) for node, known in plan.survivors))
         *others, voter = plan.survivors
         await run_together(*(restart(*each) for each in others))
         await restart(*voter, plan.base)
 
     async def _survey_voters(self, own: Survey, skipped: Collection[str]) -> dict[str, Survey]:
-        """Surveys the nodes that may have a copy. Those that are silent are left out."""
+        """Surveys the nodes that may have a copy of the registers, skipping unresponsive ones."""
         addresses = dict(self._seeds)
         for quorum in (own.quorums.current, own.quorums.following):
             addresses |= quorum.members if quorum is not None else {}
@@ -179,7 +183,7 @@ class QuorumRecovery:
         return {name: each for name, each in found if each and each.cluster == own.cluster}
 
     async def _survey_survivors(self, cluster: str, nodes: Nodes, lost: Nodes) -> dict[str, Survey]:
-        """Surveys every node that isn't lost. None of them may hear from a lost one."""
+        """Surveys every survivor, and checks that none of them can reach a lost node."""
         request = GetSurvey(absent_nodes(lost))
         await check_silent(self._guest, request.absent)
 

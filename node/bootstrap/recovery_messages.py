@@ -7,43 +7,42 @@ from perdure.cluster.protocol.message_codec import Message, Request
 
 
 class Survey(Message, frozen=True, tag=0x0333):
-    """A node's identity, the quorum that it uses, and its newest copy of the registers.
-
-    ``storage``: the quorum from which the copy stems, or 0 if there is none. ``term`` and ``index``
-    identify the last entry of its Raft log. ``registers`` is encoded like a backup.
-    """
+    """A node's identity, the quorum that it uses, and its newest copy of the registers."""
 
     cluster: str
     node: NodeId
     disk: str
     quorums: Quorums
+    # The number of the quorum that the copy comes from, or 0 if the node has no copy.
     storage: int = 0
+    # The term and index of the last entry in the copy's Raft log.
     term: int = 0
     index: int = 0
+    # Encoded in the backup format.
     registers: bytes = b""
 
 
 class GetSurvey(Request[Survey], frozen=True, tag=0x0332):
-    """Asks a node for its state. It refuses if one of the ``absent`` nodes responds to it."""
+    """Requests a node's ``Survey``. This fails if the node can reach any ``absent`` node."""
 
     absent: tuple[AbsentNode, ...] = ()
 
 
 class QuorumAdopted(Message, frozen=True, tag=0x0335):
-    """``is_restarting`` is True while the process that used the previous quorum still runs."""
+    """The response to ``AdoptQuorum``."""
 
+    # True as long as the process that used the previous quorum is still running.
     is_restarting: bool
 
 
 class AdoptQuorum(Request[QuorumAdopted], frozen=True, tag=0x0334):
-    """Makes a node restart with a new quorum, if it still uses the ``known`` one.
-
-    Without ``quorum``, the node only stops offering its present one. ``base`` has the first
-    registers, for the node that becomes the voter. ``by`` and ``lost`` are for the audit log.
-    """
+    """Makes a node restart with a new quorum, provided that it still uses the ``known`` one."""
 
     known: Quorums
+    # If None, the node only withdraws its current quorum.
     quorum: Quorum | None = None
+    # The initial registers, sent only to the new voter.
     base: bytes | None = None
+    # The operator and the lost nodes, for the audit log.
     by: str = ""
     lost: tuple[str, ...] = ()

@@ -1,7 +1,8 @@
-"""A survivor's part in replacing a lost metadata quorum. ``quorum_recovery`` directs it.
+"""A surviving node's side of quorum recovery, which ``quorum_recovery`` coordinates.
 
-Both running nodes and nodes that are waiting for the metadata answer. The sender proves the cluster
-secret, which already allows it to edit any register; API keys can't be checked without metadata.
+Both running nodes and nodes that are waiting for the metadata serve these requests. API keys can't
+be checked without the metadata, so the sender authenticates with the cluster secret instead. That
+secret already allows editing any register.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""Finds out why a starting node has to wait for others, and logs the reason.
+"""Diagnoses and logs why a starting node is waiting for other nodes.
 
-The metadata client only knows that no member answers. Members may be down, or they and this node
-may reject each other.
+The metadata client only knows that no member is responding. This module distinguishes members that
+are down from connections that are rejected.
 """
 
 import asyncio
@@ -38,11 +38,11 @@ class WaitReporter:
 
     @property
     def is_due(self) -> bool:
-        """Returns whether ``report`` would log now, so that the reason is worth finding out."""
+        """True if ``report`` would log now, so callers can skip an unneeded diagnosis."""
         return self._clock.monotonic() - self._logged_at >= self._backoff.delay_ms / 1000
 
     def report(self, address: str, reason: str) -> None:
-        """Called at each retry while the node waits for ``address``."""
+        """Logs the reason if a warning is due. Call this on every retry."""
         if self.is_due:
             self._logged_at = self._clock.monotonic()
             self._backoff.next_delay_ms()
@@ -50,7 +50,7 @@ class WaitReporter:
 
 
 class WaitReasons:
-    """Explains the waits of one node."""
+    """Probes other nodes to explain why this node is waiting."""
 
     def __init__(self, config: Config, tls: TlsFiles | None, clock: Clock) -> None:
         self._members = dict(config.cluster.members)
@@ -61,7 +61,7 @@ class WaitReasons:
         self._clock = clock
 
     async def of_storage_wait(self, transport: Transport, usual: str) -> str:
-        """Returns why the first node doesn't give this one its storage; ``usual``: it is down."""
+        """Explains a wait for member storage, returning ``usual`` if no rejection is found."""
         return await self._find_rejection(transport) or usual
 
     async def of_metadata_wait(
@@ -72,9 +72,11 @@ class WaitReasons:
         *,
         is_new: bool,
     ) -> str:
-        """Returns why the metadata can't be read.
+        """Explains why the metadata can't be read.
 
-        ``quorum``: its members, if this node knows them. ``is_new``: this node has never joined.
+        Args:
+            quorum: The names of the current members, if this node knows them.
+            is_new: Whether this node has never joined the cluster.
         """
         if not isinstance(failure, MetadataUnavailable) or not self._members:
             return str(failure)
@@ -82,7 +84,7 @@ class WaitReasons:
         return await self._find_rejection(transport) or describe_missing(names, is_new=is_new)
 
     async def _find_rejection(self, transport: Transport) -> str | None:
-        """Returns why other members and this node reject each other; None if they don't."""
+        """Returns the reason why connections to other members are rejected, if they are."""
         if self._tls is not None:
             fault = find_certificate_fault(self._tls, self._clock.now_ms())
             if fault is not None:
@@ -92,9 +94,9 @@ class WaitReasons:
 
 
 def describe_missing(members: Iterable[str], *, is_new: bool) -> str:
-    """Returns which nodes must be started, if the metadata members don't answer.
+    """Returns advice on which nodes to start when the metadata members don't respond.
 
-    ``is_new`` is True if this node has never joined: the cluster may not exist yet.
+    ``is_new`` means that this node has never joined, so the cluster may not exist yet.
     """
     names = list(members)
     if is_new:

@@ -1,9 +1,10 @@
-"""Continues a cluster without nodes that were lost with the majority of the metadata.
+"""Disaster recovery after a majority of the metadata voters has been lost.
 
-The registers come from the storage of a surviving member, and are restored like a backup
-(metadata_restore). They may be outdated, so they are marked: nodes may have been started since, and
-partitions look for later segments (``cluster/protocol/stale_chain.py``). ``quorum_recovery`` does
-this with running nodes, and ``continue-in-zone --offline`` with stopped ones.
+The registers are read from a surviving member's storage, and restored like a backup (see
+``metadata_restore``). Because that copy may be outdated, it is marked as stale: nodes may have
+restarted since, and partitions must search for newer segments (see
+``cluster/protocol/stale_chain.py``). ``quorum_recovery`` does this on running nodes, and
+``continue-in-zone --offline`` on stopped ones.
 """
 
 import asyncio
@@ -54,25 +55,23 @@ _AUTHORITATIVE = (StorageState.READ_WRITE, StorageState.READ_ONLY)
 
 
 class Continued(msgspec.Struct, frozen=True):
-    """The changed registers, the names of the removed nodes, and the copies of a record.
-
-    ``at_risk``: the partitions that may lose records.
-    """
+    """The recovered registers, the removed nodes' names and the new replication factor."""
 
     registers: dict[str, Versioned]
     removed: tuple[str, ...]
     replication: int
+    # The partitions that may lose records.
     at_risk: tuple[int, ...]
 
 
 def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) -> Continued:
-    """Makes the stopped node the only metadata member of a cluster that has only ``zone``.
+    """Shrinks the cluster to ``zone``, with this stopped node as its only metadata voter.
 
     Raises:
         InvalidConfiguration: the metadata is in etcd, or the node isn't in ``cluster.members``.
-        MembershipRefused: the node is in another zone or holds no metadata, a node is running, or
+        MembershipRefused: the node is in another zone or stores no metadata, a node is running, or
             the zone may lack acknowledged records.
-        PerdureError: as ``restore_to_node``.
+        PerdureError: see ``restore_to_node``.
     """
     if config.etcd.endpoints:
         raise InvalidConfiguration(
@@ -96,7 +95,7 @@ def continue_on_node(config: Config, zone: str, clock: Clock, entropy: Entropy) 
 
 
 def continue_registers(registers: dict[str, Versioned], zone: str, now_ms: int = 0) -> Continued:
-    """Returns the registers with which ``zone`` continues, from a copy that may be outdated.
+    """Removes all nodes outside ``zone`` from a possibly outdated copy of the registers.
 
     Raises:
         MembershipRefused: the zone may lack acknowledged records.
@@ -108,7 +107,7 @@ def continue_registers(registers: dict[str, Versioned], zone: str, now_ms: int =
 
 
 def recover_registers(registers: dict[str, Versioned], lost: Nodes, now_ms: int) -> Continued:
-    """Returns the registers without the ``lost`` nodes, from a copy that may be outdated.
+    """Removes the ``lost`` nodes from a possibly outdated copy of the registers.
 
     Raises:
         MembershipRefused: a partition's tables were all on lost nodes.
@@ -128,8 +127,8 @@ def recover_registers(registers: dict[str, Versioned], lost: Nodes, now_ms: int)
     disks = [value.member(node) for node, value in lost.items()]
     partitions: dict[int, PartitionMeta] = {}
     for partition, meta in _partitions_in(registers).items():
-        # A lost witness makes the takeover wait for an unsafe close. That must also outlast
-        # another recovery.
+        # Listing a lost disk as a witness makes the takeover wait for an unsafe close. Earlier
+        # witnesses are retained, so that this still holds after another recovery.
         is_at_risk = could_commit_alone(before, lost) or may_lose_records(nodes, meta)
         witnesses = dict.fromkeys([*surviving, *((*meta.witnesses, *disks) if is_at_risk else ())])
         unpermitted = msgspec.structs.replace(meta, allowed=None)
