@@ -57,7 +57,7 @@ class Event(msgspec.Struct, frozen=True, kw_only=True):
 class Line(
     msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, rename={"source": "from"}
 ):
-    """A line of the audit log, as stored on disk."""
+    """A line of the audit log. If the line has been redacted, `was` is its original digest."""
 
     at: str
     node: str
@@ -70,7 +70,6 @@ class Line(
     of: int | None = None
     times: int = 1
     chain: str
-    # The line's original digest, if it has been redacted.
     was: str = ""
 
 
