@@ -1,7 +1,7 @@
-"""Context of one record while it is applied: tables, time, messages and actions.
+"""The context in which a log record is applied: its tables, time, messages and actions.
 
 Messages to invocations in the same partition are applied within the same record, after the current
-command. Messages to other partitions go through the outbox.
+command, which saves a log write. Messages to other partitions go through the outbox.
 """
 
 from perdure.core.ids import InvocationId, PartitionId, partition_key_of, partition_of
@@ -36,7 +36,7 @@ from perdure.engine.tables.timer_table import TimerTable
 from perdure.engine.tables.timers import Outgoing, TimerKind, outbox_counter
 
 TIME_MS_MAX = 0xFFFF_FFFF_FFFF_FFFF
-"""The latest time that a timer's key can have. It means "never"."""
+"""The largest timestamp that fits in a timer key. It means "never"."""
 
 Message = (
     Invoke
@@ -57,11 +57,7 @@ Message = (
 
 
 class ApplyContext:
-    """Exists while one record is applied. ``now_ms`` is the time of the record.
-
-    ``attempt``: the effects that are being applied, if there are some. ``pools``: None if the
-    record changes nothing in pools. ``refusal``: a shared pool has refused the record's call.
-    """
+    """The working state for applying a single log record."""
 
     __slots__ = (
         "actions",
@@ -89,20 +85,24 @@ class ApplyContext:
         self.partition = partition
         self.partition_count = partition_count
         self.lsn = lsn
+        # The record's timestamp, which is the only clock that the engine may use.
         self.now_ms = now_ms
         self.actions: list[Action] = []
+        # The attempt whose effects are being applied, if any.
         self.attempt: Effects | None = None
         self.local_messages: list[Message] = []
         self.hashed_groups: list[bytes] = []
+        # Created on first use, so it remains None if the record doesn't affect any pools.
         self.pools: PoolTree | None = None
+        # Set if a shared pool has rejected the record's call.
         self.refusal: Rejected | None = None
 
     def send(self, target: InvocationId, message: Message) -> None:
-        """Sends a message to the partition of an invocation."""
+        """Sends a message to the partition that owns an invocation."""
         self.send_by_key(partition_key_of(target), message)
 
     def send_by_key(self, key: int, message: Message) -> None:
-        """Sends a message to the partition of a partition key."""
+        """Sends a message to the partition that owns a partition key."""
         partition = partition_of(key, self.partition_count)
         if partition == self.partition:
             self.local_messages.append(message)
@@ -130,15 +130,15 @@ class ApplyContext:
     def set_shared_timer(
         self, fire_at_ms: int, kind: TimerKind, target: InvocationId, lsn: int, number: int = 0
     ) -> None:
-        """Stores an expiry or a timer of the pools, neither of which is queued by handler."""
+        """Stores an expiry timer or a pool timer, neither of which is queued by handler."""
         key = timer_key(min(fire_at_ms, TIME_MS_MAX), kind, target, number)
         timers_of(self.store, kind).put(key, lsn)
         self.actions.append(SetTimer(key))
 
     def object(self, service: str, key: str) -> bytes:
-        """Returns the group of an object's rows.
+        """Returns the group (key prefix) of an object's rows.
 
-        If the group ends in a hash, this also stores the names of service and key.
+        A long group is hashed, so its service name and key are stored separately in ``names``.
         """
         group = object_group(service, key)
         if is_hashed_group(group):
@@ -153,20 +153,23 @@ class ApplyContext:
         return self.object(filed_service(spec.target.service, spec.flow), spec.target.key)
 
     def take_lock(self, spec: Spec, holder: InvocationId) -> None:
-        """Gives the free lock of an object to an invocation that starts."""
+        """Acquires an object's lock, which must be free, for an invocation that is starting."""
         group = self.object_of(spec)
         lock = self.store.locks.get(group)
         head, tail = (lock.head, lock.tail) if lock is not None else (0, 0)
         self.store.locks.put(group, Lock(holder, self.now_ms, head, tail))
 
     def pool_tree(self) -> PoolTree:
-        """Returns the pools of this partition. What they can start then starts with this record."""
+        """Returns the partition's pools, and arranges for queued work to be started.
+
+        Invocations that have become eligible start at the end of the current record.
+        """
         if self.pools is None:
             self.pools = PoolTree(self.store, self.now_ms)
         return self.pools
 
     def leave_pools(self, target: InvocationId, flow: FlowControl) -> None:
-        """Frees the places of an invocation, because it no longer runs."""
+        """Releases all slots of an invocation that has stopped running."""
         if flow.scope:
             tree, pools = self.pool_tree(), pools_of(flow)
             tree.withdraw_permit_request(pools[0], target)
@@ -175,7 +178,7 @@ class ApplyContext:
             self.leave_shared_pools(target, flow)
 
     def leave_shared_pools(self, target: InvocationId, flow: FlowControl) -> None:
-        """Gives back places in shared pools, and ends the request for the next one."""
+        """Releases an invocation's slots in shared pools, and withdraws any pending request."""
         ticket = self.store.pool_tickets.get(target)
         invariant(ticket is not None, "members of shared pools have a ticket", id=target)
         assert ticket is not None
@@ -199,5 +202,5 @@ class ApplyContext:
 
 
 def timers_of(store: PartitionStore, kind: TimerKind) -> Rows[int] | TimerTable:
-    """Returns the table that has the timers of this kind."""
+    """Returns the table that stores timers of the given kind."""
     return store.expiries if kind.is_expiry else store.timers

@@ -1,12 +1,12 @@
-"""Reconciles partitions after one of them has lost its last records.
+"""Reconciles partitions after one of them has lost its most recent records.
 
-An operator can close a log whose end is lost (``perdure log unsafe-close``). The partition then
-continues from an earlier state. Other partitions have messages that it doesn't know to have sent,
-and it lacks messages that it had acknowledged. So:
+An operator can close a log whose tail is lost (``perdure log unsafe-close``). The partition then
+continues from an earlier state, and has forgotten some of the messages that it sent and
+acknowledged. Recovery has three parts:
 
-- The partition renumbers its messages, starting at a number that depends on the lost epoch.
-- Receivers skip a gap between message numbers if a loss explains it.
-- All partitions request results again whose call or response may have been lost.
+- The partition renumbers its messages, starting at a number derived from the lost epoch.
+- Receivers skip a gap in the message numbers if data loss explains it.
+- All partitions repeat their requests for results if the call or response may have been lost.
 
 DESIGN.md describes the protocol.
 """
@@ -67,7 +67,7 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
 _SCAN_COUNT = 1024
-# ``apply`` writes this text into journals. It never changes: replicas of different releases must
+# ``apply`` writes this text to journals. Don't change it: replicas running different releases must
 # write the same bytes (I-16).
 _LOST = CallLost(
     "records of this call were lost with the disks that held them, and nobody knows its result: it "
@@ -96,10 +96,10 @@ def renumber_messages(context: ApplyContext, command: DataLoss) -> None:
 
 
 def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
-    """Prepares requests for missing results, and acknowledges the loss.
+    """Schedules requests for missing results, and acknowledges another partition's loss.
 
-    The acknowledgement is needed even if no messages are pending. With it, both partitions know the
-    new numbers.
+    The acknowledgement is sent even if no messages are pending, so that both partitions learn the
+    new message numbers.
     """
     context.store.may_repeat = True
     forget_samples(context)
@@ -111,16 +111,16 @@ def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
 
 
 def may_skip(store: PartitionStore, partition: int, sequence: int) -> bool:
-    """Returns whether a loss explains that messages up to ``sequence`` are missing.
+    """Returns whether data loss explains the missing messages up to ``sequence``.
 
-    Either this partition has lost records, or the sender has started a new range of numbers.
+    It does if this partition has lost records, or if the sender has started a new era.
     """
     last = store.sequences.get(inbound_counter(partition)) or 0
     return store.lost_epoch > 0 or sequence // OUTBOX_ERA_COUNT > last // OUTBOX_ERA_COUNT
 
 
 def skip_messages(context: ApplyContext, command: SkipMessages) -> None:
-    """Continues after a gap between messages."""
+    """Advances the inbound counter past a gap in the message numbers."""
     counter = inbound_counter(command.partition)
     if command.sequence > (context.store.sequences.get(counter) or 0):
         invariant(
@@ -133,7 +133,7 @@ def skip_messages(context: ApplyContext, command: SkipMessages) -> None:
 
 
 def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
-    """Deletes messages of earlier eras, because the receiver has applied newer ones."""
+    """Deletes outbox messages from earlier eras once the receiver has applied newer ones."""
     outbox, upper = context.store.outbox, outbox_key(partition, below)
     lower = outbox_key(partition, 0)
     while rows := outbox.scan(lower, _SCAN_COUNT):
@@ -148,9 +148,9 @@ def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
 
 
 def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int, int]:
-    """Returns partitions whose results must be requested again.
+    """Returns the partitions from which results must be requested again.
 
-    The value is the LSN at which this partition learned of the loss.
+    Each is mapped to the LSN at which this partition learned of the loss.
     """
     rows = store.sequences.scan(RESULT_REQUESTS, partition_count)
     size = len(RESULT_REQUESTS)
@@ -158,7 +158,7 @@ def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int
 
 
 def request_results(context: ApplyContext, command: RequestResults) -> None:
-    """Requests each missing result of the invocations from partitions after a loss."""
+    """Requests the missing results of a batch of invocations from the affected partitions."""
     partitions = partitions_to_query(context.store, context.partition_count)
     for caller in command.ids:
         for message in _requests_of(context, caller):
@@ -179,7 +179,7 @@ def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[Reques
 
 
 def handle_result_request(context: ApplyContext, command: RequestResult) -> None:
-    """Sends a result to a caller that asks for it again, unless it will get it anyway."""
+    """Responds to a repeated request for a result, unless delivery is already arranged."""
     row, sink = context.store.invocations.get(command.id), command.sink
     if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:
         payload = notifications.invocation_id(sink.completion_id, format_invocation_id(command.id))
@@ -217,7 +217,10 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
 
 
 def _has_input(context: ApplyContext, call: Invoke, callee: InvocationId) -> bool:
-    """Returns whether the callee has a call's input. If it was lost, it may have restarted."""
+    """Returns whether the callee has a call's input.
+
+    A shared invocation that was lost may have been recreated without it.
+    """
     if call.coalescing is None or call.sink is None:
         return True
     if context.store.apply_version >= LIFECYCLE:  # the caller's earlier runs have their own rows
@@ -283,8 +286,8 @@ def _result_request(
 def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult | None:
     """Returns a request for the id of the shared invocation that a call has joined.
 
-    The answer comes after all messages that aren't lost. So it only counts if the id is lost, and
-    is that of the call then.
+    The response arrives after all surviving messages, so it takes effect only if the original id
+    was lost. In that case, the caller receives the call's own id.
     """
     if entry.call is None or entry.call.coalescing is None:
         return None

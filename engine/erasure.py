@@ -1,7 +1,8 @@
 """Erases invocations and state without leaving hook events, history or traces behind.
 
-An erasure spreads along journals. The admin API searches for whatever they no longer lead to, and
-``admin/api/erasure/inventory.py`` lists how each table is reached.
+An erasure propagates through the calls recorded in journals. The admin API scans for invocations
+that can't be reached this way, and ``admin/api/erasure/inventory.py`` lists how each table is
+covered.
 """
 
 import hashlib
@@ -51,7 +52,7 @@ _ERASED_KEY = "(erased)"
 
 
 def apply_command(context: ApplyContext, command: ErasureCommand) -> None:
-    """Applies a command of an erasure. Repeating one does no harm."""
+    """Applies an erasure command. All of these commands are idempotent."""
     match command:
         case Erase():
             _erase(context, command)
@@ -71,14 +72,14 @@ def object_selector(group: bytes) -> bytes:
 
 
 def is_selected(spec: Spec, selector: bytes, label: str) -> bool:
-    """Returns whether an invocation has the label or the object that a selector stands for."""
+    """Returns whether an invocation's label or object matches a selector."""
     if label:
         return _has_value(spec.labels, selector, label)
     return spec.target.key is not None and object_selector(object_of(spec)) == selector
 
 
 def caller_of(spec: Spec) -> InvocationId | None:
-    """Returns the invocation whose journal has the input of this one."""
+    """Returns the calling invocation, if any. Its journal contains a copy of the input."""
     return spec.source.invocation if spec.source.kind in FROM_SERVICES else None
 
 
@@ -143,9 +144,9 @@ def _is_child_in_version_6(store: PartitionStore, command: Erase, spec: Spec) ->
 
 
 def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool:
-    """Removes the erased calls from an invocation. Returns True if it has no others.
+    """Removes the erased calls from an invocation. Returns True if no calls remain.
 
-    A call with another value of the label belongs to someone else, whoever made it.
+    A call with a different value for the label belongs to someone else, regardless of its caller.
     """
     store, parent = context.store, command.parent
     if isinstance(row, Scheduled) and (inputs := store.coalesced_inputs.scan(command.id)):
@@ -168,7 +169,7 @@ def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool
 def _erase_inputs(
     context: ApplyContext, command: Erase, row: Scheduled, inputs: dict[bytes, CoalescedInput]
 ) -> bool:
-    """Removes the erased inputs from a batch. Returns True if it has no others."""
+    """Removes the erased inputs from a batch. Returns True if no inputs remain."""
     store, batch = context.store, command.id
     calls = calls_of(store, batch)
     own = {suffix for suffix, sink in calls.items() if sink.caller == command.parent}
@@ -219,7 +220,7 @@ def _clear_first_input(store: PartitionStore, batch: InvocationId) -> None:
 
 
 def _redact_source(store: PartitionStore, target: InvocationId, row: Invocation) -> None:
-    """Removes the key of an erased caller from an invocation that stays."""
+    """Redacts an erased caller's key from an invocation that isn't being erased."""
     source = row.spec.source
     if source.target and (redacted := _without_key(source.target)) != source.target:
         spec = replace(row.spec, source=replace(source, target=redacted))
@@ -235,10 +236,11 @@ def _without_key(target: str) -> str:
 
 
 def _delete(context: ApplyContext, command: Erase, row: Invocation) -> None:
-    """Deletes an invocation, and passes the erasure on to its caller and its children."""
+    """Deletes an invocation, and propagates the erasure to its caller and children."""
     target, spec, caller = command.id, row.spec, caller_of(row.spec)
     if caller is not None and caller != command.parent:
-        # This arrives before the failure, so a selected caller never gets to handle that.
+        # Sent ahead of the failure, so that a caller that is also being erased never runs its error
+        # handling.
         context.send(caller, _forward(command, caller))
     if not isinstance(row, Scheduled | Inboxed):
         for child in children(context, target, row.progress):
@@ -286,7 +288,7 @@ def _erase_workflow(context: ApplyContext, command: Erase, row: Invocation) -> N
     cancellation.erase(context, command.id, row)
     group = context.object_of(spec)
     if is_reused and object_selector(group) == selector:
-        return  # the erasure lists the whole key, so reading it for each use would be quadratic
+        return  # The erasure already covers the whole key, and a scan per use would be quadratic.
     for other, call in _invocations_with_key(store, spec):
         if object_of(call.spec) == group and use_id_of(store, other, call.spec) != use:
             continue

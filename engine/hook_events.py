@@ -1,4 +1,4 @@
-"""Events of invocations, as CloudEvents 1.0 in JSON."""
+"""The invocation events that hooks receive, in the CloudEvents 1.0 JSON format."""
 
 from base64 import b64encode
 
@@ -13,7 +13,7 @@ COMPLETED, FAILED, CANCELED, KILLED = "completed", "failed", "canceled", "killed
 PAUSED, RETRYING = "paused", "retrying"
 EVENTS = (COMPLETED, FAILED, CANCELED, KILLED, PAUSED, RETRYING)
 TEST = "test"
-"""The event that an operator sends to try a hook."""
+"""The event that an operator sends to test a hook."""
 
 INPUT, RESULT = "input", "result"
 PAYLOADS = (INPUT, RESULT)
@@ -27,10 +27,9 @@ class EventFailure(msgspec.Struct, frozen=True):
 
 
 class EventDetails(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """The invocation, and what happened to it.
+    """The body of an event, which describes the invocation and what happened to it.
 
-    ``attempts``: since the invocation started or was resumed. A payload is text if it is UTF-8, and
-    otherwise in base64. ``left_out``: payloads that exceed the limit.
+    Payloads are included as text if they are valid UTF-8, and as base64 otherwise.
     """
 
     invocation: str
@@ -39,6 +38,7 @@ class EventDetails(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True
     handler: str
     key: str | None = None
     created_at: str
+    # The number of attempts since the invocation started or was last resumed.
     attempts: int = 0
     deployment: str = ""
     failure: EventFailure | None = None
@@ -46,11 +46,12 @@ class EventDetails(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True
     input_base64: str | None = None
     result: str | None = None
     result_base64: str | None = None
+    # The names of payloads that were omitted because they exceed the size limit.
     left_out: tuple[str, ...] = ()
 
 
 class CloudEvent(msgspec.Struct, frozen=True, kw_only=True):
-    """The envelope. ``id`` never changes, however often the event is delivered."""
+    """The CloudEvents envelope. ``id`` is the same for every delivery of an event."""
 
     specversion: str = "1.0"
     id: str
@@ -65,7 +66,7 @@ class CloudEvent(msgspec.Struct, frozen=True, kw_only=True):
 def make_event(
     event_id: str, source: str, event: str, time_ms: int, details: EventDetails
 ) -> CloudEvent:
-    """Returns an event with its envelope."""
+    """Wraps event details in a CloudEvents envelope."""
     return CloudEvent(
         id=event_id,
         source=source,
@@ -83,7 +84,7 @@ def describe(
     deployment: str,
     failure: tuple[int, str] | None,
 ) -> EventDetails:
-    """Returns what all hooks get of an event."""
+    """Returns the event details that every hook receives, without payloads."""
     target = spec.target
     return EventDetails(
         invocation=format_invocation_id(invocation),
@@ -101,7 +102,7 @@ def describe(
 
 
 def with_payload(details: EventDetails, name: str, payload: bytes) -> EventDetails:
-    """Adds the payload ``input`` or ``result``, if it isn't too large."""
+    """Adds the ``input`` or ``result`` payload to an event, unless it is too large."""
     if len(payload) > HOOK_PAYLOAD_BYTES_MAX:
         return msgspec.structs.replace(details, left_out=(*details.left_out, name))
     try:

@@ -1,8 +1,8 @@
-"""Calls the hooks of the rules when an invocation ends, is paused, or keeps failing.
+"""Calls hooks when an invocation ends, is paused or keeps failing.
 
-The call is part of the record that ended or paused the invocation. So each event starts one
-invocation for each of its hooks, and a crash neither loses nor repeats it. Invocations that a hook
-has led to make no events, or a failing hook would call itself forever.
+A hook is called by the same log record that causes the event. Each event therefore starts exactly
+one invocation per hook, even after a crash. Invocations caused by a hook emit no events, because a
+failing hook would otherwise call itself forever.
 """
 
 import hashlib
@@ -66,7 +66,7 @@ def on_ended(
     result: Result,
     outcome: InvocationOutcome,
 ) -> None:
-    """Calls hooks for the end of an invocation. Its journal still exists."""
+    """Calls hooks for an invocation that has ended. Its journal must still exist."""
     if isinstance(result, Success):
         _call_hooks(context, invocation, spec, COMPLETED, None, result.value)
     else:
@@ -83,12 +83,15 @@ def on_paused(
 def on_retrying(
     context: ApplyContext, invocation: InvocationId, spec: Spec, failure: AttemptFailure
 ) -> None:
-    """Calls hooks for an invocation that has failed several times, and is retried."""
+    """Calls hooks for an invocation that has failed repeatedly and will be retried."""
     _call_hooks(context, invocation, spec, RETRYING, failure, None)
 
 
 def covers(patterns: tuple[str, ...], target: Target) -> bool:
-    """Returns whether a target is among patterns such as ``Billing/*``; none cover all."""
+    """Returns whether a target matches any of the patterns, such as ``Billing/*``.
+
+    An empty tuple matches every target.
+    """
     if not patterns:
         return True
     for pattern in patterns:
@@ -101,9 +104,10 @@ def covers(patterns: tuple[str, ...], target: Target) -> bool:
 def make_call(
     name: str, hook: Hook, event: CloudEvent, partition_key: int, source: Source
 ) -> Invoke:
-    """Returns the invocation of a hook for an event. ``partition_key``: for handlers without keys.
+    """Builds the call that delivers an event to a hook.
 
-    Its id follows from hook and event, so a repeated command changes nothing.
+    The invocation id is derived from the hook and the event, so the command is idempotent.
+    ``partition_key`` is used only if the hook's target has no key.
     """
     target = hook.target
     if target.key is not None:
@@ -171,7 +175,7 @@ def _call_hooks(
 
 
 def _attempts_of(attempt: Effects | None) -> int:
-    """Returns the number of attempts, as far as the leader said so: it doesn't for the first."""
+    """Returns the number of attempts. The leader omits the count for a first attempt."""
     if attempt is None:
         return 0
     return next((each.attempts for each in attempt.effects if isinstance(each, Attempted)), 1)
@@ -183,7 +187,7 @@ def _input_of(context: ApplyContext, invocation: InvocationId) -> bytes:
 
 
 def _uuid(*parts: str) -> int:
-    """Returns the u128 uuid of an event, or of the invocation that it makes."""
+    """Derives a deterministic 128-bit uuid for an event or a hook invocation."""
     return int.from_bytes(hashlib.sha256("\0".join(parts).encode()).digest()[:16])
 
 

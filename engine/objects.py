@@ -1,4 +1,4 @@
-"""State of virtual objects and workflows, and promises of workflows."""
+"""The state of virtual objects and workflows, and workflow promises."""
 
 import base64
 import hashlib
@@ -29,23 +29,23 @@ from perdure.engine.tables.partition_store import PartitionStore
 
 
 def state_entries(store: PartitionStore, group: bytes) -> list[StateEntry]:
-    """Returns the state of an object by ascending key."""
+    """Returns an object's state entries, sorted by key."""
     return _by_key(store.state.scan(group))
 
 
 def first_state_entries(
     store: PartitionStore, group: bytes, bytes_max: int
 ) -> tuple[list[StateEntry], bool]:
-    """Returns entries of an object's state by ascending key, and whether these are all.
+    """Returns an object's state entries sorted by key, and whether the list is complete.
 
-    Of a state that is much larger than ``bytes_max``, only some are read.
+    Reading stops after roughly ``bytes_max`` bytes.
     """
     rows, is_complete = store.state.scan_first(group, bytes_max)
     return _by_key(rows), is_complete
 
 
 def _by_key(rows: list[tuple[bytes, StateEntry]]) -> list[StateEntry]:
-    # Rows of long keys sort by a hash, but the entries have the complete keys.
+    # Long keys are hashed in the table, so the rows aren't necessarily in key order.
     return sorted([entry for _, entry in rows], key=attrgetter("key"))
 
 
@@ -56,19 +56,18 @@ def get_state(store: PartitionStore, group: bytes, key: bytes) -> bytes | None:
 
 
 def set_state(context: ApplyContext, group: bytes, key: bytes, value: bytes) -> None:
-    """Writes a state value. All readers see it from this record on."""
+    """Writes a state value, which is immediately visible to all readers."""
     context.store.state.put(group, state_suffix(key), StateEntry(key, value), len(key) + len(value))
 
 
 def clear_state(context: ApplyContext, group: bytes, key: bytes) -> None:
-    """Deletes a key of the state."""
     context.store.state.delete(group, state_suffix(key))
 
 
 def patch_state(context: ApplyContext, command: PatchState) -> None:
-    """Replaces the whole state of an object for an operator.
+    """Replaces an object's entire state at an operator's request.
 
-    If the object is locked, the change waits in its inbox.
+    If the object is locked, the change is queued in its inbox.
     """
     group = context.object(filed_service(command.service, command.flow), command.key)
     mutation = WaitingMutation(command.version, command.entries)
@@ -82,7 +81,7 @@ def patch_state(context: ApplyContext, command: PatchState) -> None:
 
 
 def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutation) -> None:
-    """Replaces the state, unless it has another version than the operator has seen."""
+    """Replaces an object's state, unless it has changed since the operator read it."""
     if mutation.version is not None:
         known = state_version([(e.key, e.value) for e in state_entries(context.store, group)])
         if known != mutation.version:
@@ -93,7 +92,7 @@ def apply_mutation(context: ApplyContext, group: bytes, mutation: WaitingMutatio
 
 
 def state_version(entries: list[tuple[bytes, bytes]]) -> str:
-    """Returns the version of a whole state, as the admin API and its clients compute it."""
+    """Returns a hash of an object's state, as computed by the admin API and its clients."""
     digest = hashlib.sha256()
     for index, (key, value) in enumerate(sorted(entries)):
         digest.update(index.to_bytes(8) + b"\x01" + key + b"\x02" + value + b"\x03")
@@ -101,9 +100,9 @@ def state_version(entries: list[tuple[bytes, bytes]]) -> str:
 
 
 def get_promise(context: ApplyContext, group: bytes, name: str, sink: CallerSink) -> Result | None:
-    """Returns the result of a promise, or None.
+    """Returns a promise's result, or None if the promise is pending.
 
-    Without a result, ``sink`` gets it when the promise is completed.
+    In the latter case, ``sink`` is registered to receive the result later.
     """
     suffix = text_suffix(name)
     promise = context.store.promises.get(group, suffix)
@@ -117,13 +116,13 @@ def get_promise(context: ApplyContext, group: bytes, name: str, sink: CallerSink
 
 
 def peek_promise(store: PartitionStore, group: bytes, name: str) -> Result | None:
-    """Returns the result of a promise, or None."""
+    """Returns a promise's result, or None if it is pending, without registering a listener."""
     promise = store.promises.get(group, text_suffix(name))
     return promise.result if promise is not None else None
 
 
 def complete_promise(context: ApplyContext, group: bytes, name: str, result: Result) -> bool:
-    """Sets the result of a promise and sends it to all listeners. Returns False if it has one."""
+    """Completes a promise and notifies its listeners. Returns False if already completed."""
     suffix = text_suffix(name)
     promise = context.store.promises.get(group, suffix)
     if promise is not None and promise.result is not None:
@@ -140,7 +139,7 @@ def complete_promise(context: ApplyContext, group: bytes, name: str, result: Res
 
 
 def complete_pending_promise(context: ApplyContext, command: CompletePromise) -> OperatorResult:
-    """Completes a promise that a workflow has asked for."""
+    """Completes a promise for an operator, provided that the workflow has requested it."""
     group = object_group(command.service, command.key)
     if context.store.promises.get(group, text_suffix(command.name)) is None:
         return OperatorResult.NOT_FOUND

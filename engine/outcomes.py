@@ -1,4 +1,4 @@
-"""How invocations end: their outcome, the cancellation behind it, and the failures callers see."""
+"""Invocation outcomes and cancellations, and the standard failures that callers receive."""
 
 from typing import Literal
 
@@ -26,7 +26,7 @@ ERASED = Failure(409, "killed")
 """Callers see a kill, but hooks, history and traces see nothing. Compare it by identity."""
 ALREADY_INVOKED = Failure(409, "the workflow method was already invoked")
 QUEUE_FULL = Failure(429, "too many calls wait for a limit")
-"""The call never ran, and counts as one that never existed."""
+"""A shared pool rejected the call, which is then treated as if it had never existed."""
 
 OutcomeName = Literal["succeeded", "failed", "cancelled", "killed"]
 OUTCOME_NAMES: dict[InvocationOutcome, OutcomeName] = {
@@ -37,7 +37,7 @@ OUTCOME_NAMES: dict[InvocationOutcome, OutcomeName] = {
 }
 """The outcomes as SQL and the admin API show them."""
 
-# Handlers and SDKs spell the failure of a cancelled invocation in both ways.
+# Handlers and SDKs use both spellings.
 _CANCELLED = ("canceled", "cancelled", DEADLINE_MESSAGE)
 
 
@@ -51,9 +51,10 @@ def outcome_of(row: Completed, result: Result | None) -> InvocationOutcome:
 
 
 def guess_outcome(result: Result) -> InvocationOutcome:
-    """Infers an outcome from the text of an error, where none was stored.
+    """Infers an outcome from the error message, for records that don't store one.
 
-    This can't tell a cancelled invocation from one that failed because its child was cancelled.
+    This can't distinguish a cancelled invocation from one that failed because its child was
+    cancelled.
     """
     if isinstance(result, Success):
         return InvocationOutcome.SUCCEEDED
@@ -70,7 +71,7 @@ def cancellation_of(
     """Returns the cancellation of an unfinished invocation, or None if nobody has requested one."""
     if progress.cancellation is not None:
         return progress.cancellation
-    # A cancellation from before apply version 7 has left only its signal.
+    # Before apply version 7, the signal was the only trace of a cancellation.
     if store.notifications.get(invocation, signal_suffix(CANCEL_SIGNAL)) is None:
         return None
     reason = (

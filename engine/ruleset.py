@@ -1,4 +1,7 @@
-"""Adopts the rules of the cluster, so that ``apply`` can go by them on every replica alike."""
+"""Copies the cluster's rules into a partition's tables.
+
+Rules arrive through the log, so every replica switches to them at the same record.
+"""
 
 from msgspec.structs import replace
 
@@ -12,7 +15,7 @@ from perdure.engine.tables.ruleset import Rule
 
 
 def adopt(context: ApplyContext, command: AdoptRules) -> None:
-    """Changes the partition's rules to a later version. Earlier versions change nothing."""
+    """Updates the partition's rules, unless it already has this version or a newer one."""
     ruleset = context.store.ruleset
     if command.version > ruleset.version:
         rules, subscriptions, connections = (

@@ -1,9 +1,9 @@
-"""Applies schedules: accepts plans, starts the runs of their times, and follows these to their end.
+"""Schedules: applies plans, starts the runs that are due, and tracks them until they finish.
 
-Leaders compute the times, because nodes may have different zone data. A plan is applied only if
-nothing has changed the schedule's plan since the leader has read it (F-3). So late and repeated
-plans change nothing, and neither do those of a former leader. A time that has run is not planned
-again, even if the leader's clock was wrong and went back.
+The leader computes the times, because nodes may have different time zone data. A plan is applied
+only if the schedule's plan hasn't changed since the leader read it (F-3), so late or duplicate
+plans and plans from a former leader have no effect. A time that has already run is never planned
+again, even if the leader's clock moves backwards.
 """
 
 from functools import cached_property
@@ -76,7 +76,6 @@ NO_INVOCATION = InvocationId(b"")
 def apply_command(
     context: ApplyContext, command: ScheduleCommand
 ) -> RunsAccepted | OperatorResult | None:
-    """Applies a command about schedules."""
     match command:
         case PlanSchedules():
             apply_plans(context, command)
@@ -94,7 +93,10 @@ def apply_command(
 
 
 def put_schedule(context: ApplyContext, command: PutSchedule) -> OperatorResult:
-    """Creates a schedule, or replaces its definition. Runs and a pause stay as they are."""
+    """Creates a schedule or replaces its definition, preserving its runs and paused state.
+
+    A definition from code never replaces one that an operator has set.
+    """
     store, key, now_ms = context.store, schedule_key(command.name), context.now_ms
     definition, row = command.definition, context.store.schedules.get(key)
     if row is None:
@@ -134,7 +136,7 @@ def remove_schedule(context: ApplyContext, command: RemoveSchedule) -> OperatorR
 
 
 def pause_schedule(context: ApplyContext, command: PauseSchedule) -> OperatorResult:
-    """Pauses a schedule, or resumes it. Times that pass meanwhile are not made up for."""
+    """Pauses or resumes a schedule. Runs that fall due while it is paused are skipped."""
     key = schedule_key(command.name)
     row = context.store.schedules.get(key)
     if row is None:
@@ -151,7 +153,7 @@ def pause_schedule(context: ApplyContext, command: PauseSchedule) -> OperatorRes
 
 
 def apply_plans(context: ApplyContext, command: PlanSchedules) -> None:
-    """Starts the runs of times that have come, and stores the next time of each schedule."""
+    """Starts the runs that are due, and stores each schedule's next run time."""
     for plan in command.plans:
         key = schedule_key(plan.name)
         row = context.store.schedules.get(key)
@@ -166,17 +168,17 @@ def apply_plans(context: ApplyContext, command: PlanSchedules) -> None:
 
 
 def is_current(row: Schedule, plan: SchedulePlan) -> bool:
-    """Returns whether a plan was made from the schedule as it is."""
+    """Returns whether a plan is based on the schedule's current state."""
     return row.plan_lsn == plan.seen_lsn
 
 
 def has_run(row: Schedule, planned_ms: int) -> bool:
-    """Returns whether a time was dealt with already, by a clock that was ahead."""
+    """Returns whether a planned time has already run, for example while a clock was ahead."""
     return any(first <= planned_ms <= last for first, last in row.ran)
 
 
 def start_runs(context: ApplyContext, command: StartRuns) -> RunsAccepted | OperatorResult:
-    """Starts or queues runs that an operator has asked for."""
+    """Starts or queues runs at an operator's request."""
     key = schedule_key(command.name)
     row = context.store.schedules.get(key)
     if row is None or row.created_lsn != command.created_lsn:
@@ -188,7 +190,7 @@ def start_runs(context: ApplyContext, command: StartRuns) -> RunsAccepted | Oper
 
 
 def end_run(context: ApplyContext, command: Complete) -> None:
-    """Notes how a run has ended, and starts the next one that waits for it."""
+    """Records a run's outcome, and starts the next queued run."""
     key = schedule_key(split_schedule_address(command.sink.caller))
     row = context.store.schedules.get(key)
     if row is None or row.created_lsn != command.sink.accepted_lsn:
@@ -201,9 +203,9 @@ def end_run(context: ApplyContext, command: Complete) -> None:
 
 
 def request_run_results(context: ApplyContext, address: InvocationId) -> list[RequestResult]:
-    """Returns requests for the results of a schedule's runs, after a loss of records.
+    """Returns requests for the results of a schedule's active runs after data loss.
 
-    A run that was lost has failed.
+    A run that was lost counts as failed.
     """
     key = schedule_key(split_schedule_address(address))
     row = context.store.schedules.get(key)
@@ -217,7 +219,7 @@ def request_run_results(context: ApplyContext, address: InvocationId) -> list[Re
 
 
 def run_sink(name: str, created_lsn: int, planned_ms: int) -> CallerSink:
-    """Returns the address for the result of a run."""
+    """Returns the sink that delivers a run's result to its schedule."""
     return CallerSink(schedule_address(name), created_lsn, planned_ms, SinkType.SCHEDULE)
 
 
@@ -238,7 +240,7 @@ def _final_status(run: ScheduleRun, completion: Complete) -> RunStatus:
 
 
 def _postpone_deadline(call: Invoke, waited_ms: int) -> Invoke:
-    """Returns a queued call whose deadline counts from now, unless that is a fixed time."""
+    """Extends a call's deadline by the time it spent queued, unless it is absolute."""
     if not call.deadline_ms:
         return call
     headers = pb.InputCommandMessage.FromString(call.input).headers
@@ -252,9 +254,9 @@ def _postpone_deadline(call: Invoke, waited_ms: int) -> Invoke:
 
 
 class Runs:
-    """The runs and the plan of one schedule while a record is applied.
+    """A mutable view of one schedule's runs and plan while a record is being applied.
 
-    ``row()`` returns the schedule with all changes.
+    The caller must store the result of ``row()`` afterwards.
     """
 
     def __init__(self, context: ApplyContext, key: bytes, row: Schedule) -> None:
@@ -268,7 +270,7 @@ class Runs:
         self._failures = row.failures
 
     def row(self) -> Schedule:
-        """Returns the schedule with all changes."""
+        """Returns the updated schedule."""
         return msgspec.structs.replace(
             self._row,
             running=tuple(self._running),
@@ -280,7 +282,7 @@ class Runs:
     # --- The plan ---------------------------------------------------------------------------------
 
     def plan_again(self, now_ms: int) -> None:
-        """Makes the leader compute the next time. A time that has come already isn't left out."""
+        """Asks the leader to recompute the next run time, without skipping an overdue run."""
         row, until_ms = self._row, now_ms
         if row.next_ms:
             until_ms = min(now_ms, row.next_ms - 1)
@@ -297,9 +299,9 @@ class Runs:
         self._row = msgspec.structs.replace(self._row, ran=ran)
 
     def _spans(self, plan: SchedulePlan) -> tuple[tuple[int, int], ...]:
-        """Returns ``ran`` with the runs of a plan. If there are too many spans, the first one goes.
+        """Returns ``ran`` extended by a plan's runs, dropping the earliest span if it is full.
 
-        No span goes because of its age: the clock that says so may be ahead.
+        Spans are never dropped because of their age, since the clock may be ahead.
         """
         spans, until_ms = list(self._row.ran), self._row.planned_until_ms
         times = [run.planned_ms for run in plan.runs if run.call is not None or run.reason]
@@ -316,14 +318,14 @@ class Runs:
         return tuple(spans)
 
     def pause(self, reason: str) -> None:
-        """Stops planning, and starts nothing that waits."""
+        """Stops planning new runs and starting queued ones."""
         self._set_times(self._row.planned_until_ms, 0, 0, "")
         self._row = msgspec.structs.replace(
             self._row, paused_at_ms=self._context.now_ms, pause_reason=reason
         )
 
     def resume(self) -> None:
-        """Plans again from now on, and starts the next run that waits."""
+        """Resumes planning from the current time, and starts the next queued run."""
         self._failures = 0
         self._row = msgspec.structs.replace(self._row, paused_at_ms=0, pause_reason="")
         self.plan_again(self._context.now_ms)
@@ -349,9 +351,9 @@ class Runs:
     # --- Single runs ------------------------------------------------------------------------------
 
     def add(self, run: PlannedRun, cause: int, overlap: int) -> RunStatus:
-        """Starts a run, or queues or skips it because another one hasn't ended.
+        """Starts, queues or skips a run according to the overlap policy.
 
-        A run that was accepted before isn't accepted again. Returns the status of the run.
+        Returns the run's status. Adding a run that was already accepted has no effect.
         """
         known = self._table.get(self._key, run_suffix(run.planned_ms))
         if known is not None and RunStatus(known.status).was_accepted:
@@ -379,7 +381,7 @@ class Runs:
         return status
 
     def end(self, planned_ms: int, completion: Complete) -> None:
-        """Notes the end of a run, and starts the next one that waits."""
+        """Records a run's outcome, and starts the next queued run."""
         self._running.remove(planned_ms)
         run = self._table.get(self._key, run_suffix(planned_ms))
         if run is not None:
@@ -392,7 +394,7 @@ class Runs:
         self._start_next()
 
     def _admit(self, cause: int, overlap: int) -> tuple[RunStatus, str]:
-        """Returns whether a run starts now, waits or is skipped, and why."""
+        """Applies the overlap policy. Returns the run's status and any reason for skipping it."""
         if overlap == Overlap.ALLOW:
             if len(self._running) < SCHEDULE_RUNS_OPEN_MAX:
                 return RunStatus.RUNNING, ""
@@ -415,7 +417,7 @@ class Runs:
         return RunStatus.QUEUED, ""
 
     def _is_backfilling(self) -> bool:
-        """Returns whether the schedule is busy with old times. Then new ones wait."""
+        """Returns whether a backfill is running, during which new runs are queued."""
         runs = (self._table.get(self._key, run_suffix(each)) for each in self._running)
         return any(run is not None and run.cause == RunCause.BACKFILL for run in runs)
 
@@ -479,7 +481,7 @@ class Runs:
 
     @cached_property
     def _running_by_key(self) -> dict[bytes, list[int]]:
-        """The running runs by unique key, so that a backfill doesn't read them for each call."""
+        """The active runs by unique key, cached so that a backfill reads them only once."""
         times: dict[bytes, list[int]] = {}
         for planned_ms in self._running:
             if (run := self._table.get(self._key, run_suffix(planned_ms))) is not None:
@@ -497,10 +499,10 @@ class Runs:
             self.pause(f"{self._failures} runs in a row have failed")
 
     def _forget_oldest(self) -> None:
-        """Deletes the oldest runs that have ended."""
+        """Trims the run history by deleting the oldest finished runs."""
         surplus = self._kept - len(self._running) - len(self._queued) - SCHEDULE_RUNS_KEPT
         if surplus < SCHEDULE_RUNS_TRIM_COUNT:
-            return  # a scan costs as much as many runs
+            return  # Trim in batches to amortize the cost of the scan.
         for suffix, run in self._table.scan(self._key):
             if surplus <= 0:
                 return

@@ -1,10 +1,11 @@
-"""Applies what was read from other systems: starts invocations, and stores how far a part was read.
+"""Exactly-once ingestion from external sources, such as Kafka topics.
 
-Both happen in one record, and only if the part is where the reader has begun (F-4). So a proposal
-that is late or repeated, or comes from a former leader, changes nothing.
+A single log record both starts the invocations and advances the part's read position. It takes
+effect only if the stored position is still the one that the reader started from (F-4), so late or
+duplicate proposals and proposals from a former leader are ignored.
 
-A reader may not run ahead of the handlers forever. So some invocations are samples: their ends come
-back to the part, and the leader estimates from them how many have not ended.
+Backpressure is based on sampling. Some invocations, the *samples*, report their completion to the
+part, and the leader uses them to estimate how many invocations are still unfinished.
 """
 
 import msgspec
@@ -34,14 +35,13 @@ _SCAN_COUNT = 256
 
 
 def apply_command(context: ApplyContext, command: SourceCommand) -> Ingested | OperatorResult:
-    """Applies a command about records of a part."""
     if isinstance(command, Ingest):
         return ingest(context, command)
     return release_parked(context, command)
 
 
 def ingest(context: ApplyContext, command: Ingest) -> Ingested:
-    """Starts the invocations of records that were read, unless the part has moved meanwhile."""
+    """Starts invocations for a batch of source records, unless the batch is stale."""
     key, store = source_partition_key(command.subscription, command.part), context.store
     subscription = store.ruleset.subscriptions.get(command.subscription)
     row = store.sources.get(key) or SourcePartition(b"", 0)
@@ -77,7 +77,7 @@ def ingest(context: ApplyContext, command: Ingest) -> Ingested:
 
 
 def _count_samples(command: Ingest, era: int) -> int:
-    """Returns how many ends will come back. Those of an earlier era are ignored."""
+    """Returns the number of samples in a batch that belong to the current era."""
     return sum(call.sink is not None and call.sink.completion_id == era for call in command.calls)
 
 
@@ -87,7 +87,7 @@ def is_stopped(row: SourcePartition, subscription: Subscription) -> bool:
 
 
 def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorResult:
-    """Deletes parked records, and starts invocations for those that can have one now."""
+    """Deletes parked records, and starts any calls that the command provides for them."""
     key, store = source_partition_key(command.subscription, command.part), context.store
     row = store.sources.get(key)
     if row is None:
@@ -108,7 +108,7 @@ def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorRes
 
 
 def on_subscriptions_changed(context: ApplyContext, before: dict[str, Subscription]) -> None:
-    """Forgets the progress of subscriptions that were removed, or made again."""
+    """Deletes the progress of subscriptions that were removed or recreated."""
     now = context.store.ruleset.subscriptions
     for id, known in before.items():
         present = now.get(id)
@@ -131,7 +131,10 @@ def _forget(store: PartitionStore, subscription: str) -> None:
 
 
 def sample_sink(subscription: str, source_partition: str, created: int, era: int) -> CallerSink:
-    """Returns the address for the end of a sample. ``created``: version of the subscription."""
+    """Returns the sink that reports a sample's completion.
+
+    ``created`` is the version of the rules in which the subscription was created.
+    """
     return CallerSink(
         source_partition_address(subscription, source_partition),
         created,
@@ -141,7 +144,7 @@ def sample_sink(subscription: str, source_partition: str, created: int, era: int
 
 
 def end_sample(context: ApplyContext, sink: CallerSink) -> None:
-    """Notes that a sample has ended, unless the count has been reset since."""
+    """Counts a sample as finished, unless the count was reset after it started."""
     key, store = split_source_partition_address(sink.caller), context.store
     row = store.sources.get(key)
     if row is None or row.era != sink.completion_id or not row.open_count:
@@ -154,7 +157,7 @@ def end_sample(context: ApplyContext, sink: CallerSink) -> None:
 
 
 def forget_samples(context: ApplyContext) -> None:
-    """Recounts samples, because ends of earlier ones may be lost with the records of a loss."""
+    """Resets all sample counts after data loss, because completions may have been lost."""
     table, lower = context.store.sources, b""
     while rows := table.scan(lower, _SCAN_COUNT):
         for key, row in rows:

@@ -1,9 +1,9 @@
-"""Delivers all messages between the partitions of a snapshot, so that they can be split.
+"""Drains the outboxes of a snapshot's partitions, so that the partitions can be split.
 
-A message doesn't record the partition key of its sender. If it stayed in an outbox, a later message
-from the same invocation could overtake it on another channel: the release of a pool slot would
-then arrive before its request. So outboxes are emptied first, by ordinary records. No handler runs
-meanwhile, so the messages that these records cause come to an end too.
+A message doesn't record its sender's partition key. If it stayed in an outbox, a later message from
+the same invocation could overtake it on another channel: for example, a slot could be released
+before it was requested. The outboxes are therefore drained first, by applying ordinary records.
+This always terminates, because no handlers are running.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -1,8 +1,8 @@
-"""Divides the rows of a partition among the smaller partitions that replace it.
+"""Divides a partition's rows among the smaller partitions that replace it.
 
 Partitions are equal ranges of partition keys. If their number is multiplied by ``factor``, the
-*children* of partition ``p`` are ``p * factor`` to ``(p + 1) * factor - 1``, and no child has rows
-from two parents. So children can continue with their parent's LSNs and counters.
+*children* of partition ``p`` are ``p * factor`` to ``(p + 1) * factor - 1``. Each child has exactly
+one parent, so it can inherit the parent's LSNs and counters.
 
 ``DIVISIONS`` defines how each table is divided. A new table needs an entry there, and a new key in
 ``sequences`` needs one in ``_divide_sequences``.
@@ -54,11 +54,11 @@ from perdure.engine.tables.timers import (
 from perdure.storage.kv_store import KeyValueStore
 
 ChildRow = tuple[int, bytes, bytes]
-"""A child partition, and the key and value of one of its rows as they are stored."""
+"""A child partition's number, and the encoded key and value of one of its rows."""
 
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODE_STREAM = msgspec.msgpack.Decoder(Stream).decode
-_NUMBER_BYTES = 4  # of a partition, at the end of a counter's key
+_NUMBER_BYTES = 4  # The size of the partition number at the end of a counter's key.
 _COPIED_COUNTERS = (
     POOL_TICKET_COUNTER,
     POOLS_TO_SCAN,
@@ -70,18 +70,17 @@ _CHANNEL_COUNTERS = (inbound_counter(0)[:-_NUMBER_BYTES], outbox_counter(0)[:-_N
 
 
 class Split(msgspec.Struct, frozen=True, kw_only=True):
-    """One partition to split. Its outbox must be empty (``split_messages.py``).
-
-    ``partition_count`` is the new number of partitions. The children get ``fingerprint`` and
-    ``epoch``. The latter must be the highest epoch of all parents, because stream subscriptions
-    store epochs by partition number, and must not find the same pair again.
-    """
+    """A partition to split. Its outbox must be empty (see ``split_messages.py``)."""
 
     tables: KeyValueStore
     partition: int
     factor: int
+    # The number of partitions after the split.
     partition_count: int
+    # The fingerprint to store in the children.
     fingerprint: bytes
+    # The children's epoch, which must be the highest of all parents. Stream subscriptions store an
+    # epoch for each partition number, and must not see the same pair again.
     epoch: int
 
     @property
@@ -121,7 +120,7 @@ def divide_rows(split: Split) -> Iterator[ChildRow]:
 
 
 def _by(find_partition_key: Callable[[bytes], int]) -> Division:
-    """Divides a table whose keys, without the table's number, determine the partition key."""
+    """Returns a division that derives the partition key from each row's unprefixed key."""
 
     def divide(split: Split, table: TableId) -> Iterator[ChildRow]:
         for key, value in split.rows(table):
@@ -178,7 +177,8 @@ def _object_partition_key(split: Split, group: bytes) -> int:
 
 def _by_stored_invocation(split: Split, table: TableId) -> Iterator[ChildRow]:
     for key, value in split.rows(table):
-        invocation = msgspec.msgpack.decode(value)[0]  # of an ``OpenGroup`` or a ``KeyHolder``
+        # The row is an ``OpenGroup`` or a ``KeyHolder``.
+        invocation = msgspec.msgpack.decode(value)[0]
         yield split.child_of(partition_key_of(invocation), key), key, value
 
 

@@ -111,7 +111,7 @@ from perdure.engine.tables.timers import inbound_counter
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """Source of a record that came from another partition's outbox."""
+    """The sender and sequence number of a message from another partition's outbox."""
 
     partition: int
     sequence: int
@@ -160,7 +160,8 @@ class StateMachine:
             now_ms = store.time_ms
         context = ApplyContext(store, self._partition, self._partition_count, lsn, now_ms)
         if was_ahead and store.apply_version != FLOW_CONTROL:  # that version has no rate limits
-            pools.on_rules_changed(context)  # or rate limits would block until that future time
+            # Otherwise, rate limits would block until that future time.
+            pools.on_rules_changed(context)
         outcome: Outcome = None
         if origin is None or self._is_next(context, origin):
             if isinstance(command, Effects):
@@ -277,7 +278,7 @@ def _dispatch(context: ApplyContext, command: Command) -> Outcome:
         case ReleaseFork():
             forks.release(context, command)
         case CompareTables():
-            pass  # the record marks a state of the tables
+            pass  # The record only marks the LSN at which replicas compare their tables.
         case AdoptRules():
             ruleset.adopt(context, command)
         case RefreshPools():
@@ -336,6 +337,7 @@ def _raise_apply_version(context: ApplyContext, command: RaiseApplyVersion) -> N
     lacks_host_queues = store.apply_version < HOST_QUEUES <= command.version
     if command.version > store.apply_version:
         store.apply_version, store.apply_release = command.version, command.release
+    # This must come last, because ``update_queue`` does nothing under the old version.
     if lacks_host_queues:
         build_host_queues(context)
 

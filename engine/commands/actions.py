@@ -1,7 +1,7 @@
-"""Results of applying a command: actions for the leader, and an outcome for the proposer.
+"""The results of applying a command: actions for the leader, and an outcome for the proposer.
 
-Actions are only hints. Followers ignore them, and a new leader finds the same work in the tables.
-So nothing is lost if a leader fails before it executes an action.
+Actions are only hints. Followers ignore them, and a new leader finds the same work in the tables,
+so nothing is lost if a leader fails before performing an action.
 """
 
 from enum import Enum
@@ -20,35 +20,32 @@ from perdure.engine.tables.schedules import RunStatus
 
 
 class StartAttempt(msgspec.Struct, frozen=True):
-    """The invocation runs in ``session``: start an attempt. If it waits for a retry, start now.
-
-    ``counters``: retries and failures of the session before, if a long retry delay ended it.
-    """
+    """Tells the leader to start an attempt in ``session``, skipping any retry delay."""
 
     id: InvocationId
     session: int
+    # The previous session's retry and failure counts, if it ended with a stored retry delay.
     counters: tuple[int, int] = (0, 0)
 
 
 class QueueChanged(msgspec.Struct, frozen=True):
-    """The invocation is in another queue of the ``invoked`` index."""
+    """The invocation has moved to another queue of the ``invoked`` index."""
 
     id: InvocationId
 
 
 class AbortAttempt(msgspec.Struct, frozen=True):
-    """The invocation doesn't run any longer: abort its attempt, and stop its steps.
-
-    ``steps`` are those that its row recorded, and ``lock`` is the object that it had locked.
-    """
+    """Tells the leader to abort an invocation's attempt and stop its steps."""
 
     id: InvocationId
+    # The running steps that were recorded in the invocation's row.
     steps: RunningSteps | None = None
+    # The object or unique key that the invocation had locked.
     lock: bytes = b""
 
 
 class FinishAttempt(msgspec.Struct, frozen=True):
-    """A pause was requested: let the session's current attempt end, and start no other."""
+    """Tells the leader to let the current attempt finish, and then pause the invocation."""
 
     id: InvocationId
     session: int
@@ -62,25 +59,23 @@ class PermitGranted(msgspec.Struct, frozen=True):
 
 
 class NotificationsAppended(msgspec.Struct, frozen=True):
-    """Notifications were appended: send them to the running attempt, if there is one."""
+    """Tells the leader to send new notifications to the running attempt, if there is one."""
 
     id: InvocationId
     journal_length: int
 
 
 class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
-    """The invocation has a result: return it to clients that wait.
-
-    ``spec`` is for observers, because the tables may have deleted the invocation already.
-    """
+    """Tells the leader to return an invocation's result to waiting clients."""
 
     id: InvocationId
     result: Result
+    # Included for observers, because the invocation's row may already have been deleted.
     spec: Spec | None = None
     outcome: InvocationOutcome = InvocationOutcome.SUCCEEDED
 
     def __eq__(self, other: object) -> bool:
-        """Compares what the invocation ended with, and not ``spec``."""
+        """Compares only ``id`` and ``result``."""
         if not isinstance(other, InvocationEnded):
             return NotImplemented
         return (self.id, self.result) == (other.id, other.result)
@@ -110,69 +105,65 @@ class MessageApplied(msgspec.Struct, frozen=True):
 
 
 class ScanLostCalls(msgspec.Struct, frozen=True):
-    """Some partition has lost records: request the results of calls again (``RequestResults``)."""
+    """Tells the leader to propose ``RequestResults``, because a partition has lost records."""
 
 
 class ScanPools(msgspec.Struct, frozen=True):
-    """Invocations may wait although there is room: look at all pools (``RefreshPools``)."""
+    """Tells the leader to propose ``RefreshPools``, because queued work may be able to start."""
 
 
 class LeaderAnnounced(msgspec.Struct, frozen=True):
-    """An announcement was applied: its writer leads now.
-
-    ``previous_time_ms`` is the time of the record before it, when its predecessor was still alive.
-    """
+    """An ``Announce`` record was applied, so its writer is now the leader."""
 
     epoch: int
     incarnation: int
+    # The time of the preceding record, at which the previous leader was still alive.
     previous_time_ms: int = 0
 
 
 class WorkflowDropped(msgspec.Struct, frozen=True):
-    """State was dropped with a workflow's run. Replicas of older releases may still have it."""
+    """A workflow's state was deleted with its run, but older replicas may still have it."""
 
     service: str
     key: str
 
 
 class ScheduleDue(msgspec.Struct, frozen=True):
-    """The time of a schedule was stored in ``schedule_times``."""
+    """A schedule's next wake-up time was stored in ``schedule_times``."""
 
     key: bytes
 
 
 class ScheduleChanged(msgspec.Struct, frozen=True):
-    """A schedule was changed or removed, or one of its runs has ended. Only for statistics."""
+    """A schedule was changed or removed, or one of its runs ended. Used only for statistics."""
 
     key: bytes
 
 
 class RunCounted(msgspec.Struct, frozen=True):
-    """A run of a schedule has a new status."""
+    """The status of a schedule's run has changed."""
 
     status: RunStatus
 
 
 class HookCalled(msgspec.Struct, frozen=True):
-    """An event has called a hook. Only for statistics."""
+    """A hook was called. Used only for statistics."""
 
     hook: str
     event: str
 
 
 class CallsCoalesced(msgspec.Struct, frozen=True):
-    """An invocation that ``count`` calls share has started. Only for statistics."""
+    """An invocation shared by ``count`` calls has started. Used only for statistics."""
 
     target: Target
     count: int
 
 
 class CallRejected(msgspec.Struct, frozen=True):
-    """A client's call was refused, because rule ``pattern`` lets no further one wait.
+    """A client's call was rejected because a queue was full. Used only for statistics."""
 
-    Only for statistics.
-    """
-
+    # The pattern of the rule that limits the queue.
     pattern: str
 
 
@@ -181,13 +172,13 @@ class SubscriptionsChanged(msgspec.Struct, frozen=True):
 
 
 class SourcePartitionChanged(msgspec.Struct, frozen=True):
-    """Invocations of a part have ended, so that it may have room for more."""
+    """A sampled invocation has finished, so its source's reader may be able to continue."""
 
     key: bytes
 
 
 class CallDecided(msgspec.Struct, frozen=True):
-    """A shared pool has decided about a client's call that it could refuse."""
+    """A shared pool with a bounded queue has accepted or rejected a client's call."""
 
     id: InvocationId
     refusal: "Rejected | None"
@@ -239,57 +230,51 @@ class OperatorResult(Enum):
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """A new invocation was accepted. ``execute_at_ms`` 0: it runs immediately.
+    """The call was accepted."""
 
-    ``invocation`` is the invocation that receives the input, if the call shares it with others.
-    """
-
+    # The scheduled start time, or 0 to start immediately.
     execute_at_ms: int
+    # The invocation that receives the input, if the call shares one with other calls.
     invocation: InvocationId | None = None
 
 
 class Existing(msgspec.Struct, frozen=True):
-    """An invocation with this id exists already.
-
-    ``result`` and ``expires_at_ms`` are set if it has completed. ``is_repeat``: the same request
-    created it, and was sent again because its response was lost. ``invocation`` has the same
-    meaning as in ``Accepted``.
-    """
+    """An invocation with this id already exists."""
 
     execute_at_ms: int
+    # The result and its expiry time are set only if the invocation has completed.
     result: Result | None
     expires_at_ms: int
+    # True if this same request created the invocation, and was resent after a lost response.
     is_repeat: bool = False
+    # See ``Accepted.invocation``.
     invocation: InvocationId | None = None
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """The call would have to wait in ``pool``, where rule ``pattern`` lets no further one wait.
-
-    Nothing was stored. ``retry_after_ms``: until the next start, as far as its rate says.
-    """
+    """The call was rejected because a pool's queue is full. Nothing was stored."""
 
     pool: str
+    # The pattern of the rule that limits the queue.
     pattern: str
+    # The time until the pool's rate limit or hold allows the next start.
     retry_after_ms: int
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):
-    """The effects of an attempt were recorded.
+    """An attempt's effects were recorded."""
 
-    - ``indices``: journal index of each appended command or run completion, in order.
-    - ``completions``: for each of them, the number of completions that directly follow.
-    - ``is_running``: False if a terminal effect ended the attempt.
-    """
-
+    # The journal index of each appended command or step result, in order.
     indices: tuple[int, ...]
+    # For each of those entries, the number of completions that directly follow it.
     completions: tuple[int, ...]
     journal_length: int
+    # False if a terminal effect ended the attempt.
     is_running: bool
 
 
 class Stale(msgspec.Struct, frozen=True):
-    """The effects came from an old attempt. They were ignored."""
+    """The effects were ignored, because their session has ended."""
 
 
 class NoOutput(msgspec.Struct, frozen=True):
@@ -299,13 +284,13 @@ class NoOutput(msgspec.Struct, frozen=True):
 
 
 class RunsAccepted(msgspec.Struct, frozen=True):
-    """Runs of a schedule were started, queued or skipped: the status of each."""
+    """The status of each requested schedule run, such as running, queued or skipped."""
 
     statuses: tuple[RunStatus, ...]
 
 
 class Ingested(msgspec.Struct, frozen=True):
-    """Records of a source were applied, or ignored because its part isn't where the reader was."""
+    """The outcome of ``Ingest``. A stale batch is ignored rather than applied."""
 
     is_applied: bool
 
@@ -324,4 +309,4 @@ Outcome = (
     | Ingested
     | None
 )
-"""Result of a command for its proposer."""
+"""The result that is returned to a command's proposer."""

@@ -1,10 +1,11 @@
-"""Versions of ``apply``: what the replicas of a partition do for the same record.
+"""Apply versions, which keep replicas identical during a rolling upgrade.
 
-Releases that run side by side have to apply a record in the same way. So a partition's tables carry
-a version, and ``apply`` does what that version says, whatever the release could do. The version
-begins with 1. The leader raises it by a record once all nodes know the next one.
+Different releases must apply each record in the same way. A partition's tables therefore store a
+version that selects the behaviour of ``apply``, even if the release supports a newer one. The
+version starts at 1, and the leader raises it with a log record once all nodes support the next one.
 
-``VERSIONS`` lists what began with each version. docs/contributing.md explains how to add one.
+The constants below give the version that introduced each feature. docs/contributing.md explains how
+to add a version.
 """
 
 from perdure.core.errors import DataDirectoryTooNew
@@ -21,7 +22,7 @@ VERSIONS = {
 """The first release that supports each version. A released version must never change."""
 
 APPLY_VERSION = max(VERSIONS)
-"""The latest version that this release knows."""
+"""The latest version that this release supports."""
 
 ALL_DROP_WORKFLOWS = 2
 """All replicas drop the state of a workflow whose run isn't retained."""
@@ -32,9 +33,9 @@ SEEDS_BY_TIME = 2
 RESULTS_HAVE_TYPES = 2
 """Results have the content type that their handler declared."""
 COMPARES_TABLES = 2
-"""All replicas know ``CompareTables``."""
+"""All replicas support ``CompareTables``."""
 OPERATORS_COMPLETE_PROMISES = 2
-"""All replicas know ``CompletePromise``."""
+"""All replicas support ``CompletePromise``."""
 
 FLOW_CONTROL = 3
 """Invocations have scopes and limit keys, and rules limit how many run at the same time."""
@@ -43,28 +44,28 @@ SCHEDULES = 3
 STREAMS = 3
 """Streams store what services publish."""
 RULE_SET = 3
-"""Partitions know the cluster's rules, hooks and key by ``AdoptRules``."""
+"""Partitions receive the cluster's rules, including hooks, through ``AdoptRules``."""
 
 SHARED_POOLS = 4
-"""Handlers share pools. Pools have rates, urgencies, weights and bounded queues."""
+"""Handlers can share pools, which support rate limits, priorities, weights and bounded queues."""
 COALESCING = 4
 """Debounced and batched calls share one invocation."""
 SOURCES = 4
-"""Subscriptions turn records of other systems into invocations."""
+"""Subscriptions turn records from external systems into invocations."""
 STREAM_WRITERS = 4
-"""Streams remember the pieces of their writers, which ``Extension`` needs."""
+"""Streams record which chunk each writer is writing, as ``Extension`` requires."""
 STREAM_SUBSCRIPTIONS = 4
 """All nodes serve subscriptions to streams."""
 
 CONNECTED_HANDLERS = 5
-"""All nodes call handlers over connections that these have opened."""
+"""All nodes can call handlers over connections opened by workers."""
 
 STEP_OWNERS = 6
-"""An invocation's row has the worker that runs its steps, and their progress."""
+"""An invocation's row records the worker that is running its steps, and their progress."""
 SAMPLED_AWAITS = 6
 """A suspended invocation watches only a sample of the results of a very large gather."""
 STICKY_HOSTS = 6
-"""The row of a sticky invocation has its host, which ``Move`` changes."""
+"""A sticky invocation's row records its host, which ``Move`` can change."""
 CHUNKED_STATE = 6
 """Large state values in journals are stored as shared chunks."""
 INVOKED_INDEX = 6
@@ -72,13 +73,13 @@ INVOKED_INDEX = 6
 LABELS = 6
 """Invocations have labels, which are indexed, and deadlines."""
 RUNS = 6
-"""Invocations continue as new and are rerun, and each run has its own identity."""
+"""Invocations can continue as new or be rerun, and each run has its own identity."""
 UNIQUE_KEYS = 6
 """Calls with a unique key join or replace the invocation that holds it."""
 DECLARED_LIMITS = 6
 """A rule records the services that declare it."""
 POOL_HOLDS = 6
-"""An attempt can hold back a shared pool."""
+"""An attempt can put a shared pool on hold."""
 ERASURE = 6
 """Invocations can be erased, and all nodes scrub their files afterwards."""
 INCREMENTAL_SNAPSHOTS = 6
@@ -87,9 +88,9 @@ INCREMENTAL_SNAPSHOTS = 6
 INSPECT_PERMISSION = 7
 """All nodes can read grants that list the ``inspect`` permission."""
 LIFECYCLE = 7
-"""Cancellations and outcomes are stored, and runs hand over their resources by one table."""
+"""Cancellations and outcomes are stored, and the transition table governs all resources."""
 ACCOUNTED_CALLS = 7
-"""A call that shares an invocation can be repeated for exactly as long as that is retained."""
+"""A call that shares an invocation is deduplicated for as long as the invocation is retained."""
 REUSABLE_WORKFLOWS = 7
 """A workflow can declare that its keys may be used again."""
 COMPLETE_ERASURE = 7
@@ -97,15 +98,15 @@ COMPLETE_ERASURE = 7
 TRIGGER_OPTIONS = 7
 """A schedule starts a queued run's deadline when it makes the call, and tracks unique keys."""
 TIMED_KEYS = 7
-"""All nodes begin the uuid for a client's timed idempotency key with that time."""
+"""All nodes use the timestamp in a client's timed idempotency key as the start of the uuid."""
 WORKER_HEARTBEATS = 7
 """All nodes forward the heartbeats of workers whose event loop is blocked."""
 HOST_QUEUES = 7
-"""A call can name its host, and the ``invoked`` index has a queue for each host."""
+"""A call can specify its host, and the ``invoked`` index has a queue for each host."""
 RATE_LIMITED_RETRIES = 7
 """A retry after a failure counts towards the rate limits of the invocation's pools."""
 STEP_RETRY_TIMES = 7
-"""Resuming an invocation clears the times at which the retries of its steps are due."""
+"""Resuming an invocation clears the retry delays of its steps."""
 CODE_MOVES = 7
 """An invocation's row records its latest move to another deployment."""
 SPLITS_IN_PLACE = 7
@@ -119,7 +120,7 @@ ATTEMPT_HISTORIES = 7
 
 
 def version_of_release(release: str) -> int:
-    """Returns the latest version that a release such as "0.5.1" knows, or 1 if that is unclear."""
+    """Returns the latest version that a release such as "0.5.1" supports, or 1 if unknown."""
     numbers = _minor_release(release)
     return max((v for v, first in VERSIONS.items() if _minor_release(first) <= numbers), default=1)
 
@@ -130,10 +131,10 @@ def _minor_release(release: str) -> list[int]:
 
 
 def check_known(partition: int, version: int, release: str, known: int) -> None:
-    """Checks that this release can apply what follows.
+    """Checks that this release supports a partition's apply version.
 
     Raises:
-        DataDirectoryTooNew: the partition has a later version than ``known``.
+        DataDirectoryTooNew: ``version`` is newer than ``known``.
     """
     if version > known:
         raise DataDirectoryTooNew(

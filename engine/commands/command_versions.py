@@ -1,6 +1,7 @@
-"""The apply version that a partition needs before a command may be in its log.
+"""The minimum apply version that each command requires.
 
-Nodes of older releases can't decode a later command, or would ignore its later fields.
+A command must not be logged earlier, because older releases would fail to decode it or would ignore
+its newer fields.
 """
 
 from collections.abc import Iterable
@@ -86,7 +87,7 @@ _SINCE: dict[type[Command], int] = {
 
 
 def needed_version(command: Command) -> int:
-    """Returns the first apply version that knows the command with all its fields."""
+    """Returns the first apply version that supports a command and all the fields it uses."""
     for call in _calls_in(command):
         if call.host:
             return HOST_QUEUES

@@ -1,8 +1,8 @@
-"""Commands in the log of a partition. Its tables change only by applying them.
+"""The commands in a partition's log, which are the only way to change its tables.
 
-Commands are encoded as tagged arrays. Tags are never reused, and fields are only appended. All
-external information (time, random ids, the registry) is determined by the leader that proposes a
-command, and is part of the command or its record.
+Commands are encoded as tagged arrays, so tags must never be reused and fields may only be appended.
+The proposing leader resolves everything non-deterministic (the time, random ids and registry
+lookups) and includes it in the command or its record.
 """
 
 import msgspec
@@ -29,11 +29,11 @@ from perdure.engine.tables.schedules import Definition
 from perdure.engine.tables.sources import ParkedRecord
 
 RECORD_KIND_COMMAND = 2
-"""``kind`` of log records that contain a command."""
+"""The ``kind`` of log records that contain a command."""
 
 
 class Announce(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """First record of a segment. Its writer leads as soon as it has applied this."""
+    """The first record of a segment. Its writer becomes the leader on applying it."""
 
     epoch: int
     node: int
@@ -43,22 +43,22 @@ class Announce(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
 
 
 class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Accepts an invocation. ``input``: payload of its Input entry. ``execute_at_ms`` 0: now.
-
-    ``coalescing``: joins other calls. The invocation may then have the id of the first one.
-    In a call to a reusable workflow, the kind of ``target`` is a ``ReusableKind``.
-    """
+    """Calls a handler."""
 
     id: InvocationId
+    # In a call to a reusable workflow, ``target.kind`` is a ``ReusableKind``.
     target: Target
     source: Source
     sink: CallerSink | None
+    # The scheduled start time, or 0 to start immediately.
     execute_at_ms: int
     idempotency_key: str | None
     completion_retention_ms: int
     journal_retention_ms: int
+    # The payload of the Input entry.
     input: bytes
     flow: FlowControl | None = None
+    # Set if the call may share an invocation, which then has the id of its first call.
     coalescing: CoalescingOptions | None = None
     labels: Labels = ()
     deadline_ms: int = 0
@@ -68,25 +68,23 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
 class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
     """Claims an idempotency key for a call with a unique key.
 
-    The outcome is ``Accepted``, whose ``invocation`` is the call that now has the claim.
-
-    Attributes:
-        key: The ID that a plain call with this idempotency key would have.
-        call: The call that wants the claim, or None to give the claim up.
-        previous: The call that has had the claim, and may lose it because it is unknown.
-        is_lookup: Instead, the partition of ``previous`` reports that call's invocation as
-            ``Existing``, or returns None.
+    The outcome is ``Accepted``, whose ``invocation`` is the call that now holds the claim.
     """
 
+    # The ID that a plain call with this idempotency key would have.
     key: InvocationId
+    # The call that is requesting the claim, or None to release it.
     call: InvocationId | None
+    # The claim's current holder, which may lose the claim if the call turns out to be unknown.
     previous: InvocationId | None = None
     retention_ms: int = 0
+    # If true, the command goes to the partition of ``previous`` and only looks up that call. The
+    # outcome is then ``Existing``, or None if the call is unknown.
     is_lookup: bool = False
 
 
 class Effects(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """Effects of one attempt, in order. ``pin`` is stored with the first journal entry."""
+    """An attempt's effects, in order. ``pin`` is stored with the first journal entry."""
 
     id: InvocationId
     session: int
@@ -95,20 +93,19 @@ class Effects(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class FireTimers(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Fires timers that are due, by their keys (``tables/timer_table.py``)."""
+    """Fires the timers with the given keys (see ``tables/timer_table.py``)."""
 
     keys: list[bytes]
 
 
 class Signal(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """Delivers a signal, by index or by name. ``payload`` is the notification to store.
-
-    ``name`` is empty if the payload has it. A long name would otherwise be in the record twice.
-    """
+    """Delivers a numbered or named signal."""
 
     id: InvocationId
     index: int | None
+    # Empty if the payload contains the name, to avoid logging a long name twice.
     name: str
+    # The notification to store in the journal.
     payload: bytes
     failed: bool
 
@@ -121,13 +118,11 @@ class SignalOnce(msgspec.Struct, frozen=True, array_like=True, tag=67, gc=False)
 
 
 class Complete(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """Delivers a result to the caller in ``sink``. ``payload`` is the notification to store.
-
-    For a schedule, ``payload`` is one byte with the ``InvocationOutcome``. It is empty before apply
-    version 7, and if the call was refused or lost.
-    """
+    """Delivers a result to the caller identified by ``sink``."""
 
     sink: CallerSink
+    # The notification to store in the journal. For a schedule, this is a single byte with the
+    # ``InvocationOutcome``, or is empty before apply version 7 and for rejected or lost calls.
     payload: bytes
     failed: bool
 
@@ -165,7 +160,7 @@ class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False)
 
 
 class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """Asks an invocation to clean up and end. The fields are those of ``Cancellation``."""
+    """Asks an invocation to clean up and end. See ``Cancellation`` for the fields."""
 
     id: InvocationId
     reason: int = CancelReason.REQUESTED
@@ -191,14 +186,12 @@ class PurgeJournal(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=Fals
 
 
 class PatchState(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """Replaces the whole state of an object.
-
-    Ignored if the state has another ``version``. None accepts any version.
-    """
+    """Replaces an object's entire state."""
 
     service: str
     key: str
     is_locked_by_handlers: bool
+    # The command is ignored unless the state has this version. None matches any version.
     version: str | None
     entries: tuple[tuple[bytes, bytes], ...]
     flow: FlowControl | None = None
@@ -232,7 +225,7 @@ class Pause(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
 
 
 class CurrentOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The flow and labels that an invocation would have if its call were made today."""
+    """The flow control options and labels that an invocation would get if it were called now."""
 
     flow: FlowControl | None
     labels: Labels
@@ -241,8 +234,8 @@ class CurrentOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
     """Runs a completed invocation again as ``new_id``, with its journal up to ``from_index``.
 
-    Both ids are in the same partition. Without ``pin``, the new invocation keeps the old pin,
-    unless it starts with the Input only. Then it isn't pinned. See ``Rerun`` for the other fields.
+    Both ids are in the same partition. If ``pin`` is None, the new invocation inherits the old pin,
+    or is unpinned if only the Input is retained. See ``Rerun`` for the other fields.
     """
 
     id: InvocationId
@@ -256,69 +249,63 @@ class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
 
 
 class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
-    """Runs the run ``accepted_lsn`` again, and retains its first ``cut`` entries.
-
-    Attributes:
-        new_id: An id in the same partition. It equals ``id`` for a workflow, and for an unfinished
-            invocation.
-        declared_input: As in ``Run``.
-        keeps_awakeables: The SDK gives each run its own awakeable numbers.
-        is_retry: The command is rejected if the invocation has been rerun before.
-        options: Replaces the old run's flow and labels.
-        interrupts: The run is unfinished, and is stopped. Otherwise it must have completed.
-        input: Replaces the original input, from apply version 7 on.
-    """
+    """Reruns an invocation, retaining the start of its journal."""
 
     id: InvocationId
+    # Identifies the run to repeat.
     accepted_lsn: int
+    # An id in the same partition. It equals ``id`` for workflows and unfinished invocations.
     new_id: InvocationId
+    # The number of journal entries to retain.
     cut: int
     pin: Pin | None
     completion_retention_ms: int
     journal_retention_ms: int
+    # See ``Run.declared_input``.
     declared_input: str | None = None
+    # True if the SDK gives each run its own awakeable numbers.
     keeps_awakeables: bool = False
+    # If true, the command is rejected if the invocation has already been rerun.
     is_retry: bool = False
+    # Replaces the old run's flow control options and labels.
     options: CurrentOptions | None = None
+    # If true, the run must be unfinished, and is stopped. Otherwise, it must have completed.
     interrupts: bool = False
+    # Replaces the original input. Requires apply version 7.
     input: bytes | None = None
 
 
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """The segment of ``epoch`` was closed although records were lost.
+    """Reports that the segment of ``epoch`` was closed despite lost records.
 
-    The partition continues from an earlier state. This is the second record of each segment until
-    it was applied. It is not a field of ``Announce``, so that releases that don't know it stop
-    here.
+    The partition continues from an earlier state. This command is written as the second record of
+    every new segment until it has been applied. It is separate from ``Announce`` so that releases
+    that don't support it stop here.
     """
 
     epoch: int
 
 
 class PeerDataLoss(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=False):
-    """Message from ``partition``: it has lost records.
-
-    With ``is_answer``, the message instead acknowledges the loss of this partition.
-    """
+    """Notifies the receiver that ``partition`` has lost records."""
 
     partition: int
+    # If true, the message instead acknowledges the receiver's own loss.
     is_answer: bool
 
 
 class SkipMessages(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=False):
-    """Skips messages from ``partition`` up to ``sequence`` that were lost with other records."""
+    """Skips lost messages from ``partition``, up to and including ``sequence``."""
 
     partition: int
     sequence: int
 
 
 class RequestResults(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
-    """Requests missing results from partitions after a loss, for these invocations.
-
-    ``done_lsn``: all invocations were processed since that record. 0: more will follow.
-    """
+    """Requests the missing results of a batch of invocations after data loss."""
 
     ids: tuple[InvocationId, ...]
+    # In the final batch, the LSN since which all invocations have been processed. Otherwise 0.
     done_lsn: int = 0
 
 
@@ -336,21 +323,19 @@ class RequestResult(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=Fal
 
 
 class RaiseApplyVersion(msgspec.Struct, frozen=True, array_like=True, tag=21, gc=False):
-    """From this record on, replicas apply records as ``version`` says.
-
-    ``release`` is the first one that knows the version. Nodes with an older one stop here.
-    """
+    """Switches all replicas to a new apply version for subsequent records."""
 
     version: int
+    # The first release that supports the version. Older nodes stop at this record.
     release: str
 
 
 class CompareTables(msgspec.Struct, frozen=True, array_like=True, tag=22, gc=False):
-    """Each replica reports a digest of its tables as of this record. Needs apply version 2."""
+    """Makes each replica report a digest of its tables. Requires apply version 2."""
 
 
 class CompletePromise(msgspec.Struct, frozen=True, array_like=True, tag=23, gc=False):
-    """Completes a pending promise of a workflow for an operator. Needs apply version 2."""
+    """Completes a workflow's pending promise for an operator. Requires apply version 2."""
 
     service: str
     key: str
@@ -359,10 +344,10 @@ class CompletePromise(msgspec.Struct, frozen=True, array_like=True, tag=23, gc=F
 
 
 class AdoptRules(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=False):
-    """Changes the rules of the partition to those of a later version of the rules.
+    """Updates the partition's copy of the cluster's rules. Requires apply version 3.
 
-    Ignored if the partition has this version. ``put`` and ``removed``: rows by key, as in the table
-    ``book``. Needs apply version 3.
+    The command is ignored if the partition already has this version. ``put`` and ``removed`` use
+    the keys of the ``book`` table.
     """
 
     version: int
@@ -371,23 +356,20 @@ class AdoptRules(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=False)
 
 
 class PlannedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A time of a schedule, and the call to make. Without ``call``, the time was missed.
-
-    ``reason``: why there can't be a call. The run has failed then.
-    """
+    """A planned time of a schedule, and the call to make at that time."""
 
     planned_ms: int
+    # None if the time was missed, or if the call couldn't be built.
     call: Invoke | None
+    # Why the call couldn't be built. If this is set, the run counts as failed.
     reason: str = ""
 
 
 class SchedulePlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Runs of a schedule that are due, and its next time. See ``Schedule`` for the other fields.
-
-    ``seen_lsn``: the schedule's ``plan_lsn`` when the leader made the plan.
-    """
+    """A schedule's due runs and next run time. See ``Schedule`` for the time fields."""
 
     name: str
+    # The schedule's ``plan_lsn`` when the leader made this plan.
     seen_lsn: int
     runs: tuple[PlannedRun, ...]
     until_ms: int
@@ -397,7 +379,7 @@ class SchedulePlan(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PlanSchedules(msgspec.Struct, frozen=True, array_like=True, tag=36, gc=False):
-    """Starts the due runs of some schedules, and stores their next times."""
+    """Starts the due runs of a batch of schedules, and stores their next run times."""
 
     plans: tuple[SchedulePlan, ...]
 
@@ -410,14 +392,15 @@ class PutSchedule(msgspec.Struct, frozen=True, array_like=True, tag=37, gc=False
 
 
 class RemoveSchedule(msgspec.Struct, frozen=True, array_like=True, tag=38, gc=False):
-    """Deletes a schedule. ``is_from_code``: only if a deployment has declared it."""
+    """Deletes a schedule."""
 
     name: str
+    # If true, the schedule is deleted only if a deployment declared it.
     is_from_code: bool
 
 
 class PauseSchedule(msgspec.Struct, frozen=True, array_like=True, tag=39, gc=False):
-    """Pauses a schedule, or resumes it."""
+    """Pauses or resumes a schedule."""
 
     name: str
     is_paused: bool
@@ -425,55 +408,54 @@ class PauseSchedule(msgspec.Struct, frozen=True, array_like=True, tag=39, gc=Fal
 
 
 class StartRuns(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
-    """Starts runs that an operator has asked for. ``overlap`` holds instead of the schedule's."""
+    """Starts runs of a schedule at an operator's request."""
 
     name: str
     created_lsn: int
     runs: tuple[PlannedRun, ...]
     cause: int
+    # Overrides the schedule's overlap policy.
     overlap: int
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
-    """Starts the invocations of records that were read from a part, and moves its position.
+    """Starts invocations for a batch of source records, and advances the read position.
 
-    Ignored unless the part is at ``seen``, and the subscription has ``version`` (F-4).
-
-    - ``position``: the next record to read. ``seek_version``: the seek that it comes from, or 0.
-    - ``parked``: records that can't be invocations.
-    - ``stop_reason``: why reading stops until an operator has decided.
+    The command is ignored unless the part's position equals ``seen`` and the subscription's version
+    equals ``version`` (F-4).
     """
 
     subscription: str
     part: str
     version: int
     seen: bytes
+    # The position of the next record to read.
     position: bytes
     calls: tuple[Invoke, ...] = ()
+    # Records that couldn't be converted to calls.
     parked: tuple[ParkedRecord, ...] = ()
+    # The version of the seek that produced ``position``, or 0.
     seek_version: int = 0
+    # If set, reading stops for this reason until an operator intervenes.
     stop_reason: str = ""
 
 
 class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=False):
-    """Removes a caller's calls from a shared invocation, which ends if no others remain.
-
-    Attributes:
-        cancel_count: How often the caller has cancelled a call with this id. 0 means that it was
-            killed, unless ``first_discarded`` is set.
-        since_lsn: Calls from runs that were accepted before this LSN stay. 0 before version 7.
-        first_discarded: The caller is rerun, and cancels its calls from this completion id on.
-    """
+    """Removes a caller's calls from a shared invocation, which ends if no others remain."""
 
     id: InvocationId
     caller: InvocationId
+    # How many times the caller has cancelled this invocation. 0 means that the caller was killed,
+    # unless ``first_discarded`` is set.
     cancel_count: int
+    # Calls from runs accepted before this LSN aren't removed. Always 0 before apply version 7.
     since_lsn: int = 0
+    # Set if the caller is being rerun. Calls with this or a higher completion id are cancelled.
     first_discarded: int = 0
 
 
 class ReleaseParked(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
-    """Deletes parked records by number, and starts the invocation of those that have one now."""
+    """Deletes parked records by number, and starts any calls provided for them."""
 
     subscription: str
     part: str
@@ -534,14 +516,14 @@ _DECODER: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """Returns the payload of a log record."""
+    """Encodes a command as the payload of a log record."""
     return _ENCODER.encode(command)
 
 
 def decode_command(payload: bytes) -> Command:
-    """Returns the command in a log record.
+    """Decodes the payload of a log record.
 
     Raises:
-        msgspec.DecodeError: this release doesn't know the command.
+        msgspec.DecodeError: This release doesn't support the command.
     """
     return _DECODER.decode(payload)

@@ -1,4 +1,4 @@
-"""Effects of an attempt on its invocation. ``Effects`` in ``commands.py`` carries them."""
+"""The effects that an attempt can have on its invocation, as logged in an ``Effects`` command."""
 
 import msgspec
 
@@ -18,7 +18,7 @@ class Append(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
 
 
 class CompleteRun(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """The service has proposed the result of a run. ``payload`` is the notification to store."""
+    """The service has proposed a step's result. ``payload`` is the notification to store."""
 
     completion_id: int
     payload: bytes
@@ -26,83 +26,77 @@ class CompleteRun(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
 
 
 class Suspend(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """The attempt suspended to wait for ``awaiting``. ``delivered`` entries were sent to it."""
+    """The attempt has suspended until ``awaiting`` completes."""
 
     awaiting: Future
+    # The number of journal entries that were sent to the attempt.
     delivered: int
 
 
 class End(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """The attempt ended. The last Output is the result of the invocation.
+    """The attempt has finished. The journal's last Output is the invocation's result."""
 
-    ``content_type`` is what the handler declares for its output, or None if the leader didn't say.
-    ``is_empty_typed``: even if the output is empty.
-    """
-
+    # The handler's declared output type, or None if the leader didn't provide it.
     content_type: str | None = None
+    # True if the content type also applies to an empty output.
     is_empty_typed: bool = False
 
 
 class Fail(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """The invocation ends with this failure, regardless of its journal.
-
-    ``is_cancellation``: the leader carries out a cancellation that the handler can't receive.
-    """
+    """The invocation ends with this failure, regardless of its journal."""
 
     failure: Failure
     event: AttemptFailure | None = None
+    # True if the leader is completing a cancellation that the handler can't receive.
     is_cancellation: bool = False
 
 
 class PauseAttempt(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """The attempt failed, and the invocation waits for an operator."""
+    """The attempt failed, and the invocation is paused until an operator resumes it."""
 
     event: AttemptFailure | None = None
 
 
 class AttemptFailed(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """The attempt failed and will be retried. The failure is recorded for people."""
+    """The attempt failed and will be retried. The failure is recorded for diagnostics."""
 
     event: AttemptFailure
 
 
 class Yield(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """The attempt ended because of a requested pause.
+    """The attempt ended because an operator requested a pause.
 
-    Ignored if the request was withdrawn. ``event`` is the failure that ended the attempt, or the
-    last one.
+    The invocation isn't paused if the request has since been withdrawn.
     """
 
+    # The failure that ended the attempt, or otherwise the most recent failure.
     event: AttemptFailure | None = None
 
 
 class BackOff(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """The attempt failed, and the invocation frees its places in scopes until ``retry_at_ms``.
-
-    ``retries`` and ``failures``: the session's counters, which the next one continues.
-    ``needs_start``: the retry counts towards rate limits, unless a cancellation has arrived since
-    the ``known_entries`` that the attempt began with.
-    """
+    """The attempt failed, and the invocation releases its slots until ``retry_at_ms``."""
 
     retry_at_ms: int
+    # The retry and failure counts carry over to the next session.
     retries: int
     failures: int
+    # True if the retry counts towards rate limits.
     needs_start: bool = False
+    # The journal length when the attempt started. A cancellation that arrived later exempts the
+    # retry from rate limits.
     known_entries: int = 0
 
 
 class Attempted(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
-    """Number of attempts that the session has had, for hooks. Not recorded without hooks.
-
-    ``failure``: the last one, if hooks get the event ``retrying``.
-    """
+    """Reports the session's attempt count for hook events. Only logged if hooks exist."""
 
     attempts: int
+    # The latest failure. It is set only to trigger the ``retrying`` event.
     failure: AttemptFailure | None = None
 
 
 class ReportSteps(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False):
-    """The worker has reported its running steps. None: there are none any more."""
+    """The worker has reported its running steps. ``steps`` is None once all have finished."""
 
     steps: RunningSteps | None
 
@@ -120,14 +114,14 @@ class SetLabels(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
 
 
 class HoldBack(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
-    """Holds back a shared pool. Ignored unless the invocation counts in it."""
+    """Puts a shared pool on hold. Ignored unless the invocation is a member of the pool."""
 
     pool: str
     duration_ms: int
 
 
 class RequestPermit(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """Asks a pool to allow the retry of a step. Ignored unless the invocation counts in it."""
+    """Requests a permit to retry a step. Ignored unless the invocation belongs to the pool."""
 
     pool: str
 

@@ -6,19 +6,18 @@ from perdure.core.ids import InvocationId
 
 
 class Erase(msgspec.Struct, frozen=True, array_like=True, tag=61, gc=False):
-    """Kills and deletes an invocation if it matches ``selector``, or if ``parent`` has caused it.
-
-    ``selector`` is a hash of a label or an object, so the erased value isn't in the record.
-    ``label`` is the label's name, or empty for an object. ``is_joined`` means that other calls
-    may share the invocation, which is then erased only with the last of them. ``object`` selects an
-    object's invocations in addition to the label, which still protects their descendants.
-    """
+    """Kills and deletes an invocation if it matches ``selector`` or was caused by ``parent``."""
 
     id: InvocationId
+    # A hash of a label or an object, so that the erased value doesn't appear in the log.
     selector: bytes
+    # The label's name, or empty if the selector refers to an object.
     label: str
     parent: InvocationId | None = None
+    # True if other calls may share the invocation, which is then erased only with its last call.
     is_joined: bool = False
+    # Additionally selects this object's invocations. Their descendants are still spared if they
+    # have a different value for the label.
     object: bytes = b""
 
 
@@ -32,7 +31,7 @@ class EraseState(msgspec.Struct, frozen=True, array_like=True, tag=62, gc=False)
 class ScheduleScrub(msgspec.Struct, frozen=True, array_like=True, tag=63, gc=False):
     """Asks all nodes to remove deleted rows from their files within ``delay_ms``.
 
-    With None, the record only makes an idle partition eligible for another snapshot.
+    If ``delay_ms`` is None, the record only makes an idle partition eligible for another snapshot.
     """
 
     delay_ms: int | None

@@ -1,6 +1,7 @@
-"""Commands and messages of pools. ``commands.py`` lists them with all others.
+"""The commands and messages for flow control.
 
-``invocations/pools.py`` and ``pools/shared_pools.py`` apply them.
+They are part of the ``Command`` union in ``commands.py``, and are applied by
+``invocations/pools.py`` and the ``pools`` package.
 """
 
 import msgspec
@@ -9,35 +10,31 @@ from perdure.core.ids import InvocationId
 
 
 class RefreshPools(msgspec.Struct, frozen=True, array_like=True, tag=25, gc=False):
-    """Starts what waits in some pools and now has room, because rules have changed.
-
-    ``done_lsn``: all pools were processed since that record. 0: more will follow.
-    """
+    """Re-evaluates a batch of pools after a rule change, and starts eligible invocations."""
 
     pools: tuple[bytes, ...]
+    # In the final batch, the LSN since which all pools have been processed. Otherwise 0.
     done_lsn: int = 0
 
 
 class AcquireSlot(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
-    """Message to the home of a shared pool: an invocation wants to run, and needs a place.
-
-    ``is_new``: the rate counts it, as a first start or a retry. ``may_reject``: it needn't
-    wait if the queue is full. ``is_held``: it has the place already, and reports it again after a
-    loss of records.
-    """
+    """Requests a slot from a shared pool's home partition."""
 
     id: InvocationId
     ticket: int
     pool: str
     service: str
     priority: int
+    # True for a first start or a retry, both of which count towards the rate limit.
     is_new: bool
+    # True if the pool may reject the request when its queue is full.
     may_reject: bool
+    # True if the invocation already holds the slot, and is registering it again after data loss.
     is_held: bool = False
 
 
 class ReleaseSlot(msgspec.Struct, frozen=True, array_like=True, tag=27, gc=False):
-    """Message to the home of a shared pool: an invocation leaves its place, or the queue."""
+    """Releases a slot in a shared pool, or withdraws a queued request for one."""
 
     id: InvocationId
     ticket: int
@@ -45,37 +42,39 @@ class ReleaseSlot(msgspec.Struct, frozen=True, array_like=True, tag=27, gc=False
 
 
 class SlotDecision(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=False):
-    """Answer of a shared pool to ``AcquireSlot``. Sent when there is a place.
+    """A shared pool's response to ``AcquireSlot``.
 
-    An invocation that may be refused also learns that it waits, or else by which rule it can't.
+    It is sent when the slot is granted. A request with ``may_reject`` also gets a response when it
+    is queued or rejected.
     """
 
     id: InvocationId
     ticket: int
     pool: str
     is_granted: bool = True
+    # The pattern of the rule that rejected the request, if any.
     rejected_by: str = ""
     retry_after_ms: int = 0
 
 
 class ForgetMembers(msgspec.Struct, frozen=True, array_like=True, tag=29, gc=False):
-    """Message after a loss of records: shared pools forget all invocations of ``partition``.
+    """Tells shared pools to forget all members from ``partition`` after data loss.
 
-    It then reports again which of them run and wait.
+    That partition then registers its running and waiting invocations again.
     """
 
     partition: int
 
 
 class HoldPool(msgspec.Struct, frozen=True, array_like=True, tag=60, gc=False):
-    """Message to the home of a shared pool: it grants no places for ``duration_ms``."""
+    """Tells a shared pool's home partition to grant no slots for ``duration_ms``."""
 
     pool: str
     duration_ms: int
 
 
 class AcquirePermit(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=False):
-    """Message to the home of a pool: a running invocation wants to retry a step."""
+    """Asks a pool's home partition for a permit to retry a step of a running invocation."""
 
     id: InvocationId
     pool: str

@@ -1,6 +1,7 @@
-"""Commands that change streams, and what comes of them. ``commands.py`` lists them with all others.
+"""The commands that modify streams, with their outcomes and actions.
 
-``engine/streams/streams.py`` applies them, ``streams/forks.py`` those of forks.
+They are part of the ``Command`` union in ``commands.py``, and are applied by ``streams/streams.py``
+and ``streams/forks.py``.
 """
 
 from enum import IntEnum
@@ -11,25 +12,24 @@ from perdure.engine.tables.streams import ForkOrigin, Stream, StreamPart, Stream
 
 
 class CreateStream(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=False):
-    """Makes a stream, unless there is one of this name.
-
-    ``payload`` is its first item, of ``count`` messages or bytes. A fork has an ``origin``, and
-    takes from its source what is left empty here. ``accepted_lsn``: that of its invocation, or 0.
-    """
+    """Creates a stream, unless one with this name already exists."""
 
     name: str
     content_type: str
     lifetime_ms: int = 0
     expires_at_ms: int = 0
+    # The first item, which consists of ``count`` messages or bytes.
     payload: bytes = b""
     count: int = 0
     is_closed: bool = False
+    # Set for a fork, which inherits any unset properties from its source.
     origin: ForkOrigin | None = None
+    # The accepted LSN of the owning invocation, or 0 for a standalone stream.
     accepted_lsn: int = 0
 
 
 class Producer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A producer, which numbers its requests. A new epoch begins with 0."""
+    """An idempotent producer. Its sequence numbers restart at 0 in each epoch."""
 
     name: str
     epoch: int
@@ -37,46 +37,48 @@ class Producer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Opening(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Name and content type of a stream that the first append of an invocation makes."""
+    """The name and content type of a stream that is created by an invocation's first append."""
 
     name: str
     content_type: str
 
 
 class StreamAppend(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Appends ``count`` messages or bytes to the stream with a key and a number, or closes it.
+    """Appends ``count`` messages or bytes to a stream, closes the stream, or both."""
 
-    ``sequence``: a text that has to be greater than that of the last append with one. ``attempt``:
-    the one that writes, for streams of invocations. ``chunk``: what it
-    writes. ``tries``: how often it has begun that. ``edition``: the name of the try, which may go
-    on in the next attempt. ``opens``: the stream may not exist
-    yet, and ``number`` is 0. ``accepted_lsn``: the run to which the attempt belongs, or 0.
-    """
-
+    # The stream's key.
     stream: bytes
+    # The stream's number, or 0 if ``opens`` is set.
     number: int
     payload: bytes
     count: int
     producer: Producer | None = None
+    # If set, this must sort after the ``sequence`` of all earlier appends.
     sequence: str = ""
     closes: bool = False
+    # The invocation attempt that is writing, if the stream belongs to an invocation.
     attempt: int = 0
+    # The name of the chunk being written.
     chunk: str = ""
+    # How many times the attempt has started writing this chunk.
     tries: int = 0
+    # Identifies this version of the chunk, so that the next attempt can continue it.
     edition: str = ""
+    # Set if the stream may not exist yet.
     opens: Opening | None = None
+    # The run that the attempt belongs to, or 0.
     accepted_lsn: int = 0
 
 
 class Extension(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Appends further messages of a writer, which a ``StreamAppend`` has introduced.
+    """A compact append that continues a chunk started by a ``StreamAppend``.
 
-    ``writer``: the edition of that append. It also names the producer, whose epoch is 0. The piece
-    is the same. Fewer bytes and checks make this half as expensive. No number of an attempt is
-    necessary: the leader proposes what an attempt publishes before the next attempt begins.
+    It needs fewer bytes and checks, and costs half as much. It has no attempt number, because the
+    leader proposes all of an attempt's appends before starting the next attempt.
     """
 
     stream: bytes
+    # The original append's ``edition``, which is also the name of its producer (at epoch 0).
     writer: str
     sequence: int
     payload: bytes
@@ -84,7 +86,7 @@ class Extension(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Publish(msgspec.Struct, frozen=True, array_like=True, tag=45, gc=False):
-    """Appends to streams of a partition, in order: first ``appends``, then ``extensions``.
+    """Writes to a partition's streams, applying ``appends`` first and then ``extensions``.
 
     The outcome is ``Published``.
     """
@@ -94,14 +96,15 @@ class Publish(msgspec.Struct, frozen=True, array_like=True, tag=45, gc=False):
 
 
 class DeleteStream(msgspec.Struct, frozen=True, array_like=True, tag=46, gc=False):
-    """Deletes a stream. ``number`` 0: whichever has the name."""
+    """Deletes a stream."""
 
     name: str
+    # The expected stream number, or 0 to match any stream with this name.
     number: int = 0
 
 
 class TrimStream(msgspec.Struct, frozen=True, array_like=True, tag=47, gc=False):
-    """Drops the items of a stream that end at ``position`` or before."""
+    """Deletes the stream items that end at or before ``position``."""
 
     name: str
     number: int
@@ -109,19 +112,18 @@ class TrimStream(msgspec.Struct, frozen=True, array_like=True, tag=47, gc=False)
 
 
 class ForkStream(msgspec.Struct, frozen=True, array_like=True, tag=48, gc=False):
-    """Message to the source of a fork: keep what the fork needs, and describe it.
-
-    ``number``: that of the fork. ``content_type`` is empty if the fork takes that of its source.
-    """
+    """Asks a source stream to register a fork and report what the fork inherits."""
 
     fork: str
+    # The fork's stream number.
     number: int
     origin: ForkOrigin
+    # Empty if the fork inherits the source's content type.
     content_type: str
 
 
 class ForkDecision(msgspec.Struct, frozen=True, array_like=True, tag=49, gc=False):
-    """The source's answer to ``ForkStream``. Without ``result`` DONE, there will be no fork."""
+    """The source's response to ``ForkStream``. The fork is created only if ``result`` is DONE."""
 
     fork: str
     number: int
@@ -135,7 +137,7 @@ class ForkDecision(msgspec.Struct, frozen=True, array_like=True, tag=49, gc=Fals
 
 
 class ReleaseFork(msgspec.Struct, frozen=True, array_like=True, tag=50, gc=False):
-    """Message to the source of a fork: the fork is gone."""
+    """Notifies a source stream that one of its forks has been deleted."""
 
     source: str
     fork: str
@@ -149,34 +151,32 @@ StreamMessage = ForkStream | ForkDecision | ReleaseFork
 
 
 class StreamResult(IntEnum):
-    """Result of a request. Nodes send the numbers to each other, so they keep their meaning."""
+    """The result of a stream request. The values are sent between nodes and must not change."""
 
     DONE = 0
-    DUPLICATE = 1  # the producer has sent this before, or the stream was closed before
-    EXISTS = 2  # with the same properties
-    FORKING = 3  # the source will answer
+    DUPLICATE = 1  # The producer already sent this, or the stream was already closed.
+    EXISTS = 2  # The stream exists with the same properties.
+    FORKING = 3  # The fork is waiting for its source to respond.
     MISSING = 4
-    DELETED = 5  # forks still need it
+    DELETED = 5  # The stream was deleted, but is retained for its forks.
     CLOSED = 6
-    TAKEN = 7  # the stream has other properties
+    TAKEN = 7  # The stream exists with different properties.
     STALE_EPOCH = 8
-    EPOCH_START = 9  # a new epoch has to begin with 0
+    EPOCH_START = 9  # A new epoch must start at sequence number 0.
     SEQUENCE_GAP = 10
     SEQUENCE_OLD = 11
     STALE_ATTEMPT = 12
     OTHER_TYPE = 13
     BAD_OFFSET = 14
-    STILL_OPEN = 15  # the stream of an invocation can be forked when it is closed
+    STILL_OPEN = 15  # An invocation's stream can be forked only after it has closed.
 
 
 class StreamOutcome(msgspec.Struct, frozen=True):
-    """Outcome of a command for one stream, with the stream as it is now.
-
-    ``epoch`` and ``sequence`` are the producer's last ones.
-    """
+    """The outcome of a command for one stream, including the stream's current state."""
 
     result: StreamResult
     stream: Stream | None = None
+    # The producer's latest epoch and sequence number.
     epoch: int = 0
     sequence: int = 0
 
@@ -188,13 +188,13 @@ class Published(msgspec.Struct, frozen=True):
 
 
 class StreamChanged(msgspec.Struct, frozen=True):
-    """Streams were made, have grown, were closed or deleted: continue their readers."""
+    """Wakes the readers of streams that were created, appended to, closed or deleted."""
 
     streams: tuple[bytes, ...]
 
 
 class ForkDecided(msgspec.Struct, frozen=True):
-    """The source of a fork has answered."""
+    """A source stream has accepted or rejected a fork."""
 
     stream: bytes
     result: StreamResult

@@ -53,6 +53,7 @@ def _admit(context: ApplyContext, command: Invoke) -> Accepted | Existing | Reje
             return outcome
     else:
         outcome = _accept_coalesced(context, command, options)
+    # Only calls from clients may be rejected, and this call may have joined one of them.
     if command.source.kind != SourceKind.INGRESS and not isinstance(outcome, Rejected):
         prevent_rejection(context, outcome.invocation or command.id)
     return outcome
@@ -74,12 +75,13 @@ def apply_slot_decision(context: ApplyContext, command: SlotDecision) -> None:
     store, target = context.store, command.id
     ticket, row = store.pool_tickets.get(target), store.invocations.get(target)
     if ticket is None or ticket.number != command.ticket:
-        return  # it has already released the slot
+        return  # The invocation has already released this ticket.
     invariant(isinstance(row, Inboxed | Queued), "only waiting ones get answers", id=target)
     assert isinstance(row, Inboxed | Queued)
     if command.is_granted:
         take_granted(context, target, row, ticket)
     elif not command.rejected_by:
+        # The pool has queued the request, so the client's call is accepted.
         store.pool_tickets.put(target, replace(ticket, may_reject=False))
         confirm_call(context, target, row.spec)
     elif isinstance(row, Inboxed):

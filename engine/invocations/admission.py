@@ -205,7 +205,7 @@ def add_early_notification(
     entry: tuple[int, bytes],
     key: tuple[bytes, bool],
 ) -> None:
-    """Adds a signal or a result to the entries with which the invocation will start.
+    """Adds a signal or a result to the journal of an invocation that hasn't started.
 
     See ``JournalWriter.notify`` for ``entry`` and ``key``.
     """
@@ -238,19 +238,19 @@ def first_progress(spec: Spec, has_attachers: bool, now_ms: int) -> Progress:
 def add_attacher(
     context: ApplyContext, target: InvocationId, row: Invocation, sink: CallerSink
 ) -> None:
-    """Adds a caller that gets the result when the invocation ends."""
+    """Registers an additional caller to receive the invocation's result."""
     context.store.attachers.put(target, attacher_suffix(sink.caller, sink.completion_id), sink)
     invariant(not isinstance(row, Completed), "completed invocations have no attachers", id=target)
     expect_end(context, target, row)
 
 
 def expires_at_ms(row: Completed) -> int:
-    """Returns the time when the stored result is deleted."""
+    """Returns the time at which the stored result expires."""
     return min(row.completed_at_ms + row.spec.completion_retention_ms, TIME_MS_MAX)
 
 
 def describe_existing(store: PartitionStore, id: InvocationId, row: Invocation) -> Existing:
-    """Returns what callers are told about an invocation that already exists."""
+    """Builds the response to a call whose invocation already exists."""
     if not isinstance(row, Completed):
         return Existing(row.spec.execute_at_ms, None, 0)
     return Existing(row.spec.execute_at_ms, store.results.get(id), expires_at_ms(row))

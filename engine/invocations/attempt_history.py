@@ -20,7 +20,7 @@ def record_in_history(
     journal: JournalWriter,
     effect: RecordAttempt | RecordRetry,
 ) -> None:
-    """Applies an effect to a history, if all replicas have that table."""
+    """Updates an attempt history, provided that the apply version supports histories."""
     if context.store.apply_version < ATTEMPT_HISTORIES:
         return
     if isinstance(effect, RecordAttempt):
@@ -32,7 +32,7 @@ def record_in_history(
 def _record_attempt(
     context: ApplyContext, target: InvocationId, journal: JournalWriter, effect: RecordAttempt
 ) -> None:
-    """Appends an attempt. A full history drops its second one."""
+    """Appends an attempt. A full history retains the first attempt and the latest ones."""
     history = context.store.attempt_histories.get(target, index_suffix(effect.completion))
     attempts = list(history.attempts) if history is not None else []
     # The reporter may have skipped some attempts, or have started counting again.
@@ -43,7 +43,8 @@ def _record_attempt(
         attempt = replace(attempt, ended_at_ms=context.now_ms)  # the same time as its event
     if attempts and advance == 1 and not attempts[-1].retried_at_ms:
         attempts[-1] = replace(attempts[-1], retried_at_ms=attempt.started_at_ms)
-    # An outage repeats one trace in every history. The first attempt outlives its successor.
+    # An outage produces the same stack trace repeatedly, so only the latest copy is stored. The
+    # first attempt keeps its own copy, because the attempt after it may be evicted.
     if len(attempts) > 1 and attempt.stacktrace and attempts[-1].stacktrace == attempt.stacktrace:
         attempts[-1] = replace(attempts[-1], stacktrace="", has_next_stacktrace=True)
     attempts.append(attempt)
@@ -56,7 +57,7 @@ def _record_attempt(
 
 
 def _record_retry(store: PartitionStore, target: InvocationId, effect: RecordRetry) -> None:
-    """Notes when the attempt after the handler's latest recorded one started."""
+    """Records when the handler was retried after its latest recorded attempt."""
     history = store.attempt_histories.get(target, index_suffix(HANDLER))
     if history is not None and not history.latest.retried_at_ms:
         latest = replace(history.latest, retried_at_ms=effect.started_at_ms)

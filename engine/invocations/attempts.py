@@ -162,7 +162,8 @@ def _terminate(
     recorded: Recorded,
 ) -> Recorded | NoOutput:
     target, spec = command.id, row.spec
-    if isinstance(effect, Suspend | End):  # a worker does neither while it has steps to finish
+    # A worker never suspends or ends while steps are running.
+    if isinstance(effect, Suspend | End):
         journal.steps = None
     match effect:
         case End():
@@ -190,7 +191,7 @@ def _fail(
         journal.add_event(EventKind.TRANSIENT_ERROR, effect.event)
     outcome = InvocationOutcome.CANCELLED if effect.is_cancellation else InvocationOutcome.FAILED
     if effect.is_cancellation and effect.failure == DEADLINE_EXCEEDED and not journal.cancellation:
-        # The leader has noticed the deadline before its timer could fire.
+        # The leader noticed the missed deadline before the timer fired.
         journal.cancellation = Cancellation(CancelReason.DEADLINE, context.now_ms)
     end(context, target, row, journal.progress(), effect.failure, outcome)
 
@@ -229,7 +230,7 @@ def _suspend(
 def _end_run(
     context: ApplyContext, target: InvocationId, row: Invoked, journal: JournalWriter, effect: End
 ) -> bool:
-    """Ends a run as the last Output of its journal says. Returns False if there is none."""
+    """Ends a run with the last Output in its journal. Returns False if there is none."""
     store, progress = context.store, journal.progress()
     for index in range(progress.journal_length - 1, -1, -1):
         entry = store.journal.get(target, index_suffix(index))
@@ -265,7 +266,7 @@ def _end_run(
 def _awaited_cleanup(
     context: ApplyContext, target: InvocationId, progress: Progress
 ) -> Future | None:
-    """Returns the cleanup of children that a replaced invocation must wait for, if there is any."""
+    """Returns a future for the cancelled children that must finish first, if any."""
     if progress.cancellation is None or not progress.cancellation.is_awaited:
         return None
     if not (calls := unfinished_cancelled_calls(context.store, target)):
@@ -277,9 +278,10 @@ def _awaited_cleanup(
 def _failure_outcome(
     context: ApplyContext, target: InvocationId, spec: Spec, progress: Progress, failure: Result
 ) -> InvocationOutcome:
-    """Tells a handler that gives in to its own cancellation from one that has failed.
+    """Decides whether an error in the Output counts as a cancellation or as a failure.
 
-    SDKs report both with the same error if the handler doesn't catch the cancellation of a child.
+    SDKs report the same error for the handler's own cancellation and for the uncaught cancellation
+    of a child.
     """
     if guess_outcome(failure) is not InvocationOutcome.CANCELLED:
         return InvocationOutcome.FAILED

@@ -1,11 +1,12 @@
-"""Decides when a suspended invocation resumes, by evaluating its tree of combinators.
+"""Await trees, which determine when a suspended invocation resumes.
 
-A node of the tree is pending, or its outcome is success, failure or indeterminate. Some outcomes
-depend on the order in which notifications arrived, which only the SDK knows. If such an outcome
-matters, the invocation resumes, and the SDK decides.
+Inner nodes are combinators, and leaves are completions and signals. A node is either pending or has
+an outcome: success, failure or indeterminate. Some outcomes depend on the order in which
+notifications arrived, which only the SDK knows. If such an outcome matters, the invocation resumes
+and the SDK decides.
 
-Protocol versions 5 and 6 send flat lists. They become a node of type UNKNOWN, which resumes with
-any of its leaves.
+Protocol versions 5 and 6 send a flat list instead of a tree. The list becomes a node of type
+UNKNOWN, which completes as soon as any of its leaves does.
 """
 
 from collections.abc import Callable
@@ -22,15 +23,19 @@ _Leaves = tuple[tuple[int, ...], tuple[int, ...], tuple[str, ...]]
 
 
 class State(Enum):
-    """Outcome of a node. INDETERMINATE: it is complete, but only the SDK knows the outcome."""
+    """The outcome of a completed node."""
 
     SUCCESS = "success"
     FAILURE = "failure"
+    # Only the SDK knows whether the node succeeded.
     INDETERMINATE = "indeterminate"
 
 
 class Lookup(msgspec.Struct, frozen=True):
-    """Functions that return None if a notification is missing, else whether it is a failure."""
+    """Functions that look up stored notifications.
+
+    Each returns True for a failure, False for a success, and None if the notification is missing.
+    """
 
     completion: Callable[[int], bool | None]
     signal: Callable[[int], bool | None]
@@ -38,7 +43,7 @@ class Lookup(msgspec.Struct, frozen=True):
 
 
 class Arrival(msgspec.Struct, frozen=True):
-    """A new notification: a completion id, a signal index, or a function that matches names."""
+    """A new notification, identified by its completion id, signal index or signal name."""
 
     failed: bool
     completion: int = -1
@@ -51,38 +56,37 @@ class _ResumeNow(Exception):
 
 
 _TakePending = Callable[[Future, list[State]], _Leaves]
-"""Returns the pending leaves of a node, and appends the outcomes of the others to the list."""
+"""Returns a node's pending leaves, and appends the outcomes of completed leaves to the list."""
 
 
 def evaluate(future: Future, lookup: Lookup) -> Future | None:
-    """Returns the part of the tree that is still pending. None: the invocation must resume."""
+    """Returns the part of the tree that is still pending, or None to resume the invocation."""
     return _evaluate_root(future, partial(_look_up, lookup))
 
 
 def evaluate_notification(pending_tree: Future, arrival: Arrival) -> Future | None:
-    """Like ``evaluate``, for a pending tree and a single new notification.
+    """Like ``evaluate``, but updates a pending tree with a single new notification.
 
-    No other notifications are looked up. Otherwise an invocation that waits for 1,000 others would
-    cause 1,000 lookups for each of them.
+    No other notifications are looked up. Otherwise, waiting for n results would take O(n²) lookups.
     """
     return _evaluate_root(pending_tree, partial(_remove_arrived, arrival))
 
 
 def sample(future: Future, leaves_max: int) -> tuple[Future, bool]:
-    """Limits the number of leaves of each kind in nodes that wait for all of them.
+    """Reduces each wait-for-all node to at most ``leaves_max`` leaves of each kind.
 
-    The sample may complete before the original, but never later, except through a failure. The
-    second value is True if every failure must therefore resume the invocation.
+    Returns the sampled tree, and whether any failure must resume the invocation. The flag is needed
+    because a failure is the only way for the original tree to complete before the sample does.
 
-    The leaves are evenly spaced and include both ends. So in most orders of arrival, few or no
-    results are still missing when the sample is complete.
+    The sampled leaves are evenly spaced and include the first and the last. For most arrival
+    orders, few results are therefore still missing when the sample completes.
     """
     sampled = _sample(future, leaves_max)
     return sampled, sampled != future and _fails_fast(future)
 
 
 def depth(future: Future) -> int:
-    """Returns the number of levels. It is 1 for a node without nested ones."""
+    """Returns the depth of the tree, which is 1 if it has no nested nodes."""
     deepest = 0
     level = [future]
     while level:
@@ -155,7 +159,7 @@ def _combine(combinator: int, outcomes: list[State], pending_tree: Future) -> Fu
 
 
 def _common_outcome(outcomes: list[State]) -> State:
-    """Returns the outcome if all are equal. Otherwise it depends on which one was first."""
+    """Returns the outcome that all children share, or INDETERMINATE if they differ."""
     return outcomes[0] if len(set(outcomes)) == 1 else State.INDETERMINATE
 
 

@@ -1,7 +1,8 @@
 """Keeps awakeables working across reruns.
 
-An awakeable's id contains the id of its invocation. A kept step doesn't hand that id out again, so
-the answer may arrive after the invocation has failed, or while its rerun runs under another id.
+An awakeable's id contains the id of its invocation. A rerun doesn't repeat the step that handed out
+the id, so the awakeable may be completed after the original invocation has failed, or while a rerun
+is running under a different id.
 """
 
 import msgspec
@@ -26,14 +27,14 @@ from perdure.proto.runs import Run
 
 
 def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]:
-    """Returns the reruns that may wait for a signal to an invocation that has ended."""
+    """Returns the reruns to forward a signal to after its target invocation has ended."""
     if signal.index is None or signal.index < FIRST_AWAKEABLE:
         return []
     return [InvocationId(rerun) for rerun, _ in store.awakeable_forwards.scan(signal.id)]
 
 
 def keep_late(context: ApplyContext, target: InvocationId, row: Completed, signal: Signal) -> None:
-    """Stores the first answer to an awakeable, for as long as its invocation can be rerun."""
+    """Stores the first late result of an awakeable, if the invocation can still be rerun."""
     store = context.store
     if signal.index is None or signal.index < FIRST_AWAKEABLE or store.apply_version < LIFECYCLE:
         return
@@ -44,15 +45,15 @@ def keep_late(context: ApplyContext, target: InvocationId, row: Completed, signa
 
 
 def drop_all(handover: ContinueHandover) -> None:
-    """Ends the old run's awakeables. The new run's numbers follow on from them."""
+    """Drops the old run's awakeables. The new run continues their numbering."""
     _stop_forwarding(handover.context.store, handover.id, handover.row.spec)
     handover.set_run(last_awakeable=handover.continuation.last_awakeable)
 
 
 def keep_retained(rerun: RerunHandover) -> None:
-    """Passes the awakeables of the kept commands on, along with any late answers."""
+    """Transfers the awakeables of retained commands, and any late results, to the rerun."""
     store = rerun.context.store
-    # Other SDKs restart their numbering, so an old answer could complete a new awakeable.
+    # Other SDKs restart their numbering, so an old result could complete a new awakeable.
     keeps = rerun.command.keeps_awakeables and rerun.last_command > 0
     if keeps:
         rerun.entries += (entry for _, entry in store.late_awakeables.scan(rerun.id))
@@ -70,13 +71,13 @@ def keep_retained(rerun: RerunHandover) -> None:
 
 
 def drop_with_journal(end: Termination) -> None:
-    """Stops forwarding answers to an invocation that can't be rerun."""
+    """Stops forwarding awakeable results to an invocation that can't be rerun."""
     if not end.progress.journal_length:
         _stop_forwarding(end.context.store, end.id, end.spec)
 
 
 def delete(removal: Removal) -> None:
-    """Deletes late answers, and stops forwarding."""
+    """Deletes an invocation's late awakeable results and forwarding entries."""
     store = removal.context.store
     if not store.late_awakeables.is_empty(removal.id):
         store.late_awakeables.clear(removal.id)

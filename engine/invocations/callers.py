@@ -1,4 +1,4 @@
-"""Delivers an invocation's result to everyone who waits for it."""
+"""Delivers an invocation's result to all waiting callers."""
 
 from perdure.engine import hooks
 from perdure.engine.commands.actions import InvocationEnded
@@ -19,10 +19,10 @@ from perdure.proto.frames import MessageType
 
 
 def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Complete:
-    """Returns the message that delivers a result to a caller.
+    """Builds the message that delivers a result to a caller.
 
-    A schedule gets the ``InvocationOutcome`` instead, if one is known. To it, an invocation that
-    has missed its deadline has failed.
+    A schedule receives the ``InvocationOutcome`` instead of the result, if the outcome is known.
+    Schedules count a missed deadline as a failure.
     """
     if outcome and sink.type == SinkType.SCHEDULE:
         payload = bytes((InvocationOutcome.FAILED if result == DEADLINE_EXCEEDED else outcome,))
@@ -34,7 +34,7 @@ def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Com
 def send_result(end: Termination) -> None:
     """Sends the result to hooks, handlers and waiting clients."""
     context, spec, result = end.context, end.spec, end.result
-    # To hooks, history and traces, a rejected or erased invocation never existed.
+    # Rejected and erased invocations are hidden from hooks, history and traces.
     existed = result is not QUEUE_FULL and result is not ERASED
     if existed and context.store.ruleset.hooks:
         hooks.on_ended(context, end.id, spec, result, end.outcome)
@@ -43,13 +43,14 @@ def send_result(end: Termination) -> None:
         context.send(spec.sink.caller, encode_completion(spec.sink, result, outcome))
     if end.progress.has_attachers:
         for _, sink in context.store.attachers.scan(end.id):
-            if sink.type != MessageType.CALL_INVOCATION_ID_COMPLETION:  # it only wanted the id
+            # Skip callers that only needed the invocation's id.
+            if sink.type != MessageType.CALL_INVOCATION_ID_COMPLETION:
                 context.send(sink.caller, encode_completion(sink, result, outcome))
         context.store.attachers.clear(end.id)
     context.actions.append(InvocationEnded(end.id, result, spec if existed else None, end.outcome))
 
 
 def keep_if_waiting(rerun: RerunHandover) -> None:
-    """Keeps the callers of an unfinished invocation. Those of a completed one have their result."""
+    """Keeps an unfinished invocation's callers, and detaches a completed invocation's."""
     if isinstance(rerun.row, Completed):
         rerun.set_spec(sink=None, idempotency_key=None)

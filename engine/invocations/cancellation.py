@@ -1,7 +1,7 @@
-"""Cancels and kills invocations. Every source of a cancellation comes through ``cancel``.
+"""Cancels and kills invocations.
 
-A cancellation is a stored state, and the handler learns of it from a signal. A second signal would
-interrupt the cleanup that the first one began, so only an explicit request sends another.
+All cancellations go through ``cancel``, which stores the request and signals the handler. A second
+signal would interrupt the handler's cleanup, so only an explicit request sends another one.
 """
 
 import msgspec
@@ -50,7 +50,8 @@ def cancel(
     if store.apply_version < LIFECYCLE and legacy.is_repeated_cancel(store, target, reason):
         return OperatorResult.ACCEPTED
     if reason == CancelReason.BULK and row.spec.source.is_cleanup:
-        return OperatorResult.ACCEPTED  # it has inherited the labels of the work that it undoes
+        # A cleanup call inherits its caller's labels, so the same filter selects it.
+        return OperatorResult.ACCEPTED
     request = Cancellation(reason, context.now_ms, is_awaited)
     if isinstance(row, Scheduled | Inboxed) or _has_expired_unused(store, target, row, reason):
         progress = msgspec.structs.replace(progress_of(context, row), cancellation=request)
@@ -61,7 +62,7 @@ def cancel(
         return OperatorResult.ACCEPTED
     known = cancellation_of(store, target, row.spec, row.progress)
     needs_signal = known is None or reason == CancelReason.REQUESTED
-    if known is not None:  # interrupting the cleanup also ends the wait for that of children
+    if known is not None:  # A second signal also stops the wait for children to clean up.
         is_awaited = not needs_signal and (is_awaited or known.is_awaited)
         request = msgspec.structs.replace(known, is_awaited=is_awaited)
     progress = msgspec.structs.replace(row.progress, cancellation=request)
@@ -92,7 +93,7 @@ def erase(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
 
 
 def is_cancelling(store: PartitionStore, target: InvocationId) -> bool:
-    """Returns whether an invocation was cancelled, and has yet to end."""
+    """Returns whether an invocation has been cancelled but hasn't ended yet."""
     row = store.invocations.get(target)
     if not isinstance(row, Started):
         return store.apply_version < LIFECYCLE and legacy.has_cancel_signal(store, target)
@@ -116,9 +117,9 @@ def _has_expired_unused(
 
 
 def _deliver(context: ApplyContext, target: InvocationId, row: Started) -> None:
-    """Appends the cancel signal.
+    """Appends the cancel signal to the journal.
 
-    A paused invocation resumes to handle it. A requested pause is withdrawn.
+    A paused invocation resumes to handle the signal, and a pending pause request is withdrawn.
     """
     if isinstance(row, Invoked) and row.is_pausing:
         row = Invoked(row.spec, row.progress, row.session)

@@ -1,8 +1,8 @@
-"""Derives the ids of the reusable workflows that a handler starts.
+"""Derives deterministic ids for the reusable workflows that a handler starts.
 
 The nth start of a key has the same id in every rerun of the handler. A rerun therefore attaches to
-the uses that its earlier runs started, even if it has changed, and can still start further ones.
-The starts are counted in the handler's ``notifications``, which last as long as its run.
+the workflows that earlier runs started, even if its code has changed, and can still start new ones.
+The counters are stored in the ``notifications`` table, so they are deleted when the run ends.
 """
 
 import hashlib
@@ -24,7 +24,7 @@ _Call = pb.CallCommandMessage | pb.OneWayCallCommandMessage
 def identify_start(
     store: PartitionStore, caller: InvocationId, spec: Spec, start: Append
 ) -> Append:
-    """Returns a start with its final id. Call this before the start is added to the journal."""
+    """Returns a workflow call with its final id. Call this before journaling the call."""
     call, message = start.call, _parse(start.type_code, start.payload)
     assert call is not None
     if message.HasField("idempotency_key"):
@@ -40,7 +40,7 @@ def identify_start(
 
 
 def _count_kept_starts(store: PartitionStore, caller: InvocationId, start: _Call) -> None:
-    """Counts the starts of a service that a rerun has kept, unless that has been done already."""
+    """Counts the starts of a workflow in a rerun's retained entries, once per service."""
     marker = _suffix(start.service_name)
     if store.notifications.get(caller, marker) is not None:
         return

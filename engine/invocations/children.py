@@ -1,4 +1,4 @@
-"""The invocations that a run has called or sent, and what its end means for them."""
+"""Child invocations, and what happens to them when their parent's run ends."""
 
 from collections.abc import Iterable, Iterator
 
@@ -57,7 +57,7 @@ def callees(entries: Iterable[Entry]) -> dict[int, InvocationId]:
 
 
 def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> tuple[int, ...]:
-    """Returns the completion ids of the calls that a run has cancelled, and that still clean up."""
+    """Returns the completion ids of a run's cancelled calls that are still cleaning up."""
     journal = [entry for _, entry in store.journal.scan(target)]
     signals = (
         pb.SendSignalCommandMessage.FromString(entry.payload)
@@ -90,7 +90,10 @@ def first_own_lsn(spec: Spec) -> int:
 
 
 def kill_all(end: Termination) -> None:
-    """Propagates a kill. SDKs propagate cancellations, and an erasure has its own rules."""
+    """Propagates a kill to all children.
+
+    Cancellations are propagated by the SDK instead, and erasures by ``erasure.py``.
+    """
     context, is_erased = end.context, end.result is ERASED
     if end.progress.pin is None or (is_erased and context.store.apply_version >= COMPLETE_ERASURE):
         return
@@ -101,7 +104,7 @@ def kill_all(end: Termination) -> None:
 
 
 def detach(handover: ContinueHandover) -> None:
-    """Lets unfinished calls run on. The new run neither hears from them nor reaches them."""
+    """Detaches unfinished calls, which continue independently of the new run."""
     handover.set_run(origin=b"", origin_lsn=0)
 
 

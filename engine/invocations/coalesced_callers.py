@@ -50,7 +50,7 @@ def invocation_of_call(
 def reported_callee(
     store: PartitionStore, caller: InvocationId, id_completion: int
 ) -> InvocationId | None:
-    """Returns the invocation id in a completion, or None if that hasn't arrived."""
+    """Returns the invocation id in a completion, or None if the completion is pending."""
     known = store.notifications.get(caller, completion_suffix(id_completion))
     if known is None:
         return None
@@ -60,7 +60,7 @@ def reported_callee(
 
 
 def leave_invocation(context: ApplyContext, command: LeaveInvocation) -> None:
-    """Takes calls out of a shared invocation, or ends it if it has no others."""
+    """Removes calls from a shared invocation, and stops it if no calls remain."""
     store, shared = context.store, command.id
     calls = {
         suffix: sink
@@ -89,11 +89,12 @@ def leave_invocation(context: ApplyContext, command: LeaveInvocation) -> None:
 def _select_leaving(
     store: PartitionStore, command: LeaveInvocation, calls: dict[bytes, CallerSink]
 ) -> dict[bytes, CallerSink]:
-    """Returns the calls that leave. Calls made before the caller continued as new always stay.
+    """Returns the calls to remove. Calls made before ``continue_as_new`` are never removed.
 
-    A cancellation doesn't identify the call that it is meant for. A caller's calls therefore leave
-    together, once it has sent as many cancellations as it has calls in the shared invocation. A
-    cancelled handler cancels only the calls that it awaits, so its one-way calls stay.
+    A cancellation doesn't identify the call that it is meant for. A caller's calls are therefore
+    removed together, once it has sent as many cancellations as it has calls in the shared
+    invocation. A cancelled handler cancels only the calls that it awaits, so its one-way calls
+    remain.
     """
     own = {suffix: sink for suffix, sink in calls.items() if sink.caller == command.caller}
     since_lsn = command.since_lsn if store.apply_version >= LIFECYCLE else 0

@@ -104,9 +104,10 @@ def coalesce_call(
         due_ms = context.now_ms + min(options.quiet_ms or options.wait_ms, options.wait_ms)
         accept(context, msgspec.structs.replace(command, sink=None, execute_at_ms=due_ms))
     else:
-        if group.next_number < group.count:  # stored before callers could leave
+        if group.next_number < group.count:  # An older release stored this group.
             group = msgspec.structs.replace(group, next_number=group.count)
-            add_caller(context, group.invocation, None)  # for those that have no row
+            # Represents the earlier callers, which have no rows in ``attachers``.
+            add_caller(context, group.invocation, None)
         due_ms = _join(context, command, options, group)
     call = add_caller(context, group.invocation, command.sink or options.notified)
     number = index_suffix(group.next_number) if options.count else b""
@@ -137,7 +138,7 @@ def coalesce_call(
 def _repeat(context: ApplyContext, command: Invoke, shared: InvocationId) -> Accepted | Existing:
     """Returns the outcome of a repeated call that has already joined an invocation."""
     row = context.store.invocations.get(shared)
-    if row is None:  # its retention has ended, before apply version 7
+    if row is None:  # Before apply version 7, the entry can outlive the invocation.
         return Accepted(0, shared)
     existing = describe_existing(context.store, shared, row)
     return msgspec.structs.replace(existing, is_repeat=True, invocation=shared)
@@ -174,7 +175,7 @@ def _merge_options(
 ) -> Spec:
     """Updates the labels and the deadline of a shared invocation when a call joins it.
 
-    A debounced invocation uses those of its last call. A batch has only the labels that all its
+    A debounced invocation takes both from its last call. A batch has only the labels that all its
     calls share, and expires only when all their deadlines have passed.
     """
     labels, deadline_ms = command.labels, command.deadline_ms
@@ -211,7 +212,7 @@ def add_caller(context: ApplyContext, shared: InvocationId, sink: CallerSink | N
     elif sink.type == SinkType.SUBSCRIPTION:
         context.send(sink.caller, Complete(sink, b"", False))
     elif context.store.apply_version >= RUNS:
-        # Each run of a caller numbers its completions from 1, so an earlier one may have this row.
+        # Each run numbers its completions from 1, so the row may belong to an earlier run.
         if context.store.apply_version >= LIFECYCLE and known.accepted_lsn != sink.accepted_lsn:
             suffix += sink.accepted_lsn.to_bytes(8)
         context.store.attachers.put(shared, suffix, sink)
@@ -242,7 +243,7 @@ def take_out(context: ApplyContext, shared: InvocationId, group: bytes, calls: s
 def _record_spans(
     context: ApplyContext, shared: InvocationId, inputs: list[tuple[bytes, CoalescedInput]]
 ) -> None:
-    """Records where each handler's input is in a batch, so that a retry can leave it out."""
+    """Records the byte range of each handler's input, so that a retry can omit it."""
     calls, start = dict(context.store.calls.scan(shared)), len(b"[")
     for number, item in inputs:
         end = start + len(item.value)
@@ -254,7 +255,7 @@ def _record_spans(
 
 
 def _item(command: Invoke, options: CoalescingOptions) -> bytes:
-    """Returns what a call adds to the array of its batch. The leader has checked the input."""
+    """Returns the JSON that a call adds to its batch. The leader has validated the input."""
     body = pb.InputCommandMessage.FromString(command.input).value.content
     return body.strip()[1:-1].strip() if options.takes_lists else body or b"null"
 

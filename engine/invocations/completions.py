@@ -1,4 +1,4 @@
-"""Applies results that arrive later: completions, signals, timers, and requests for results."""
+"""Applies asynchronous events: completions, signals, timers and attach requests."""
 
 from typing import TypeGuard
 
@@ -52,6 +52,7 @@ def complete(context: ApplyContext, command: Complete) -> None:
     row = context.store.invocations.get(sink.caller)
     if not awaits_results(row):
         return
+    # Ignore results meant for an earlier run, or an earlier invocation with the same id.
     if row.spec.accepted_lsn != sink.accepted_lsn and not is_adopted(row.spec, sink):
         return
     entry = (sink.type, command.payload)
@@ -60,14 +61,15 @@ def complete(context: ApplyContext, command: Complete) -> None:
         context.store.may_repeat
         and context.store.notifications.get(sink.caller, key[0]) is not None
     ):
-        return  # after a loss, calls may run twice; only the first result counts
+        return  # After data loss, a call may run twice. Only the first result counts.
     _notify(context, sink.caller, row, entry, key)
-    if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:  # only gathered calls wait for it
+    # Only coalesced calls receive the callee's id asynchronously.
+    if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:
         note_joined(context, command)
 
 
 def signal(context: ApplyContext, command: Signal) -> None:
-    """Appends a signal to an invocation's journal. If that has ended, its reruns may want it."""
+    """Delivers a signal to an invocation, or to its reruns if it has already ended."""
     if command.index == notifications.CANCEL_SIGNAL:
         cancel(context, command.id, CancelReason.REQUESTED)
         return
@@ -155,7 +157,8 @@ def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
 def awaits_results(row: Invocation | None) -> TypeGuard[Started | Inboxed]:
     """Returns whether an invocation can be waiting for results.
 
-    A rerun waits for those of its retained commands even before it has its lock or its places.
+    A rerun accepts results for its retained commands even before it has acquired its lock and
+    slots.
     """
     return isinstance(row, Started) or (isinstance(row, Inboxed) and row.spec.run is not None)
 

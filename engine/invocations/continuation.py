@@ -1,6 +1,6 @@
-"""Continues an invocation as new: another run under the same id, with an empty journal.
+"""Implements ``continue_as_new``, which starts a new run with the same id and an empty journal.
 
-The new ``accepted_lsn`` makes the engine ignore completions and timers of the run that has ended.
+The new run has its own ``accepted_lsn``, so completions and timers of the old run are ignored.
 """
 
 from collections import Counter

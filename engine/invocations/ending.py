@@ -1,4 +1,7 @@
-"""The one way in which an invocation ends, and the ways in which its record is deleted."""
+"""Ends invocations, and deletes their records when they expire or are purged.
+
+Every invocation ends through ``end``, whatever its status or outcome.
+"""
 
 import msgspec
 
@@ -25,7 +28,7 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.timers import TimerKind
 
 _UNSTARTED = (Status.SCHEDULED, Status.INBOXED)
-# Nobody asked for these, so whoever made the call must be able to find out what became of it.
+# Automatic cancellations. They leave a record, so that the caller can find out what happened.
 _UNREQUESTED = (CancelReason.DEADLINE, CancelReason.REPLACED, CancelReason.SCHEDULE)
 
 
@@ -37,10 +40,10 @@ def end(
     result: Result,
     outcome: InvocationOutcome,
 ) -> None:
-    """Ends an invocation in any status. ``progress`` may be newer than that of ``row``.
+    """Ends an invocation in any status. ``progress`` may be newer than ``row.progress``.
 
-    As on Restate's server, a first run that is stopped on request before it starts is removed.
-    Everything else leaves a record for its retention period.
+    As on Restate's server, a first run that is stopped on request before it starts is removed. All
+    other invocations leave a record for their retention period.
     """
     spec, status = row.spec, STATUS_OF[type(row)]
     reason = None
@@ -67,7 +70,7 @@ def end(
 
 
 def progress_of(context: ApplyContext, row: Scheduled | Inboxed | Started) -> Progress:
-    """Returns an invocation's progress, or what it would start with."""
+    """Returns an invocation's progress, or its initial progress if it hasn't started."""
     if isinstance(row, Scheduled | Inboxed):
         return first_progress(row.spec, row.has_attachers, context.now_ms)
     return row.progress
@@ -92,10 +95,10 @@ def purge_journal(context: ApplyContext, target: InvocationId) -> OperatorResult
 
 
 def expire(context: ApplyContext, target: InvocationId, kind: TimerKind, accepted_lsn: int) -> None:
-    """Deletes a completed invocation or its journal when the retention ends."""
+    """Deletes a completed invocation or its journal at the end of the retention period."""
     row = context.store.invocations.get(target)
     if not isinstance(row, Completed) or row.spec.accepted_lsn != accepted_lsn:
-        return  # it was purged; this may be a new one with the same id
+        return  # The invocation was purged, and its id may have been reused.
     removal = Removal(context, target, row.spec, row, is_expired=True)
     if kind is TimerKind.EXPIRE_COMPLETION:
         transitions.on_purge(removal)

@@ -1,4 +1,4 @@
-"""Keeps an invoked invocation in the right queue of the ``invoked`` index when its host changes."""
+"""Moves sticky invocations between the per-host queues of the ``invoked`` index."""
 
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
@@ -13,7 +13,7 @@ _SCAN_COUNT = 1024
 
 
 def update_queue(context: ApplyContext, target: InvocationId, row: Invoked) -> None:
-    """Moves an invocation that has, or used to have, a host to the queue that it belongs in."""
+    """Moves an invocation to the correct queue after a host change or a cancellation."""
     store = context.store
     if store.apply_version < HOST_QUEUES:
         return
@@ -27,7 +27,7 @@ def update_queue(context: ApplyContext, target: InvocationId, row: Invoked) -> N
 
 
 def build_host_queues(context: ApplyContext) -> None:
-    """Moves the sticky invocations of earlier apply versions to the queues of their hosts."""
+    """Moves existing sticky invocations to per-host queues when the apply version is raised."""
     store, lower = context.store, b""
     while rows := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
         for key, _ in rows:

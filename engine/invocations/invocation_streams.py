@@ -1,8 +1,7 @@
-"""Streams that belong to an invocation: its attempts write them, its end closes them.
+"""Streams that belong to an invocation, which are written by its attempts and closed when it ends.
 
-An invocation that publishes nothing has no rows here. The first append of an attempt makes the
-stream, and marks the invocation as awaited (``has_attachers``). So only the end of such invocations
-looks for streams.
+The first append creates the stream and sets the invocation's ``has_attachers`` flag. An invocation
+that publishes nothing therefore needs no rows, and usually no scan for streams when it ends.
 """
 
 import msgspec
@@ -56,11 +55,11 @@ OUTCOME_WORDS = {
     InvocationOutcome.CANCELLED: "canceled",
     InvocationOutcome.KILLED: "killed",
 }
-"""How a stream's readers learn its invocation's outcome."""
+"""The invocation outcomes as they are reported to stream readers."""
 
 
 def open_stream(context: ApplyContext, append: StreamAppend) -> Stream | StreamResult:
-    """Makes the stream that an attempt begins to write, or returns the existing one."""
+    """Returns the stream that an attempt is appending to, creating it if necessary."""
     assert append.opens is not None
     owner = split_stream_name(append.opens.name)
     row = context.store.invocations.get(owner[0]) if owner is not None else None
@@ -77,7 +76,7 @@ def open_stream(context: ApplyContext, append: StreamAppend) -> Stream | StreamR
 
 
 def expect_end(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
-    """Marks an invocation as awaited: its end looks for callers and streams."""
+    """Sets ``has_attachers``, so that ending the invocation checks for callers and streams."""
     match row:
         case Scheduled() | Inboxed():
             changed: Invocation = msgspec.structs.replace(row, has_attachers=True)
@@ -88,7 +87,7 @@ def expect_end(context: ApplyContext, target: InvocationId, row: Invocation) -> 
 
 
 def close(end: Termination) -> None:
-    """Closes the streams of an invocation that ends, and fixes how long they are kept."""
+    """Closes an invocation's streams and sets their expiry time."""
     context, target, spec = end.context, end.id, end.spec
     kept_ms = max(STREAM_AFTER_END_MS, spec.journal_retention_ms)
     for key, stream in _streams_of(context, target):
@@ -105,7 +104,7 @@ def close(end: Termination) -> None:
 
 
 def hand_over(handover: ContinueHandover) -> None:
-    """Passes the open streams of a run on to the next one, and makes their content final."""
+    """Transfers a run's streams to the next run, and makes their existing content final."""
     context = handover.context
     for key, stream in _streams_of_run(handover):
         spec = msgspec.structs.replace(stream.spec, accepted_lsn=context.lsn)
@@ -115,7 +114,10 @@ def hand_over(handover: ContinueHandover) -> None:
 
 
 def keep_retained(rerun: RerunHandover) -> None:
-    """Passes on the messages of the kept commands, and of the runs that continued as new."""
+    """Transfers a stream's retained messages to the rerun.
+
+    These are the messages published by retained commands, or before the last ``continue_as_new``.
+    """
     is_in_place = rerun.new_id == rerun.id
     if not is_in_place and not rerun.row.progress.has_attachers:
         return
@@ -133,11 +135,11 @@ def keep_retained(rerun: RerunHandover) -> None:
 
 
 def _rewind(context: ApplyContext, key: bytes, messages: KeptMessages) -> None:
-    """Takes back the discarded messages, and opens the stream for the new run."""
+    """Removes the discarded messages, and reopens the stream for the new run."""
     stream = remove_items(context, messages.stream, 0, messages.is_discarded)
     writers, group = context.store.stream_writers, stream_group(stream.spec.number)
     for suffix, _ in scan_pages(writers.scan_from, group, b""):
-        if is_attempt_producer(suffix):  # its extensions may still be on their way
+        if is_attempt_producer(suffix):  # Fence off extensions that are still in flight.
             writers.delete(group, suffix)
     spec = msgspec.structs.replace(stream.spec, accepted_lsn=context.lsn, expires_at_ms=0)
     reopened = msgspec.structs.replace(stream, spec=spec, state=StreamState.OPEN, outcome="")
@@ -172,7 +174,10 @@ def _copy(rerun: RerunHandover, messages: KeptMessages) -> None:
 
 
 def _refuse_calls(rerun: RerunHandover, calls: list[str]) -> None:
-    """Stops discarded calls from appending later. The main stream lists them for all streams."""
+    """Prevents discarded calls from appending later.
+
+    The calls are recorded on the main stream, but are rejected by all of the invocation's streams.
+    """
     context, name = rerun.context, format_invocation_id(rerun.id)
     main = context.store.streams.get(stream_key(name))
     if main is None or main.spec.accepted_lsn != context.lsn:
@@ -195,7 +200,7 @@ def _create(context: ApplyContext, opening: Opening, accepted_lsn: int, run: int
 
 
 def delete_unless_expired(removal: Removal) -> None:
-    """Deletes the streams in a purge. Otherwise they have their own retention."""
+    """Deletes the streams on an explicit purge. Otherwise, they expire independently."""
     record = removal.record
     if record is not None and record.progress.has_attachers and not removal.is_expired:
         delete(removal)
@@ -207,7 +212,7 @@ def delete(removal: Removal) -> None:
 
 
 def drop_streams(context: ApplyContext, target: InvocationId) -> None:
-    """Deletes the streams of an invocation whose journal an operator deletes."""
+    """Deletes an invocation's streams. Streams with forks are only marked as deleted."""
     for key, stream in _streams_of(context, target):
         if stream.fork_count:
             context.store.streams.put(
@@ -219,7 +224,7 @@ def drop_streams(context: ApplyContext, target: InvocationId) -> None:
 
 
 def _streams_of_run(handover: Handover) -> list[tuple[bytes, Stream]]:
-    """Returns the old run's streams, without those of an earlier invocation with its id."""
+    """Returns the old run's streams, ignoring any earlier invocation with the same id."""
     row = handover.row
     streams = _streams_of(handover.context, handover.id) if row.progress.has_attachers else []
     return [(key, each) for key, each in streams if each.spec.accepted_lsn == row.spec.accepted_lsn]

@@ -1,8 +1,8 @@
-"""Applies the commands that an attempt has sent: effects, journal entries and completions.
+"""Applies the journal commands that an attempt sends, such as state changes, calls and sleeps.
 
-Each command is one atomic step: its effect on the tables, its entry at journal index N, and its
-synchronous completions from N+1 on. The leader has validated the commands. Entries keep the
-payloads that the service sent, and only fields that an effect needs are decoded.
+Each command is applied atomically: its effect on the tables, its entry at journal index N, and any
+synchronous completions starting at N+1. The leader has already validated the commands. Entries
+store the service's payload unchanged, and only the fields that an effect needs are decoded.
 """
 
 from collections.abc import Callable
@@ -68,17 +68,19 @@ PROMISE_COMPLETED = Failure(409, "promise was already completed")
 
 
 class CommandContext(msgspec.Struct):
-    """The invocation that sent the commands. ``object_group`` is empty for plain services."""
+    """The invocation whose commands are being applied."""
 
     context: ApplyContext
     id: InvocationId
     spec: Spec
     journal: JournalWriter
+    # Empty for plain services.
     object_group: bytes
 
     @property
     def group(self) -> bytes:
-        """Group of the object's rows. An empty one would match the rows of all objects."""
+        """The key prefix of the object's rows."""
+        # An empty prefix would match the rows of every object.
         invariant(bool(self.object_group), "only keyed handlers have state", id=self.id)
         return self.object_group
 
@@ -127,17 +129,18 @@ def make_child(
     sink: CallerSink | None,
     execute_at_ms: int,
 ) -> Invoke:
-    """Returns the command that creates the invocation for a call.
+    """Builds the ``Invoke`` command for a call.
 
-    It is the same each time, except that the child inherits the labels that ``spec`` has now.
+    The result is always the same for a given call, except that the child inherits the caller's
+    current labels.
     """
     headers = [(header.key, header.value) for header in message.headers]
     if call.traceparent is not None and all(name != "traceparent" for name, _ in headers):
         headers.append(("traceparent", call.traceparent))
     # An idempotency key has no effect on a workflow that runs once per key.
     has_key = message.HasField("idempotency_key") and call.kind != HandlerKind.WORKFLOW_RUN
-    # This text is only shown to people. It is truncated, because with a long key the message could
-    # be too large for a log record.
+    # This text is for display only. It is truncated, because a long key could make the message too
+    # large for a log record.
     called_by = spec.target.text()[:EVENT_TEXT_CHARACTERS_MAX]
     is_of_hook = spec.source.kind in FROM_HOOKS
     source_kind = SourceKind.SERVICE_OF_HOOK if is_of_hook else SourceKind.SERVICE
@@ -170,7 +173,7 @@ def _coalesce(
     call: CallInfo,
     message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
 ) -> CoalescingOptions | None:
-    """Returns how the call joins others. The caller then learns the invocation's id later."""
+    """Returns the call's coalescing options, with a sink for the shared invocation's id."""
     if call.coalescing is None:
         return None
     completion_id = message.invocation_id_notification_idx
@@ -224,7 +227,10 @@ def _clear_all_state(invocation: CommandContext, command: Append) -> None:
 
 
 def _save_for_rollback(invocation: CommandContext, key: bytes | None) -> None:
-    """Saves a value that is about to change, or all values, if a rerun couldn't reconstruct it."""
+    """Saves a state value before it changes, if a rerun couldn't reconstruct it.
+
+    If ``key`` is None, all values are saved.
+    """
     store, group, run = invocation.context.store, invocation.group, invocation.spec.run
     is_workflow = invocation.spec.target.kind == HandlerKind.WORKFLOW_RUN
     if is_workflow and run is not None and run.continued_lsn:
@@ -303,12 +309,13 @@ def _invoke_child(
     call = command.call
     invariant(call is not None, "calls are resolved by the leader", id=invocation.id)
     assert call is not None
+    # A coalesced call receives its id later, from the shared invocation's partition.
     if call.coalescing is None:
         completion_id = message.invocation_id_notification_idx
         payload = notifications.invocation_id(completion_id, format_invocation_id(call.child))
         invocation.journal.complete(T.CALL_INVOCATION_ID_COMPLETION, completion_id, payload)
     child = make_child(invocation.id, invocation.spec, call, message, sink, execute_at_ms)
-    # A send is independent of its sender, unless a saga has made it to undo something.
+    # A one-way call is independent of its sender, unless it is a saga's compensation.
     is_cleaning_up = invocation.journal.cancellation or invocation.spec.source.is_cleanup
     if (message.is_compensation or (is_cleaning_up and sink)) and call.coalescing is None:
         child = _as_cleanup(invocation.context, child)
@@ -347,7 +354,7 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
 
 
 def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: bool) -> bool:
-    """Cancels a call. Returns False if the partition still needs a plain signal for that."""
+    """Cancels a call. Returns False if the apply version requires a plain signal instead."""
     context, suffix = invocation.context, joined_suffix(target)
     cancel_count = context.store.notifications.get(invocation.id, suffix)
     if cancel_count is not None:  # other calls may share the target
@@ -367,7 +374,7 @@ def _complete_awakeable(invocation: CommandContext, command: Append) -> None:
     message = pb.CompleteAwakeableCommandMessage.FromString(command.payload)
     parsed = parse_awakeable_id(message.awakeable_id)
     if parsed is None:
-        return  # from an old protocol version; no invocation waits for it
+        return  # The id is from an old protocol version, so nothing is waiting for it.
     target, index = parsed
     failed = message.WhichOneof("result") == "failure"
     payload = pb.NotificationMessage(signal_idx=index)
@@ -428,7 +435,7 @@ EFFECTS: dict[int, Callable[[CommandContext, Append], None]] = {
     T.ATTACH_INVOCATION_COMMAND: _attach,
     T.GET_INVOCATION_OUTPUT_COMMAND: _get_invocation_output,
 }
-"""Apply a command by its type, after its entry was appended to the journal.
+"""The function that applies each type of command, after its entry has been appended.
 
-Other commands are only recorded: Output, Run, and reads of state that the service has already.
+Output, Run and eager state reads have no effect, and are only recorded.
 """

@@ -114,10 +114,11 @@ class JournalWriter:
         return index
 
     def notify(self, entry: tuple[int, bytes], key: tuple[bytes, bool]) -> int:
-        """Appends a notification and indexes it. Returns its journal index.
+        """Appends and indexes a notification, and returns its journal index.
 
-        ``entry`` is type code and payload. ``key`` is the suffix in ``notifications``, and whether
-        the notification is a failure.
+        Args:
+            entry: The notification's type code and payload.
+            key: Its suffix in the ``notifications`` table, and whether it is a failure.
         """
         index = self.append(*entry)
         self._context.store.notifications.put(self._id, key[0], pack_notification(index, key[1]))
@@ -228,6 +229,7 @@ def start_session(
     """
     spec, store = row.spec, context.store
     flow = spec.flow
+    # An invocation that was already Invoked still holds its slots.
     if flow is None or before is Status.INVOKED:
         run_session(context, target, row, before, counters)
         return
@@ -294,6 +296,7 @@ def update_indexes(
 
     ``before`` and ``after`` are its statuses. None means that the invocation doesn't exist.
     """
+    # This must come first, because ``invoked.remove`` reads the old row in ``statuses``.
     if store.apply_version >= INVOKED_INDEX:
         if before is Status.INVOKED:
             store.invoked.remove(spec, target)
@@ -338,7 +341,7 @@ def build_invoked_index(store: PartitionStore) -> None:
 
 
 def _arrival(suffix: bytes, failed: bool) -> Arrival:
-    """Returns the notification that is stored with this suffix."""
+    """Converts a suffix in the ``notifications`` table to an ``Arrival``."""
     kind, number = suffix[:1], suffix[1:]
     if kind == b"c":
         return Arrival(failed, completion=int.from_bytes(number))

@@ -1,4 +1,4 @@
-"""Chooses the journal entries that a rerun keeps, and writes those with which a run begins."""
+"""Selects the journal entries that a rerun retains, and writes a new run's initial journal."""
 
 import msgspec
 
@@ -27,7 +27,8 @@ from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
 from perdure.proto.journal_commands import COMMANDS
 
-# Results after the cut that are not retained. A timer starts again with the time that it had left.
+# Results that are discarded if they arrived after the cut, because they could end the new run
+# immediately. A timer restarts with its remaining time.
 _REPEATED_ALWAYS = (T.SLEEP_COMPLETION,)
 _REPEATED_IF_FAILED = (T.RUN_COMPLETION,)
 
@@ -35,13 +36,13 @@ _REPEATED_IF_FAILED = (T.RUN_COMPLETION,)
 def retain(
     context: ApplyContext, journal: list[Entry], command: Rerun
 ) -> tuple[list[Entry], list[Entry]]:
-    """Returns the entries of the new journal, and those of its commands that have no result."""
+    """Returns the new journal's entries, and the commands among them that have no result."""
     entries = journal[: command.cut]
     if command.input is not None:
         first = pb.InputCommandMessage.FromString(entries[0].payload)
         first.value.content = command.input
         entries[0] = Entry(T.INPUT_COMMAND, first.SerializeToString(), context.now_ms)
-    waiting: dict[int, int] = {}  # the index of a command, by the id of a completion
+    waiting: dict[int, int] = {}  # Maps completion ids to command indexes.
     for index, entry in enumerate(entries):
         if is_command(entry.type):
             waiting |= dict.fromkeys(completion_ids(entry), index)
@@ -69,7 +70,7 @@ def retain(
             entries[index] = Entry(T.SLEEP_COMMAND, sleep.SerializeToString(), context.now_ms)
         elif entries[index].type == T.RUN_COMMAND:
             step = pb.RunCommandMessage.FromString(entries[index].payload)
-            if step.called_at:  # the total time of its retries starts again
+            if step.called_at:  # Restart the time limit for the step's retries.
                 step.called_at = context.now_ms
                 entries[index] = Entry(T.RUN_COMMAND, step.SerializeToString(), context.now_ms)
     return entries, [entries[index] for index in pending]
@@ -104,7 +105,7 @@ def retain_completed(
 
 
 def has_unknown_callee(entries: list[Entry], pending: list[Entry]) -> bool:
-    """Returns whether a kept call joined other calls, but never learned in which invocation."""
+    """Returns whether a retained coalesced call never received its invocation id."""
     called = callees(entries)
     calls = (entry.payload for entry in pending if entry.type == T.CALL_COMMAND)
     return any(entry.type == T.ONE_WAY_CALL_COMMAND for entry in pending) or any(
@@ -120,16 +121,17 @@ def wait_again(
     entries: list[Entry],
     pending: list[Entry],
 ) -> Spec:
-    """Makes kept commands without a result wait for one. The SDK runs such steps again.
+    """Requests the missing results of retained commands.
 
-    Returns the spec with any results that were available immediately added to its prefix.
+    Steps are skipped, because the SDK runs them again. Returns the updated spec, whose prefix
+    includes any results that were available immediately.
     """
     journal = JournalWriter(context, target, first_progress(spec, False, context.now_ms))
     group = b"" if spec.target.key is None else group_of(context, target, spec)
     invocation = CommandContext(context, target, spec, journal, group)
     called = callees(entries)
     for entry in pending:
-        if entry.type == T.CALL_COMMAND:  # it was made, so it isn't made again
+        if entry.type == T.CALL_COMMAND:  # Attach to the callee instead of calling again.
             call = pb.CallCommandMessage.FromString(entry.payload)
             callee = called[call.invocation_id_notification_idx]
             sink = invocation.sink(call.result_completion_id, T.CALL_COMPLETION)
@@ -144,9 +146,9 @@ def wait_again(
 def write_journal(
     context: ApplyContext, target: InvocationId, entries: list[Entry], owns_children: bool = False
 ) -> None:
-    """Writes the entries with which a run begins, and indexes their notifications.
+    """Writes a run's initial journal entries, and indexes the notifications among them.
 
-    Without ``owns_children``, killing the new run doesn't reach the calls in these entries.
+    Killing the new run also kills the calls in these entries only if ``owns_children`` is true.
     """
     gathered: set[int] = set()
     for index, entry in enumerate(entries):
@@ -174,7 +176,7 @@ def write_journal(
 
 
 def completion_ids(entry: Entry) -> set[int]:
-    """Returns the completion ids that a command announces."""
+    """Returns the ids of the completions that a command expects."""
     command = COMMANDS[entry.type]
     message = command.message.FromString(entry.payload)
     return {getattr(message, name) for name in command.completion_fields}

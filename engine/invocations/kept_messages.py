@@ -1,8 +1,8 @@
-"""Decides which messages of a stream a rerun keeps.
+"""Decides which stream messages a rerun retains.
 
-An item's chunk normally identifies the step or call that published it. That isn't so for steps of
-other SDKs, nor for calls and unnamed pieces in release 0.6.0. Such calls are recognized by their
-content. Such steps are judged by their position, and keep their messages in case of doubt.
+An item's chunk name normally identifies the step or call that published it. The exceptions are
+steps from other SDKs, and calls and unnamed chunks from release 0.6.0. Such calls are matched by
+content. Such steps are classified by position, and their messages are retained when in doubt.
 """
 
 from collections import deque
@@ -42,12 +42,12 @@ class _Call(msgspec.Struct, frozen=True):
 
 
 class KeptCommands:
-    """The commands of the old run that can publish, and whether the rerun keeps them.
+    """The old run's commands that can publish messages, and whether the rerun retains them.
 
     Attributes:
-        steps: The completion ids of the kept steps. Those without a result run again, so they
+        steps: The completion ids of the retained steps. Steps without a result run again, so they
             count as discarded.
-        calls: The calls to ``perdure.Streams`` by their ids, in the order of the journal.
+        calls: The calls to ``perdure.Streams`` by id, in journal order.
     """
 
     def __init__(self, rerun: RerunHandover) -> None:
@@ -60,7 +60,7 @@ class KeptCommands:
         self.calls = dict(_calls(journal, rerun.command.cut))
 
     def discarded_in_flight(self) -> list[str]:
-        """Returns the discarded calls that may have yet to append their messages."""
+        """Returns the discarded calls that may not have appended their messages yet."""
         discarded = {id: call for id, call in self.calls.items() if not call.is_kept}
         completed = {
             pb.NotificationMessage.FromString(entry.payload).completion_id
@@ -71,10 +71,10 @@ class KeptCommands:
 
 
 class KeptMessages:
-    """Judges the items of one stream, in a single pass from its beginning to its end.
+    """Classifies a stream's items as retained or discarded, in a single forward pass.
 
     Attributes:
-        stream: The stream, with ``first_run`` and ``settled`` filled in if it lacked them.
+        stream: The stream, with ``first_run`` and ``settled`` filled in if they were missing.
     """
 
     def __init__(self, store: PartitionStore, commands: KeptCommands, stream: Stream) -> None:
@@ -89,14 +89,15 @@ class KeptMessages:
             self.stream = msgspec.structs.replace(stream, spec=spec)
 
     def is_discarded(self, position: int, item: StreamItem) -> bool:
-        """Returns whether the rerun discards the next item that isn't settled."""
+        """Returns whether the rerun discards an unsettled item. Pass the items in order."""
         commands, chunk = self._commands, self._call_chunks.get(position, item.chunk)
         if (step := step_of_chunk(chunk)) is not None:
             run, completion_id = step
             is_kept = run < (self.stream.spec.first_run or 0) or completion_id in commands.steps
         elif chunk.startswith(CALL_CHUNK):
             call = commands.calls.get(chunk.removeprefix(CALL_CHUNK))
-            is_kept = call is None or call.is_kept  # None: it was in flight when its run continued
+            # An unknown call was in flight when its run continued as new.
+            is_kept = call is None or call.is_kept
         else:
             is_kept = bool(commands.steps) and not (commands.discards_steps and self._has_discarded)
         self._has_discarded |= not is_kept
@@ -110,7 +111,7 @@ class KeptMessages:
                 yield item if chunk is None else msgspec.structs.replace(item, chunk=chunk)
 
     def _match_unmarked_calls(self) -> dict[int, str]:
-        """Returns the chunks that the items of calls lack before apply version 7, by position."""
+        """Infers chunk names, by position, for calls' items from before apply version 7."""
         stream, group = self.stream, stream_group(self.stream.spec.number)
         chunks: dict[bytes, list[str]] = {}
         for id, call in self._commands.calls.items():
@@ -143,7 +144,7 @@ class KeptMessages:
 
 
 def is_plain_piece(chunk: str) -> bool:
-    """Returns whether a chunk is a piece whose name is the same in every run."""
+    """Returns whether a chunk has a name that is the same in every run."""
     return bool(chunk) and not chunk.startswith(CALL_CHUNK) and step_of_chunk(chunk) is None
 
 

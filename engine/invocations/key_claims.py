@@ -1,10 +1,10 @@
-"""Ties an idempotency key to the first unique key with which a client has used it.
+"""Binds an idempotency key to the first unique key that a client uses it with.
 
-A service's call with a unique key goes to the partition of that key, so two calls with the same
-idempotency key but different unique keys would never meet. The ingress therefore first claims the
-idempotency key in the partition to which a plain call with that key would go.
+A service call with a unique key is routed by that key, so two calls with the same idempotency key
+but different unique keys could reach different partitions. The ingress therefore first claims the
+idempotency key in the partition that a plain call with that key would be routed to.
 
-A claim is given up only if its call is unknown, and is too old for the call to be on its way.
+A claim is released only if its call is unknown and too old to still be in transit.
 """
 
 from msgspec.structs import replace
@@ -26,7 +26,7 @@ assert _IN_TRANSIT_MS > 2 * ROUTE_TIMEOUT_MS
 
 
 def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing | None:
-    """Applies a step of a claim. See ``ClaimKey`` for the outcomes."""
+    """Acquires, releases or looks up a claim. See ``ClaimKey`` for the outcomes."""
     if command.is_lookup:
         return _look_up(context, command)
     calls, key = context.store.calls, command.key
@@ -46,7 +46,7 @@ def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing
 
 
 def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
-    """Checks whether a call or a claim still has to be remembered."""
+    """Handles a ``FORGET_CALL`` timer, which expires calls and claims once they are unused."""
     claim = context.store.calls.get(id, CLAIM)
     if isinstance(claim, KeyClaim):
         context.send(claim.call, ClaimKey(id, None, claim.call, is_lookup=True))

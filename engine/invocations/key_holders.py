@@ -23,7 +23,7 @@ def is_key_contested(context: ApplyContext, row: Started | Completed) -> bool:
 
 
 def take_key(rerun: RerunHandover) -> None:
-    """Gives the rerun of a completed invocation its key, which must be free."""
+    """Acquires the unique key for the rerun of a completed invocation. It must be free."""
     if not rerun.spec.unique or not isinstance(rerun.row, Completed):
         return
     store, holder = rerun.context.store, rerun.new_id

@@ -1,7 +1,7 @@
-"""The lifecycle before apply version 7. This module is frozen.
+"""The invocation lifecycle before apply version 7. This module's behaviour is frozen.
 
-Logs from earlier releases must produce the same tables as they did there, and so must the records
-that a partition applies during an upgrade. Nothing here runs once a partition has version 7.
+Logs written by earlier releases, and records applied during an upgrade, must produce exactly the
+tables that those releases would. Nothing here runs once a partition has reached version 7.
 """
 
 import msgspec
@@ -50,13 +50,17 @@ def has_cancel_signal(store: PartitionStore, target: InvocationId) -> bool:
 
 
 def is_repeated_cancel(store: PartitionStore, target: InvocationId, reason: int) -> bool:
-    """Returns whether a cancellation is ignored. For all other reasons, it interrupts cleanup."""
+    """Returns whether to ignore a second cancellation instead of interrupting the cleanup."""
     is_guarded = reason in (CancelReason.REPLACED, CancelReason.ABANDONED)
     return is_guarded and has_cancel_signal(store, target)
 
 
 def adjust(end: Termination, reason: int | None) -> None:
-    """Derives the outcome from the error's text, and lets only a deadline leave an early record."""
+    """Adjusts a termination to the old rules.
+
+    The outcome is inferred from the error message, and an invocation that hasn't started leaves a
+    record only if it missed its deadline.
+    """
     end.outcome = guess_outcome(end.result)
     end.is_removed = end.status in (Status.SCHEDULED, Status.INBOXED) and (
         reason != CancelReason.DEADLINE
@@ -98,7 +102,7 @@ def rerun(
     entries: list[Entry],
     pending: list[Entry],
 ) -> None:
-    """Begins the rerun of a completed invocation."""
+    """Reruns a completed invocation."""
     store, commands = context.store, sum(is_command(entry.type) for entry in entries)
     run = next_run(context, command.new_id, run_of(command.id, row.spec), commands - 1)
     run = msgspec.structs.replace(run, declared_input=command.declared_input)
@@ -122,7 +126,7 @@ def rerun(
 
 
 def restart(context: ApplyContext, command: Restart, row: Completed, entries: list[Entry]) -> None:
-    """Begins the invocation that restarts a completed one."""
+    """Restarts a completed invocation under a new id."""
     store, old, is_resumed = context.store, row.spec, command.from_index > 0
     commands = sum(is_command(entry.type) for entry in entries)
     prefix = None

@@ -1,4 +1,4 @@
-"""Releases what an invocation holds or waits for in order to run: its lock, slots and queue."""
+"""Releases an invocation's object lock, or withdraws it from the queue that it is waiting in."""
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant
@@ -70,9 +70,9 @@ def withdraw(context: ApplyContext, target: InvocationId, row: Invocation) -> No
 
 
 def _leave_inbox(context: ApplyContext, target: InvocationId, row: Inboxed) -> None:
-    """Takes an invocation that hasn't started out of the queue in which it waits."""
+    """Removes an invocation that hasn't started from its inbox or pool queue."""
     spec, store = row.spec, context.store
-    # While it waits for a shared pool, it holds its lock.
+    # An invocation that is waiting for a shared pool already holds its lock.
     has_lock = (
         spec.flow is not None
         and spec.target.kind == HandlerKind.EXCLUSIVE

@@ -1,6 +1,7 @@
-"""Payloads of notifications that the server creates, as SDKs expect them.
+"""Encodes the notifications that the server sends to SDKs, and decodes Output entries.
 
-Each has a result. An empty value is a ``Value`` of length 0, and a missing one is ``Void``.
+Every notification has a result. An empty value is encoded as a ``Value`` of length 0, and a missing
+value as ``Void``.
 """
 
 from perdure.engine.tables.invocations import CallerSink, Failure, Result, SinkType, Success
@@ -13,9 +14,10 @@ CANCEL_SIGNAL = 1
 FIRST_AWAKEABLE = 17
 """Lower signal numbers are reserved."""
 
-_SHORT_OUTPUT_BYTES = 120  # lengths have one byte
-_LARGE_OUTPUT_BYTES = 64 * 1024  # protobuf copies a value twice, which takes longer than this
-_LENGTH_SHIFT_MAX = 28  # lengths have up to five bytes, with seven bits each
+_SHORT_OUTPUT_BYTES = 120  # Up to this size, lengths are one-byte varints.
+# Above this size, parsing by hand is faster than protobuf, which copies the value twice.
+_LARGE_OUTPUT_BYTES = 64 * 1024
+_LENGTH_SHIFT_MAX = 28  # A length is a varint of up to five 7-bit groups.
 _VALUE_IN_OUTPUT = pb.OutputCommandMessage.VALUE_FIELD_NUMBER << 3 | 2
 _CONTENT_IN_VALUE = pb.Value.CONTENT_FIELD_NUMBER << 3 | 2
 
@@ -40,7 +42,7 @@ def result(completion_id: int, outcome: Result) -> bytes:
 
 
 def result_for(sink: CallerSink, outcome: Result) -> bytes:
-    """Returns the payload for the receiver of a result. Only journals store one."""
+    """Returns the payload for a sink, which is empty for schedules and subscriptions."""
     return b"" if sink.type >= SinkType.SCHEDULE else result(sink.completion_id, outcome)
 
 
@@ -51,7 +53,7 @@ def invocation_id(completion_id: int, text: str) -> bytes:
 
 
 def state_keys(completion_id: int, keys: list[bytes]) -> bytes:
-    """Returns a completion with all state keys, ascending. The field is set even without keys."""
+    """Returns a completion with the given state keys. The field is set even if it's empty."""
     message = pb.NotificationMessage(
         completion_id=completion_id, state_keys=pb.StateKeys(keys=keys)
     )
@@ -59,7 +61,7 @@ def state_keys(completion_id: int, keys: list[bytes]) -> bytes:
 
 
 def cancel_signal() -> bytes:
-    """Returns the built-in signal 1."""
+    """Returns the payload of the built-in cancel signal."""
     return pb.NotificationMessage(signal_idx=CANCEL_SIGNAL, void=pb.Void()).SerializeToString()
 
 
@@ -78,9 +80,9 @@ def signal_name(payload: bytes) -> str:
 def input_entry(headers: list[tuple[str, str]], body: bytes) -> bytes:
     """Returns the payload of an invocation's Input entry."""
     message = pb.InputCommandMessage()
-    add = message.headers.add  # a list of messages would be copied
+    add = message.headers.add  # Passing a list of messages would copy them.
     for name, text in headers:
-        header = add()  # arguments would take longer
+        header = add()  # Assigning fields is faster than keyword arguments.
         header.key = name
         header.value = text
     message.value.content = body
@@ -97,7 +99,7 @@ def encode_failure(outcome: Failure) -> pb.Failure:
 
 
 def decode_failure(message: pb.Failure) -> Failure:
-    """Returns the failure in a protobuf message. Codes of more than 16 bits become 500."""
+    """Converts a protobuf failure. A code that doesn't fit in 16 bits becomes 500."""
     code = message.code if message.code <= 0xFFFF else 500
     return Failure(code, message.message, tuple((m.key, m.value) for m in message.metadata))
 
@@ -124,10 +126,10 @@ def output_ending(payload: bytes) -> Ending | None:
 
 
 def find_value(payload: bytes) -> int:
-    """Returns where the value begins that fills a short or a large Output entry to its end.
+    """Returns the offset of the value in an Output entry, without using the protobuf parser.
 
-    So no parser is needed. Returns 0 for entries between, and for those that are invalid or have
-    another form, such as a failure.
+    This fast path handles very short and very large entries that contain nothing but a value. It
+    returns 0 for all other entries, including failures and invalid ones.
     """
     size = len(payload)
     if size <= _SHORT_OUTPUT_BYTES:

@@ -96,7 +96,7 @@ def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) 
         case Invoked():
             if row.is_pausing:
                 context.store.invocations.put(target, Invoked(row.spec, row.progress, row.session))
-            # If it waits for a retry, the leader starts the attempt now.
+            # If the invocation is backing off, the leader retries it immediately.
             context.actions.append(StartAttempt(target, row.session))
             return OperatorResult.DONE
         case Queued():
@@ -125,7 +125,7 @@ def move(context: ApplyContext, target: InvocationId, host: str) -> OperatorResu
 
 
 def _skip_step_delays(context: ApplyContext, target: InvocationId, row: Started) -> Started:
-    """Makes the retries of an invocation's steps due, and returns its updated row."""
+    """Clears the retry delays of an invocation's steps, and returns the updated row."""
     steps, replace = row.progress.steps, msgspec.structs.replace
     if steps is None or context.store.apply_version < STEP_RETRY_TIMES:
         return row

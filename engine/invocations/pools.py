@@ -1,7 +1,7 @@
-"""Places in scopes: invocations take them when they start, and give them back when they stop.
+"""Flow control: invocations acquire slots when they start, and release them when they stop.
 
-``pools/queue.py`` decides which invocation is next. It runs at the end of each record that may have
-made room, after all changes of the record.
+Queued invocations are started at the end of any record that may have freed a slot, after all of the
+record's other changes. ``pools/queue.py`` decides which invocation is next.
 """
 
 from msgspec.structs import replace
@@ -60,7 +60,7 @@ def back_off(
     progress: Progress,
     effect: BackOff,
 ) -> None:
-    """Frees the places of an invocation until its retry delay is over."""
+    """Releases an invocation's slots for the duration of its retry delay."""
     store, retry_at_ms = context.store, effect.retry_at_ms
     needs_start = (
         effect.needs_start
@@ -76,30 +76,30 @@ def back_off(
 
 
 def end_retry_delay(context: ApplyContext, target: InvocationId, accepted_lsn: int) -> None:
-    """Queues an invocation when its timer has fired."""
+    """Requeues an invocation when its retry timer fires."""
     row = context.store.invocations.get(target)
     if isinstance(row, Queued) and row.retry_at_ms and row.spec.accepted_lsn == accepted_lsn:
         _join_queue(context, target, row)
 
 
 def retry_now(context: ApplyContext, target: InvocationId, row: Queued) -> None:
-    """Ends the retry delay of an invocation, if it has one. It still needs room."""
+    """Skips an invocation's retry delay, if any. It may still have to wait for a slot."""
     if row.retry_at_ms:
         _delete_timer(context, target, row)
         _join_queue(context, target, row)
 
 
 def resume_cancelled(context: ApplyContext, target: InvocationId, row: Queued) -> None:
-    """Lets a cancelled invocation skip its retry delay and rate limits. It still needs room."""
+    """Lets a cancelled invocation skip its retry delay and rate limits. It still needs a slot."""
     if row.retry_at_ms or row.needs_start:
         leave_queue(context, target, row)
         _join_queue(context, target, replace(row, needs_start=False))
 
 
 def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queued) -> bool:
-    """Takes an invocation out of the queue of a pool, or ends its retry delay.
+    """Removes an invocation from its pool's queue, or cancels its retry timer.
 
-    Returns False if it waits for the lock of its object only.
+    Returns False if the invocation is only waiting for its object's lock.
     """
     flow = row.spec.flow
     assert flow is not None
@@ -115,9 +115,9 @@ def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queu
 
 
 def start_waiting(context: ApplyContext, tree: PoolTree) -> None:
-    """Starts what the record has made room for. To be called at its end.
+    """Starts the queued invocations that can now run. Call this at the end of a record.
 
-    If that has sent messages within the partition, call it again after them.
+    If this sends messages within the partition, call it again after applying them.
     """
     while tree.freed_locks:
         _pass_lock(context, tree, tree.freed_locks.pop(0))
@@ -126,7 +126,7 @@ def start_waiting(context: ApplyContext, tree: PoolTree) -> None:
 
 
 def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
-    """Sets timers for pools whose rates let nothing start now."""
+    """Sets wake-up timers for rate-limited pools."""
     for at_ms in tree.plan_wakeups():
         context.set_shared_timer(at_ms, TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
 
@@ -134,7 +134,7 @@ def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
 def take_granted(
     context: ApplyContext, target: InvocationId, row: Inboxed | Queued, ticket: PoolTicket
 ) -> None:
-    """Starts an invocation to which a shared pool has given a place, or asks the next pool."""
+    """Handles a slot granted by a shared pool: requests the next slot, or starts running."""
     if request_next_slot(context, target, row.spec, ticket, is_new=isinstance(row, Inboxed)):
         return
     if isinstance(row, Inboxed):
@@ -145,27 +145,29 @@ def take_granted(
 
 
 def wake_rate_limited(context: ApplyContext, at_ms: int) -> None:
-    """Starts what rates of pools allow now, when the timer for ``at_ms`` has fired."""
+    """Wakes the rate-limited pools that are due when the timer for ``at_ms`` fires."""
     if context.pool_tree().wake_rate_limited(at_ms):
+        # More pools are due than one record can process.
         context.set_shared_timer(max(context.now_ms, at_ms), TimerKind.POOLS_DUE, _NO_INVOCATION, 0)
 
 
 def scan_later(context: ApplyContext) -> None:
-    """Has the leader look at all pools, because invocations may wait although there is room."""
+    """Asks the leader to scan all pools for invocations that are queued despite a free slot."""
     context.store.sequences.put(POOLS_TO_SCAN, context.lsn)
     context.actions.append(ScanPools())
 
 
 def on_rules_changed(context: ApplyContext) -> None:
-    """Starts what the present rules allow. Running invocations continue in any case."""
+    """Schedules a scan of the pools under the new rules. Running invocations are unaffected."""
     if context.store.pools.scan(b"", 1):
         scan_later(context)
 
 
 def pools_with_waiting(store: PartitionStore, lower: bytes) -> tuple[tuple[bytes, ...], bytes]:
-    """Returns some pools that a rule may matter to, from ``lower`` on, for ``RefreshPools``.
+    """Returns the next page of pools that a rule change may affect, for ``RefreshPools``.
 
-    Also returns where to continue. That is empty at the end.
+    The page starts at ``lower``. The second value is the cursor for the following page, and is
+    empty after the last page.
     """
     rows = store.pools.scan(lower, POOLS_PER_RECORD_MAX)
     pools = tuple(key for key, row in rows if (row.waiting or row.arrival_us) and is_pool(key))
@@ -173,16 +175,17 @@ def pools_with_waiting(store: PartitionStore, lower: bytes) -> tuple[tuple[bytes
 
 
 def refresh_pools(context: ApplyContext, command: RefreshPools) -> None:
-    """Looks again at pools in which invocations wait."""
+    """Re-evaluates a batch of pools against the current rules."""
     store, tree = context.store, context.pool_tree()
     for pool in command.pools:
         tree.on_rule_changed(pool)
+    # Keep the marker if another scan has been requested since this one started.
     if command.done_lsn and (store.sequences.get(POOLS_TO_SCAN) or 0) <= command.done_lsn:
         store.sequences.delete(POOLS_TO_SCAN)
 
 
 def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
-    """Starts all invocations of an outermost pool that can start."""
+    """Starts as many queued invocations under a root pool as its limits allow."""
     while tree.starts < POOL_STARTS_PER_RECORD_MAX:
         taken = tree.take_next(root)
         if taken is None:
@@ -207,12 +210,13 @@ def _start_in(context: ApplyContext, tree: PoolTree, root: bytes) -> None:
         running = Invoked(row.spec, row.progress, context.lsn)
         counters = (row.retries, row.failures)
         enter_shared_pools(context, target, running, Status.QUEUED, counters, row.needs_start)
+    # This record has reached its limit of starts, so later records start the remainder.
     scan_later(context)
     tree.open.clear()
 
 
 def _pass_lock(context: ApplyContext, tree: PoolTree, group: bytes) -> None:
-    """Applies what waits for the lock of an object, up to the next exclusive call."""
+    """Processes an unlocked object's inbox until an exclusive call acquires the lock."""
     store = context.store
     while (lock := store.locks.get(group)) is not None and lock.holder == FREE:
         if lock.head == lock.tail:

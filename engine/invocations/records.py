@@ -1,4 +1,4 @@
-"""The record that a completed invocation leaves: its row, result and journal, and their expiry."""
+"""Retention of completed invocations: their rows, results and journals."""
 
 import msgspec
 
@@ -48,7 +48,7 @@ def write_record(end: Termination) -> None:
 
 
 def supersede_record(rerun: RerunHandover) -> None:
-    """Makes the rerun of a completed invocation a new one, and links or replaces the old record."""
+    """Sets up the rerun of a completed invocation, and links or replaces the old record."""
     context, row, command = rerun.context, rerun.row, rerun.command
     if not isinstance(row, Completed):
         return
@@ -57,7 +57,7 @@ def supersede_record(rerun: RerunHandover) -> None:
         _delete(context.store, rerun.id, row)
     else:
         context.store.invocations.put(rerun.id, msgspec.structs.replace(row, rerun_as=rerun.new_id))
-    # A parent's rerun must still recognize a child workflow that was rerun by itself.
+    # A parent's rerun must still recognize a child workflow that was rerun separately.
     lineage = row.spec.source.caller_lineage() if is_replaced else row.spec.source.lineage
     rerun.set_spec(
         source=Source(SourceKind.RESTART, rerun.id, row.spec.target.text(), 0, lineage),
@@ -75,7 +75,7 @@ def delete_record(removal: Removal) -> None:
 
 
 def trim_journal(end: Termination) -> None:
-    """Deletes the journal unless it is retained. Its index is only needed while it runs."""
+    """Deletes the notification index, and also the journal unless it is retained."""
     store, progress = end.context.store, end.progress
     if progress.journal_length != progress.command_count:  # any other entry is a notification
         store.notifications.clear(end.id)
@@ -107,11 +107,11 @@ def delete_journal(removal: Removal) -> None:
 
 
 def begin_outcome_index(store: PartitionStore) -> None:
-    """Notes that invocations which have completed so far aren't in ``outcomes``.
+    """Records the time up to which completed invocations are missing from ``outcomes``.
 
-    Indexing them would take one record that reads every retained invocation.
+    Backfilling the index would require a single log record to read every retained invocation.
     """
-    # The current time wouldn't do: a record is newer than that if the clock has been set back.
+    # The current time isn't a safe upper bound, because the clock may have been set back.
     completed = store.statuses.keys_back(bytes((Status.COMPLETED,)), bytes((Status.COMPLETED + 1,)))
     if (newest := next(completed, None)) is not None:
         store.sequences.put(UNINDEXED_OUTCOMES, split_status_key(newest)[1])

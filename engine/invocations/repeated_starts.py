@@ -1,8 +1,8 @@
-"""Decides whether a call to a workflow that exists already attaches to it, or fails.
+"""Decides whether a call to an existing workflow attaches to it or fails.
 
-It attaches if it comes from a rerun, and an earlier run of the same invocation started the
+The call attaches if it comes from a rerun, and an earlier run of the same invocation started the
 workflow. Either call may have been made through other handlers. A rerun's descendants carry its
-``Lineage``, but a first run's don't, so ``TraceStart`` visits the workflow's callers in turn.
+``Lineage``, but a first run's don't, so ``TraceStart`` walks up the workflow's chain of callers.
 """
 
 from perdure.core.ids import InvocationId
@@ -28,7 +28,7 @@ def attach_or_refuse(
 
 
 def trace_start(context: ApplyContext, command: TraceStart) -> None:
-    """Continues with the caller of an invocation that has led to the workflow's start."""
+    """Examines the next invocation in the workflow's chain of callers."""
     row = context.store.invocations.get(command.id)
     caller = row.spec.source.caller_lineage() if row is not None else None
     _examine(context, command.workflow, command.sink, command.reruns, caller, command.depth)

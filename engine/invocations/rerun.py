@@ -1,8 +1,8 @@
-"""Reruns an invocation from one of its commands. The new run keeps the entries before that one.
+"""Reruns an invocation from a given command, retaining the journal entries before it.
 
-A completed invocation's rerun gets a new id, except in a workflow, which is replaced by it.
-An unfinished invocation is rerun under its own id, so its callers, lock and unique key stay as they
-are. ``Restart`` is Restate's variant, which refuses to keep a command that has no result.
+The rerun of a completed invocation gets a new id, except that a workflow's rerun replaces the
+original. An unfinished invocation is rerun under its own id, so it keeps its callers, lock and
+unique key. ``Restart`` is Restate's variant, which can't retain a command that has no result.
 """
 
 from perdure.engine.apply_context import ApplyContext
@@ -30,14 +30,15 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.journal import Entry
 from perdure.proto.frames import is_command
 
-_PREFIX_VERSION_MIN = 6  # of the service protocol
+_PREFIX_VERSION_MIN = 6  # The oldest service protocol version that can replay a retained prefix.
 _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 
 
 def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
-    """Begins the new run, or returns why there is none.
+    """Starts a rerun, or returns the reason why it can't start.
 
-    ``COMPLETED`` means that a retry was made before, or that a run to interrupt has ended.
+    ``COMPLETED`` means that the invocation has already been retried, or that the run to be
+    interrupted has already ended.
     """
     row = context.store.invocations.get(command.id)
     if row is None:
@@ -65,7 +66,7 @@ def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
 
 
 def restart(context: ApplyContext, command: Restart) -> Accepted | OperatorResult:
-    """Begins the new invocation, or returns why the old one can't be restarted like this."""
+    """Restarts a completed invocation under a new id, or returns the reason why it can't."""
     store = context.store
     row = store.invocations.get(command.id)
     if row is None:

@@ -1,4 +1,7 @@
-"""Gives each run its own random seed and awakeable numbers. Kept commands keep theirs."""
+"""Assigns each run its own random seed and awakeable numbers.
+
+Retained commands keep their original values, so that they replay deterministically.
+"""
 
 import msgspec
 
@@ -16,13 +19,13 @@ _AWAKEABLE_NUMBERS = 1 << 31
 
 
 def run_of(target: InvocationId, spec: Spec) -> Run:
-    """Returns the identity of an invocation's current run, even if that is its first."""
+    """Returns an invocation's current ``Run``, synthesizing one for a first run."""
     seed = spec.random_seed or random_seed(spec.prefix.seed_of if spec.prefix else target)
     return spec.run or Run(0, seed)
 
 
 def renew(handover: ContinueHandover) -> None:
-    """Starts from a new seed."""
+    """Assigns a new run number and seed after ``continue_as_new``."""
     seed = random_seed_of_run(handover.id, handover.spec.random_seed + handover.context.lsn)
     declared_input = handover.continuation.declared_input
     handover.set_run(
@@ -58,5 +61,5 @@ def next_run(context: ApplyContext, new_id: InvocationId, before: Run, last_comm
 
 
 def first_seed(run: Run) -> int:
-    """Returns the seed for SDKs that take only one: that of the first command."""
+    """Returns the first command's seed, for SDKs that support only a single seed."""
     return run.retained[0].seed if run.retained else run.seed

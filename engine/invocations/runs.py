@@ -1,7 +1,7 @@
-"""The one way in which a later run of an invocation begins.
+"""Starts every run of an invocation after the first.
 
-``continuation.py`` and ``rerun.py`` choose the new run's entries. Everything else that passes from
-one run to the next is decided by the table in ``transitions.py``.
+``continuation.py`` and ``rerun.py`` choose the new run's journal entries. The table in
+``transitions.py`` determines everything else that carries over from one run to the next.
 """
 
 from typing import Any
@@ -38,7 +38,7 @@ def inherited(
     new_id: InvocationId,
     pin: Pin | None,
 ) -> dict[str, Any]:
-    """Returns the fields of a ``Handover`` before any cell has changed them."""
+    """Returns the initial fields of a ``Handover``, before the transition modifies them."""
     return {
         "context": context,
         "id": target,
@@ -53,7 +53,7 @@ def inherited(
 
 
 def begin_run(handover: ContinueHandover | RerunHandover) -> None:
-    """Hands the resources of a run over to the next one, and starts or queues that."""
+    """Transfers the old run's resources, and then starts or queues the new run."""
     context, target, row = handover.context, handover.new_id, handover.row
     if isinstance(handover, ContinueHandover):
         transitions.on_continue(handover)
@@ -70,7 +70,7 @@ def begin_run(handover: ContinueHandover | RerunHandover) -> None:
         run_session(
             context, target, Invoked(spec, progress, context.lsn, is_pausing), Status.INVOKED
         )
-    else:  # it has its lock but no slots, like an invocation that is paused
+    else:  # Like a paused invocation, the run holds its lock but no slots.
         update_indexes(context.store, target, row.spec, STATUS_OF[type(row)], Status.PAUSED)
         start_session(context, target, Invoked(spec, progress, context.lsn), Status.PAUSED)
 
@@ -85,9 +85,9 @@ def _write_entries(handover: ContinueHandover | RerunHandover) -> Spec:
     write_journal(context, target, entries, owns_children=is_unfinished)
     if isinstance(handover, ContinueHandover):
         return handover.spec
-    if handover.run.earlier_cancels:  # they are only there for the replay
+    if handover.run.earlier_cancels:  # These signals are retained only for the replay.
         context.store.notifications.delete(target, signal_suffix(CANCEL_SIGNAL))
     pending = handover.pending
-    if is_unfinished:  # it has adopted all requests for results, except for timers
+    if is_unfinished:  # The run has adopted all outstanding requests except timers.
         pending = [entry for entry in pending if entry.type == MessageType.SLEEP_COMMAND]
     return wait_again(context, target, handover.spec, entries, pending)

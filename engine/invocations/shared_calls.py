@@ -32,7 +32,7 @@ from perdure.engine.tables.unique import OnConflict
 from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType
 
-# Minimum interval at which an entry of an unfinished invocation is checked, to limit the records.
+# The minimum interval between checks of an unfinished invocation's entry, to limit log writes.
 _RECHECK_MS_MIN = 3_600_000
 _LSN_BYTES = 8
 
@@ -103,13 +103,13 @@ def expire_call(context: ApplyContext, call: InvocationId) -> None:
 
 
 def forget_unless_retained(end: Termination) -> None:
-    """Deletes what is known about the calls of an invocation that leaves no record."""
+    """Deletes the call records of an invocation that isn't retained."""
     if not end.is_retained:
         _forget(end.context, end.id, end.spec)
 
 
 def forget(removal: Removal) -> None:
-    """Deletes what is known about an invocation's calls, which frees their idempotency keys."""
+    """Deletes an invocation's call records, which frees their idempotency keys."""
     record = removal.record
     if record is not None and (record.progress.has_attachers or record.spec.run is not None):
         _forget(removal.context, removal.id, removal.spec)
@@ -148,11 +148,11 @@ def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -
 
 
 def hand_over(rerun: RerunHandover) -> None:
-    """Records what a bulk retry must know about a rerun and the calls that it will repeat."""
+    """Records a rerun and the calls that it will repeat, for use by bulk retries."""
     context, store = rerun.context, rerun.context.store
     if rerun.new_id == rerun.id:
         _record_repeated_calls(store, rerun.id, rerun.journal[rerun.command.cut :])
-    elif rerun.spec.unique:  # it takes the original's place as the latest one with its key
+    elif rerun.spec.unique:  # The rerun becomes the latest invocation with this key.
         summary = find_summary(store, rerun.id)
         is_replacing = summary is not None and summary.is_replacing
         store.calls.put(rerun.new_id, SUMMARY, CallSummary(context.lsn, True, is_replacing))
@@ -183,7 +183,7 @@ def call_in(entry: Entry) -> InvocationId | None:
 
 
 def _generation(store: PartitionStore, invocation: InvocationId) -> bytes:
-    """Returns what distinguishes an invocation from an earlier one with the same ID."""
+    """Returns a suffix that distinguishes invocations with the same ID."""
     summary = find_summary(store, invocation)
     return summary.accepted_lsn.to_bytes(_LSN_BYTES) if summary and summary.accepted_lsn else b""
 

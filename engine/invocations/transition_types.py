@@ -1,4 +1,4 @@
-"""The arguments of the cells in ``transitions.py``: one struct for each kind of transition."""
+"""The arguments passed to the functions in ``transitions.py``, one type per transition."""
 
 import msgspec
 
@@ -23,24 +23,23 @@ from perdure.proto.runs import Continuation, Run
 
 
 class Handover(msgspec.Struct, kw_only=True):
-    """A run is followed by another one.
+    """The transition from one run to the next.
 
-    The new run starts out with the old ``spec``, and each cell replaces the parts that it owns.
-
-    Attributes:
-        row: The invocation as the old run left it.
-        journal: The old run's entries.
-        entries: The entries that the new run begins with.
-        prefix: Its counters are filled in once ``entries`` is final.
+    The new run starts with the old ``spec``, and each cell of the transition table replaces the
+    fields that it is responsible for.
     """
 
     context: ApplyContext
     id: InvocationId
+    # The invocation as the old run left it.
     row: Started | Completed
+    # The old run's journal.
     journal: list[Entry]
     new_id: InvocationId
+    # The new run's initial journal.
     entries: list[Entry]
     spec: Spec
+    # The prefix's counters are filled in once ``entries`` is final.
     prefix: Prefix
     run: Run
     has_attachers: bool
@@ -57,65 +56,56 @@ class Handover(msgspec.Struct, kw_only=True):
 
 
 class ContinueHandover(Handover, kw_only=True):
-    """A handler continues as new."""
+    """A handover caused by ``continue_as_new``."""
 
     continuation: Continuation
 
 
 class RerunHandover(Handover, kw_only=True):
-    """An operator reruns an invocation.
-
-    Attributes:
-        last_command: The number of the last command that is kept. The input is number 0.
-        last_completion: The highest completion id among the kept commands.
-        pending: The kept commands that have no result yet.
-        attaches_to_workflows: Calling a workflow that an earlier run started isn't an error.
-    """
+    """A handover caused by an operator's rerun."""
 
     command: Rerun
+    # The number of the last retained command. The input is number 0.
     last_command: int
+    # The highest completion id among the retained commands.
     last_completion: int
+    # The retained commands that have no result yet.
     pending: list[Entry]
+    # If true, calling a workflow that an earlier run started attaches to it instead of failing.
     attaches_to_workflows: bool
 
 
 class Termination(msgspec.Struct):
-    """An invocation ends.
-
-    Attributes:
-        row: Its row, whose progress may be older than ``progress``.
-        is_killed: An operator or an erasure ends it without cleanup.
-        is_waiting: It is in a queue, or waits for its start time.
-        may_have_calls: Calls may have joined it, or it has had an earlier run.
-        is_removed: It never started, and leaves no trace.
-        is_retained: It leaves a completed record.
-    """
+    """The transition that ends an invocation."""
 
     context: ApplyContext
     id: InvocationId
+    # The stored row, whose progress may be older than ``progress``.
     row: Scheduled | Inboxed | Started
     status: Status
     spec: Spec
     progress: Progress
     result: Result
     outcome: InvocationOutcome
+    # An operator or an erasure is ending the invocation without cleanup.
     is_killed: bool
+    # The invocation is queued, or is waiting for its start time.
     is_waiting: bool
+    # Other calls may have joined the invocation, or it has had an earlier run.
     may_have_calls: bool
+    # The invocation never started, and leaves no trace.
     is_removed: bool
+    # The invocation leaves a completed record.
     is_retained: bool
 
 
 class Removal(msgspec.Struct):
-    """What remains of an invocation that has ended is deleted.
-
-    Attributes:
-        record: Its completed record, if it has one.
-        is_expired: Its retention has ended, as opposed to an operator asking for this.
-    """
+    """The transition that deletes the remaining data of a finished invocation."""
 
     context: ApplyContext
     id: InvocationId
     spec: Spec
+    # None if the invocation wasn't retained.
     record: Completed | None
+    # True if the retention period has ended, and False if an operator requested the deletion.
     is_expired: bool = False

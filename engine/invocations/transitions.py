@@ -1,11 +1,12 @@
-"""What happens to each resource of an invocation when a run ends: one table, with no gaps.
+"""The transition table, which defines what happens to each resource of an invocation.
 
-Each row is a resource, and each column is a transition. A cell is either the function that carries
-the transition out, or a sentence that says why there is nothing to do. A feature that adds a
-resource or a table must therefore decide what all five transitions mean for it.
+Each row is a resource, and each column is a transition: continue, rerun, end, purge or erase. A
+cell is either the function that performs the transition, or a sentence that explains why there is
+nothing to do. A feature that adds a resource or a table is thus forced to handle all five
+transitions.
 
-Cells run from top to bottom. In the ``end`` column, this order determines the order of messages,
-so changing it needs a new apply version.
+Cells run from top to bottom. In the ``end`` column, this determines the order of messages, so
+reordering the rows requires a new apply version.
 """
 
 from collections.abc import Callable
@@ -52,9 +53,9 @@ _UNSTARTED = (Status.SCHEDULED, Status.INBOXED)
 
 
 class If(NamedTuple, Generic[T]):
-    """A cell that runs only if an attribute of the transition is set.
+    """A cell that runs only if an attribute of the transition is truthy.
 
-    Every invocation ends, and most have few resources, so they shouldn't pay for the others.
+    Most invocations use few resources, and this spares them the function calls for the rest.
     """
 
     attribute: str
@@ -65,7 +66,7 @@ Cell = Callable[[T], None] | If[T] | str
 
 
 class Resource(msgspec.Struct, frozen=True, kw_only=True):
-    """A row of the table. Without ``on_erase``, an erasure does the same as a purge."""
+    """A row of the transition table. ``on_erase`` defaults to ``on_purge``."""
 
     name: str
     tables: tuple[TableId, ...] = ()
@@ -88,13 +89,13 @@ def _abort_if_unfinished(rerun: RerunHandover) -> None:
     row = rerun.row
     if not isinstance(row, Completed):
         rerun.context.actions.append(AbortAttempt(rerun.id, row.progress.steps, lock_of(row.spec)))
-    if not rerun.last_command:  # no kept step has left anything on a sticky handler's host
+    if not rerun.last_command:  # No steps are retained, so the rerun can use any host.
         rerun.set_prefix(host="")
 
 
 def _leave_queue(end: Termination) -> None:
     if end.status is Status.SCHEDULED and end.is_retained:
-        join_inputs(end.context, end.id)  # retrying a batch that never started needs all of them
+        join_inputs(end.context, end.id)  # A retry of this batch will need all of its inputs.
     withdraw(end.context, end.id, end.row)
 
 
@@ -318,7 +319,7 @@ RESOURCES = (
 
 
 class Column(Generic[T]):
-    """The cells of one transition. Calling it carries the transition out."""
+    """A callable that runs all cells of one transition."""
 
     def __init__(self, cells: "list[Cell[T]]") -> None:
         self._steps: list[tuple[Callable[[T], Any] | None, Callable[[T], None]]] = [

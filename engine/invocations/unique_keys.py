@@ -79,6 +79,7 @@ def _resolve_conflict(
     accept(context, replace(command, sink=None, execute_at_ms=due_ms))
     successor = store.invocations.get(command.id)
     assert successor is not None, "delayed calls are never rejected"
+    # The successor's timer is set again when the holder releases the key.
     store.timers.delete(store.timers.start_key(command.id, successor.spec))
     store.unique.put(options.group, KeyHolder(holder.invocation, command.id))
     if replaces:
@@ -89,7 +90,7 @@ def _resolve_conflict(
 def _repeat(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, shared: InvocationId
 ) -> Existing:
-    """Answers a call that has been accepted before, and leaves the key's holder alone."""
+    """Responds to a duplicate call without affecting the key's holder."""
     row = context.store.invocations.get(shared)
     # Before apply version 7, an invocation that is replaced before it starts leaves no row.
     existing = (

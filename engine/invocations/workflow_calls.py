@@ -1,7 +1,7 @@
-"""Admits calls to workflows whose keys can be used again. See ``workflow_uses.py``.
+"""Admits calls to workflows, including reusable ones (see ``workflow_uses.py``).
 
-The option may have been turned on or off since a key was last used, so all calls to workflows pass
-through here.
+All workflow calls pass through this module, because reuse may have been enabled or disabled since a
+key was last used.
 """
 
 from collections.abc import Callable
@@ -41,7 +41,7 @@ from perdure.engine.tables.workflow_uses import (
 )
 
 Admission = Accepted | Existing | Rejected | OperatorResult
-"""The outcome of a call. ``NOT_FOUND`` means that the workflow it is for isn't running."""
+"""The outcome of a call. ``NOT_FOUND`` means that the target workflow isn't running."""
 Admit = Callable[[ApplyContext, Invoke], Admission]
 
 
@@ -52,7 +52,7 @@ def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admiss
         return admit(context, command)
     key_id = key_id_of(target, command.flow)
     if (pending := store.workflow_uses.get(pending_key(key_id))) is not None:
-        if command.source.kind != SourceKind.INGRESS:  # only a client can share its rejection
+        if command.source.kind != SourceKind.INGRESS:  # Only calls from clients may be rejected.
             prevent_rejection(context, pending.id)
         return _refuse(context, command, pending.id)
     if target.kind == HandlerKind.WORKFLOW_RUN:

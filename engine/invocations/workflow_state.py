@@ -1,7 +1,9 @@
-"""The state and promises of a workflow, which live as long as its record and roll back in a rerun.
+"""Retention and rollback of a workflow's state and promises.
 
-A first run starts without state, so its journal is enough to undo its writes. A run that follows
-``continue_as_new`` may overwrite values that its journal doesn't have, so those are saved first.
+Both are retained with the workflow's record, and are rolled back by a rerun. A first run starts
+without state, so its journal is enough to undo its writes. A run that follows ``continue_as_new``
+may overwrite values that aren't in its journal, so these are saved first.
+
 Objects are never rolled back, because later invocations have already seen their state.
 """
 
@@ -90,7 +92,7 @@ def drop_workflow(context: ApplyContext, target: InvocationId, spec: Spec) -> No
 def roll_back_state(
     context: ApplyContext, target: InvocationId, group: bytes, journal: list[Entry], cut: int
 ) -> None:
-    """Gives each key that the run wrote after the cut the value that it had there."""
+    """Restores each key that was written after the cut to its value at the cut."""
     known = {row.key: row.value for _, row in context.store.initial_state.scan(target)}
     written: set[bytes] = set()
     for index, entry in enumerate(journal):
@@ -109,7 +111,8 @@ def roll_back_state(
             else:
                 written |= known.keys()
         elif entry.type in (T.SET_STATE_COMMAND, T.CLEAR_STATE_COMMAND):
-            write = pb.SetStateCommandMessage.FromString(entry.payload)  # both have the same key
+            # Set and Clear messages encode the key in the same field.
+            write = pb.SetStateCommandMessage.FromString(entry.payload)
             if index < cut:
                 is_set = entry.type == T.SET_STATE_COMMAND
                 known[write.key] = write.value.content if is_set else None
@@ -134,7 +137,8 @@ def roll_back_promises(
     for index, entry in enumerate(journal):
         if entry.type not in _PROMISE_COMMANDS:
             continue
-        name = pb.GetPromiseCommandMessage.FromString(entry.payload).key  # all have the same key
+        # All promise commands encode the key in the same field.
+        name = pb.GetPromiseCommandMessage.FromString(entry.payload).key
         is_empty_peek = entry.type == T.PEEK_PROMISE_COMMAND and (
             pb.NotificationMessage.FromString(journal[index + 1].payload).HasField("void")
         )

@@ -1,11 +1,11 @@
-"""Resolves a workflow's key to its invocation, and keeps the uses of a reusable key apart.
+"""Resolves workflow keys to invocations, and isolates the uses of a reusable key from each other.
 
 State and promises are stored by key, and belong to the latest use. Every invocation of a reusable
-workflow is bound to the use that it was accepted for, and loses access to them when a later use
-begins. In a workflow that runs once per key there is neither a binding nor a latest use, so the two
-always match.
+workflow is bound to the use that it was accepted for, and loses access to the state and promises
+when a later use starts. A workflow that runs once per key has neither a binding nor a latest use,
+so the two always compare equal.
 
-A start that a shared pool may still reject is pending: it reserves the key, but the previous use
+A start that a shared pool may still reject is *pending*: it reserves the key, but the previous use
 remains the latest until the start is accepted.
 """
 
@@ -77,7 +77,7 @@ def is_reserved(store: PartitionStore, spec: Spec) -> bool:
 
 
 def adopt(store: PartitionStore, key_id: InvocationId) -> None:
-    """Makes a completed workflow that started before the option was turned on the first use."""
+    """Registers a completed workflow from before reuse was enabled as its key's first use."""
     latest = resolve_key(store, key_id)
     if latest == key_id and isinstance(store.invocations.get(key_id), Completed):
         use = Use(key_id, 0)
@@ -95,7 +95,7 @@ def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
 
 
 def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> None:
-    """Begins the use of a pending start, once no pool can reject it."""
+    """Promotes a pending start to the latest use, once no pool can reject it."""
     uses = context.store.workflow_uses
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or (use := uses.get(id)) is None:
         return
@@ -123,7 +123,7 @@ def has_use_ended(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
 
 
 def reject_pending_promises(context: ApplyContext, group: bytes) -> None:
-    """Fails the handlers that wait for promises which can no longer be completed."""
+    """Fails all waits for promises that can no longer be completed."""
     store = context.store
     for suffix, promise in store.promises.scan(group):
         if promise.result is None:
@@ -142,19 +142,20 @@ def keep_binding(rerun: RerunHandover) -> None:
 
 
 def close(end: Termination) -> None:
-    """Closes the promises of a use that ends. Forgets an invocation that leaves no record."""
+    """Rejects a finished use's pending promises, or unbinds an unretained invocation."""
     context, kind = end.context, end.spec.target.kind
     if kind < HandlerKind.WORKFLOW_RUN or context.store.workflow_uses.get(end.id) is None:
         return
     if not end.is_retained:
         forget(Removal(context, end.id, end.spec, None))
     elif kind == HandlerKind.WORKFLOW_RUN:
-        begin_if_pending(context, end.id, end.spec)  # its deadline has passed
+        # A start can miss its deadline while it is still pending.
+        begin_if_pending(context, end.id, end.spec)
         reject_pending_promises(context, context.object_of(end.spec))
 
 
 def forget(removal: Removal) -> None:
-    """Deletes an invocation's binding. If it is the latest use, its key then refers to nothing."""
+    """Deletes an invocation's binding, and frees the key if it was the latest use."""
     uses, spec = removal.context.store.workflow_uses, removal.spec
     if spec.target.kind < HandlerKind.WORKFLOW_RUN or (use := uses.get(removal.id)) is None:
         return

@@ -1,13 +1,13 @@
-"""Decides which invocation of a pool starts next, and counts those that run.
+"""Hierarchical round-robin scheduling, which decides which invocation in a pool starts next.
 
-Pools form a tree (``engine/tables/pools.py``). A branch has a turn in a line of its parent exactly
-while it has room and something that could start. There is a line for each urgency. The next start
-walks from the outermost pool down, and always takes the first turn. Then the branch goes behind the
-others. So the branches of a pool take turns, and a full one is never looked at. All steps take a
-few look-ups, however many invocations wait.
+Pools form a tree (see ``engine/tables/pools.py``). Each node has FIFO *lines* of its children,
+separated by priority. A branch has an entry, or *turn*, in its parent's line if and only if it has
+a free slot and something ready to start. To choose an invocation, the scheduler descends from the
+root, takes the first branch at each level and moves it to the back of the line. Full branches are
+never visited, so each operation takes a few lookups regardless of how many invocations are waiting.
 
-Rules can change at any time, and rates allow starts later. So turns are checked when they are used,
-and ``refresh`` finds those that are missing.
+Rule changes and rate limits can make the lines stale. Turns are therefore validated when they are
+used, and ``refresh`` adds any that are missing.
 """
 
 from msgspec.structs import replace
@@ -43,41 +43,40 @@ from perdure.engine.tables.pools import (
 from perdure.engine.tables.ruleset import Rule
 
 FREE = InvocationId(b"")
-"""Holder of a lock that passes from one invocation to the next, within one record."""
+"""The placeholder owner of a lock that is being handed over within the current record."""
 
 _URGENT_STARTS = 15
-"""After so many starts in a row, a less urgent one is next."""
+"""After this many consecutive starts, a lower priority gets one to prevent starvation."""
 _STARTS_CYCLE = (_URGENT_STARTS + 1) * 420
-"""Then the order of the less urgent ones starts over, whatever their number."""
+"""The period of the start counter. 420 is divisible by any number of lower priorities."""
 _FORGET_MS = 10_000
-"""Rates that no longer matter are removed at multiples of this time."""
+"""Expired rate limiter state is deleted at multiples of this interval."""
 _NO_RULE = Rule()
 
 
 class PoolTree:
-    """The pools of a partition while one record is applied.
-
-    - ``open``: outermost pools in which something may start at the end of the record.
-    - ``freed_locks``: locks of objects that pass on at the end of the record.
-    - ``starts``: invocations that have left their queues with this record.
-    """
+    """The scheduler for a partition's pools. An instance is used for a single log record."""
 
     __slots__ = ("_now_ms", "_rated", "_store", "freed_locks", "open", "starts")
 
     def __init__(self, store: PartitionStore, now_ms: int) -> None:
         self._store = store
         self._now_ms = now_ms
-        self._rated: dict[bytes, None] = {}  # pools that need another time in ``pool_times``
+        self._rated: dict[bytes, None] = {}  # Pools whose wake-up time must be recomputed.
+        # Root pools to check for startable invocations at the end of the record.
         self.open: dict[bytes, None] = {}
+        # Object locks to hand over at the end of the record.
         self.freed_locks: list[bytes] = []
+        # The number of queued invocations that this record has started.
         self.starts = 0
 
-    # --- Places -----------------------------------------------------------------------------------
+    # --- Slots ------------------------------------------------------------------------------------
 
     def take_slot(self, pools: tuple[bytes, ...], queue: bytes, is_new: bool) -> bool:
-        """Lets an invocation run if there is room in all its pools, and no other one comes first.
+        """Tries to acquire a slot in each of the pools, and returns whether it succeeded.
 
-        An exclusive call that hasn't started also needs the free lock of its object.
+        This fails if a pool is at its limit or other invocations are queued ahead. An exclusive
+        call that hasn't started also requires its object to be unlocked.
         """
         if not self._has_slot(pools, queue, is_new, may_overtake=False):
             return False
@@ -86,13 +85,13 @@ class PoolTree:
         return True
 
     def keep_slot(self, pools: tuple[bytes, ...]) -> None:
-        """Counts an invocation that runs already, even if there is no room."""
+        """Counts an invocation that is already running, even if this exceeds a limit."""
         for pool in pools:
             self._occupy(pool, self._store.pools.get(pool) or EMPTY, is_new=False)
             self.refresh(pool)
 
     def give_back(self, pools: tuple[bytes, ...]) -> None:
-        """Frees the places of an invocation that no longer runs."""
+        """Releases the slots of an invocation that has stopped running."""
         for pool in reversed(pools):
             row = self._store.pools.get(pool) or EMPTY
             self._put(pool, replace(row, usage=row.usage - 1))
@@ -103,9 +102,10 @@ class PoolTree:
     def find_full_queue(
         self, pools: tuple[bytes, ...], queue: bytes
     ) -> tuple[bytes, str, int] | None:
-        """Returns a pool in which no further invocation may wait, if a new one would have to.
+        """Checks whether a new invocation would have to wait in a full queue.
 
-        With it come the pattern of its rule, and the time in ms until the next start of its rate.
+        If so, returns the pool, the pattern of its rule, and the milliseconds until its rate limit
+        or hold allows the next start. Otherwise, returns None.
         """
         for pool in pools:
             matched = rule_of(self._store.ruleset, pool)
@@ -124,7 +124,8 @@ class PoolTree:
     ) -> bool:
         """Returns whether an invocation can run now.
 
-        ``may_overtake``: even if others wait for the next start of a rate, which is due just now.
+        If ``may_overtake`` is true, a rate-limited start that has just become available counts even
+        if other invocations are waiting for it.
         """
         store = self._store
         is_waited_for = False
@@ -142,11 +143,11 @@ class PoolTree:
                         return False
             is_waited_for = is_waited_for or row.waiting > 0
         if is_waited_for and store.pools.get(queue) is not None:
-            return False  # others came first
+            return False  # Other invocations are queued ahead.
         return not is_new or _is_free(store, lock_of_queue(queue))
 
     def _occupy(self, pool: bytes, row: Pool, is_new: bool, slots: int = 1) -> None:
-        """Counts an invocation that starts, or a retry within one that has its slot already."""
+        """Updates a pool's usage and rate limiter for a start. Step retries use no slots."""
         arrival_us = row.arrival_us
         starts = row.starts
         matched = rule_of(self._store.ruleset, pool) if is_new else None
@@ -170,22 +171,22 @@ class PoolTree:
         return position
 
     def dequeue(self, queue: bytes, line: int, position: int) -> None:
-        """Takes an invocation out of its queue before its turn."""
+        """Removes an invocation from its queue without starting it."""
         self._take_out(queue, line, position)
         self.refresh(queue)
 
     def withdraw_permit_request(self, root: bytes, invocation: InvocationId) -> None:
-        """Drops an invocation's request to retry a step, if it has one in this outermost pool."""
+        """Withdraws an invocation's request to retry a step under this root pool, if any."""
         key = permit_key(root, invocation)
         if (request := self._store.pool_members.get(key)) is not None:
             self._store.pool_members.delete(key)
             self.dequeue(request.queue, request.line, request.position)
 
     def take_next(self, root: bytes) -> tuple[bytes, InvocationId] | None:
-        """Takes the next invocation that can start in an outermost pool, and gives it its places.
+        """Dequeues the next invocation under a root pool, and acquires its slots.
 
-        Returns it along with its queue, or None if nothing can start. Its object's lock is free if
-        it needs that.
+        Returns the queue and the invocation, or None if nothing can start. If the invocation needs
+        an object's lock, the lock is guaranteed to be free.
         """
         store = self._store
         while (candidate := self._walk(root)) is not None:
@@ -207,14 +208,14 @@ class PoolTree:
         return None
 
     def unpark(self, queue: bytes) -> None:
-        """Gives a queue its turns again, because the lock of its object is free."""
+        """Makes a queue eligible again after its object's lock has been released."""
         row = self._store.pools.get(queue)
         if row is not None and row.is_parked:
             self._store.pools.put(queue, replace(row, is_parked=False))
             self.refresh(queue)
 
     def refresh(self, key: bytes) -> None:
-        """Corrects the turns of a branch, and those above it if that matters to them."""
+        """Updates a branch's turns in its parent, and propagates any change up the tree."""
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
             startable = self._startable(key, row)
@@ -232,7 +233,7 @@ class PoolTree:
     # --- Rates ------------------------------------------------------------------------------------
 
     def hold(self, pool: bytes, duration_ms: int) -> None:
-        """Lets nothing start in a pool for a while. An earlier hold is never shortened."""
+        """Blocks all starts in a pool for ``duration_ms``. Never shortens an existing hold."""
         row = self._store.pools.get(pool) or EMPTY
         until_ms = max(row.held_until_ms, self._now_ms + duration_ms)
         self._store.pools.put(pool, replace(row, held_until_ms=until_ms))
@@ -249,10 +250,10 @@ class PoolTree:
         self._put(pool, replace(row, look_at_ms=0, held_until_ms=0))
 
     def wake_rate_limited(self, at_ms: int) -> bool:
-        """Gives pools their turns again whose rates allow a start now.
+        """Wakes the pools whose rate limits or holds are due. Returns True if more remain.
 
-        ``at_ms``: time of the timer. If the clock went back since, its pools get another one.
-        Returns whether there are more of them.
+        ``at_ms`` is the time of the timer that fired. If the clock has since moved backwards, the
+        timer's pools are given a new timer.
         """
         store = self._store
         until_ms = max(self._now_ms, at_ms)
@@ -271,7 +272,7 @@ class PoolTree:
         return len(due) == POOLS_PER_RECORD_MAX
 
     def on_rule_changed(self, pool: bytes) -> None:
-        """Corrects the turns of a pool, and what earlier starts mean for its rate."""
+        """Updates a pool's turns and rate limiter state after its rule has changed."""
         row = self._store.pools.get(pool)
         matched = rule_of(self._store.ruleset, pool)
         if row is not None and row.arrival_us:
@@ -283,7 +284,7 @@ class PoolTree:
         self.open[root_of(pool)] = None
 
     def plan_wakeups(self) -> list[int]:
-        """Stores when pools with a rate have to be looked at next. Returns the new times."""
+        """Stores the next wake-up time of each rate-limited pool, and returns the new times."""
         store = self._store
         times = []
         for pool in self._rated:
@@ -298,6 +299,7 @@ class PoolTree:
             if row.arrival_us and not at_ms:
                 at_ms = next_start_ms(row.arrival_us, rule)
                 if at_ms <= self._now_ms or all(_is_resuming(line.number) for line in row.lines):
+                    # Nothing is blocked by the rate limit, so wake up only to delete its state.
                     at_ms = (row.arrival_us // 1000 // _FORGET_MS + 1) * _FORGET_MS
             if at_ms != row.look_at_ms:
                 if row.look_at_ms:
@@ -311,7 +313,7 @@ class PoolTree:
     # --- The walk ---------------------------------------------------------------------------------
 
     def _walk(self, root: bytes) -> tuple[list[bytes], FifoRange] | None:
-        """Returns the keys from a pool down to the queue that is next, and the line in it."""
+        """Returns the path from the root to the next queue to serve, and that queue's line."""
         store = self._store
         while (row := store.pools.get(root)) is not None:
             numbers = self._startable(root, row)
@@ -330,21 +332,21 @@ class PoolTree:
                 if line.number >= STARTED:
                     numbers = (line.number,)
             if is_valid:
-                # Invocations that ran before go first. Their line has the lower number.
+                # Resuming invocations go first, because their line has the lower number.
                 return path, next(each for each in row.lines if each.number >> 1 == priority)
-            self.refresh(path[-1])  # a rule has changed, or a rate
+            self.refresh(path[-1])  # A rule change or rate limit has made this turn stale.
         return None
 
     def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
-        """Returns the lines of the parent in which a branch has something that could start."""
+        """Returns the lines of its parent in which a branch should have a turn."""
         if not row.lines or row.held_until_ms:
             return ()
         if is_queue(key):
             if is_permit_queue(key):
                 return tuple([RUNNING + (line.number >> 1) for line in row.lines])
-            # If the lock is held, its holder may still wait here to continue.
+            # A parked queue may contain the lock's holder, which must be able to resume.
             lines = [line.number for line in row.lines if not row.is_parked or not line.number & 1]
-            if self._store.apply_version == FLOW_CONTROL:  # the only one with a single line
+            if self._store.apply_version == FLOW_CONTROL:  # This version has only one line.
                 return (PRIORITY_DEFAULT,) if lines else ()
             return tuple(sorted(map(branch_line, lines)))
         numbers = tuple([line.number for line in row.lines])
@@ -361,7 +363,7 @@ class PoolTree:
         return numbers
 
     def _choose_priority(self, root: bytes, row: Pool, numbers: tuple[int, ...]) -> int:
-        """Returns the lowest number, which is the most urgent, or sometimes one of the others."""
+        """Returns the highest priority, or periodically a lower one to prevent starvation."""
         if len(numbers) == 1:
             return numbers[0] & PRIORITY_LOWEST
         priorities = sorted({number & PRIORITY_LOWEST for number in numbers})
@@ -371,7 +373,7 @@ class PoolTree:
         return priorities[-1 - turn % (len(priorities) - 1)]
 
     def _park(self, queue: bytes) -> None:
-        """Puts a queue into the inbox of its object, whose lock is held."""
+        """Parks a queue in its object's inbox until the lock is released."""
         store = self._store
         group = lock_of_queue(queue)
         row = self._store.pools.get(queue)
@@ -387,7 +389,7 @@ class PoolTree:
     # --- Turns and lines --------------------------------------------------------------------------
 
     def _rotate_branch(self, key: bytes, priority: int) -> None:
-        """Puts a branch behind the others. It loses the turns that it can't use now."""
+        """Moves a branch to the back of its line, and removes turns that it can't use."""
         parent = parent_of(key)
         row = self._store.pools.get(key) or EMPTY
         assert parent is not None
@@ -404,13 +406,13 @@ class PoolTree:
                 self._enqueue_branch(parent, key, number)
 
     def _is_alone(self, parent: bytes, priority: int) -> bool:
-        """Returns whether only one branch of a pool has something of this urgency."""
+        """Returns whether a pool has only one branch waiting at this priority."""
         lines = (self._store.pools.get(parent) or EMPTY).lines
         counts = [line.count for line in lines if line.number & PRIORITY_LOWEST == priority]
         return counts == [1]
 
     def _stays_first(self, key: bytes, row: Pool) -> bool:
-        """Returns whether a pool has another turn at once, as the weight of its rule says."""
+        """Counts a start, and returns whether the pool's weight entitles it to another."""
         matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
         weight = matched[1].weight if matched is not None else 1
         starts = row.starts + 1 if row.starts + 1 < weight else 0
@@ -463,9 +465,9 @@ class PoolTree:
             self._store.pools.delete(key)
 
     def _append(self, key: bytes, row: Pool, number: int, value: bytes) -> tuple[Pool, int]:
-        """Returns the row with one more value at the end of a line, and its position.
+        """Appends a value to a line, and returns the updated row and the value's position.
 
-        The two lines of an urgency share their positions. So their first values can be compared.
+        Lines of the same priority share one sequence of positions, so their heads can be compared.
         """
         tail = 0
         line = None
@@ -479,7 +481,7 @@ class PoolTree:
         return _with_line(row, FifoRange(number, head, tail + 1, count + 1)), tail
 
     def _remove(self, key: bytes, row: Pool, number: int, position: int) -> Pool:
-        """Returns the row without the value at a position, which stays empty."""
+        """Removes a value from a line, leaving a hole, and returns the updated row."""
         line = next(each for each in row.lines if each.number == number)
         self._store.pool_turns.delete(turn_key(key, number, position))
         head = line.head
@@ -490,7 +492,7 @@ class PoolTree:
         return _with_line(row, FifoRange(number, head, line.tail, line.count - 1))
 
     def _first(self, key: bytes, line: FifoRange) -> bytes:
-        """Returns the value at the head of a line, which is never empty."""
+        """Returns the value at the head of a line. The head is never a hole."""
         value = self._store.pool_turns.get(turn_key(key, line.number, line.head))
         invariant(value is not None, "the head of a line has a value", key=key)
         assert value is not None
@@ -520,7 +522,7 @@ def _held(row: Pool) -> tuple[int, ...]:
 
 
 def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
-    """Returns the line of an urgency whose first branch has waited longest, among some lines."""
+    """Returns the eligible line of this priority whose first branch has waited longest."""
     lines = [
         line
         for line in row.lines
@@ -530,7 +532,7 @@ def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
 
 
 def _with_line(row: Pool, line: FifoRange) -> Pool:
-    """Returns the row with a line changed. An empty line starts over."""
+    """Returns the row with one line replaced, or removed if the line is empty."""
     others = [each for each in row.lines if each.number != line.number]
     lines = [*others, line] if line.count else others
     return replace(row, lines=tuple(sorted(lines, key=_number) if len(lines) > 1 else lines))

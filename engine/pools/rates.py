@@ -1,25 +1,26 @@
-"""Rates of pools, by the generic cell rate algorithm. Pure.
+"""Rate limiting with the generic cell rate algorithm (GCRA).
 
-A pool stores one number: the time in which all its starts so far would fit if they were spaced
-evenly. The next start may come ``burst - 1`` intervals before that time. Records have a time in
-milliseconds, so all starts of a millisecond count as one moment.
+A pool stores a single number, its *theoretical arrival time*: the time at which the next start
+would be due if all starts were evenly spaced. A start may occur up to ``burst - 1`` intervals
+earlier. Record timestamps are in milliseconds, so starts within one millisecond count as
+simultaneous.
 """
 
 from perdure.engine.tables.ruleset import Rule
 
 
 def next_start_ms(arrival_us: int, rule: Rule) -> int:
-    """Returns the time from which on the pool may start another invocation."""
+    """Returns the earliest time at which the pool may start another invocation."""
     return (arrival_us - (rule.burst - 1) * _interval_us(rule)) // 1000
 
 
 def after_start(arrival_us: int, rule: Rule, now_ms: int) -> int:
-    """Returns the pool's number after an invocation has started."""
+    """Returns the new theoretical arrival time after an invocation has started."""
     return max(arrival_us, now_ms * 1000) + _interval_us(rule)
 
 
 def latest_arrival_us(arrival_us: int, rule: Rule, now_ms: int) -> int:
-    """Returns the pool's number after a change of its rule, so that no earlier rate delays it."""
+    """Caps the arrival time after a rule change, so that the old rate doesn't delay starts."""
     return min(arrival_us, now_ms * 1000 + rule.burst * _interval_us(rule))
 
 

@@ -1,9 +1,9 @@
-"""Rules of pools: scopes, limit keys, and shared pools.
+"""Finds the rule that applies to a scope, limit key or shared pool.
 
-A pattern has as many parts as the pools that it limits, each spelled out or ``*``. Each pool has at
-most one rule: the one that spells out the leftmost part in which the matching patterns differ. It
-counts even if it sets no limit. So one scope can be freed from ``*``. The first name of a shared
-pool, such as ``@openai``, is always spelled out.
+A pattern has the same number of segments as the pools that it matches, and each segment is either a
+literal or ``*``. If several patterns match, the one with a literal in the leftmost differing
+segment wins. It wins even if it sets no limit, so a single scope can be exempted from a ``*`` rule.
+The first segment of a shared pool, such as ``@openai``, must be a literal.
 """
 
 from collections.abc import Mapping
@@ -14,11 +14,11 @@ from perdure.engine.tables.pools import innermost_pools, path_of
 from perdure.engine.tables.rule_table import RuleTable
 from perdure.engine.tables.ruleset import Rule
 
-_FOUND_MAX = 10_000  # pools whose rule is kept in memory
+_FOUND_MAX = 10_000  # The maximum number of cached lookups.
 
 
 def rule_of(ruleset: RuleTable, pool: bytes) -> tuple[str, Rule] | None:
-    """Returns the rule of a pool with its pattern, or None."""
+    """Returns the pattern and rule that apply to a pool, or None. The result is cached."""
     if not ruleset.rules:
         return None
     cache = ruleset.found_rules
@@ -30,7 +30,7 @@ def rule_of(ruleset: RuleTable, pool: bytes) -> tuple[str, Rule] | None:
 
 
 def limit_of(ruleset: RuleTable, pool: bytes) -> int | None:
-    """Returns how many invocations may run in a pool, or None if any number may."""
+    """Returns a pool's concurrency limit, or None if it is unlimited."""
     matched = rule_of(ruleset, pool)
     return matched[1].concurrency if matched is not None else None
 
@@ -47,8 +47,8 @@ def has_rate_limit(ruleset: RuleTable, pool: str) -> bool:
 
 
 def find_rule(rules: Mapping[str, Rule], pool: str) -> tuple[str, Rule] | None:
-    """Returns the rule of a pool among some rules, with its pattern."""
-    # Earlier parts change last. So patterns come in the order of their precedence.
+    """Returns the most specific pattern and rule that match a pool, or None."""
+    # ``product`` varies the last segment fastest, which yields patterns in order of precedence.
     choices = ((part,) if part.startswith("@") else (part, "*") for part in pool.split("/"))
     for parts in product(*choices):
         pattern = "/".join(parts)

@@ -1,5 +1,7 @@
-"""Finds the pool without room that keeps invocations waiting. For display; ``apply`` asks
-``queue.py``."""
+"""Finds the pool that is blocking an invocation.
+
+The result is for display only. Scheduling decisions are made in ``queue.py``.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
@@ -11,14 +13,12 @@ from perdure.engine.tables.ruleset import Rule
 
 
 class ClosedPool(NamedTuple):
-    """A pool that starts nothing now, and the pattern of its rule.
-
-    ``next_at_ms``: when its rate or a hold lets the next invocation start, or 0 if all places are
-    taken. A pool that is held back may have no rule, and then no pattern.
-    """
+    """A pool that can't start any invocations at the moment."""
 
     pool: str
+    # The pattern of the pool's rule. It is empty for a pool that is on hold but has no rule.
     pattern: str
+    # When the rate limit or hold allows the next start, or 0 if all slots are in use.
     next_at_ms: int
     is_held: bool = False
 
@@ -26,7 +26,7 @@ class ClosedPool(NamedTuple):
 def find_closed(
     pool: str, rules: Mapping[str, Rule], row_of: Callable[[bytes], Pool | None], now_ms: int
 ) -> ClosedPool | None:
-    """Returns the first closed pool on the path to ``pool``, from the outermost on, or None."""
+    """Returns the outermost blocked pool on the path to ``pool``, or None."""
     parts = pool.split("/")
     for length in range(1, len(parts) + 1):
         name = "/".join(parts[:length])

@@ -1,4 +1,4 @@
-"""Scopes, limit keys and urgencies, as callers give them."""
+"""Parses and validates the scopes, limit keys and priorities that callers supply."""
 
 import re
 
@@ -10,14 +10,14 @@ _LIMIT_KEY = re.compile(f"{_NAME}(/{_NAME})?/?")
 
 
 class ScopeError(ValueError):
-    """Raised if a scope or limit key is invalid. The message is a reason for users."""
+    """Raised for an invalid scope, limit key or priority. The message is shown to users."""
 
 
 def parse_flow(scope: str, limit_key: str) -> FlowControl | None:
-    """Returns scope and limit key, or None without a scope. Empty texts count as absent.
+    """Parses a scope and a limit key. Returns None if both are empty.
 
     Raises:
-        ScopeError: one of them is malformed, or there is a limit key without a scope.
+        ScopeError: Either value is malformed, or a limit key is given without a scope.
     """
     if not scope and not limit_key:
         return None
@@ -34,10 +34,10 @@ def parse_flow(scope: str, limit_key: str) -> FlowControl | None:
 
 
 def parse_priority(text: str) -> int:
-    """Returns an urgency, from 0 (first) to 7.
+    """Parses a priority from 0 (highest) to 7 (lowest).
 
     Raises:
-        ScopeError: it is another text.
+        ScopeError: The text isn't a valid priority.
     """
     if len(text) != 1 or not "0" <= text <= str(PRIORITY_LOWEST):
         raise ScopeError(f"urgency {text!r} is invalid: use 0 (first) to {PRIORITY_LOWEST}")
@@ -45,15 +45,11 @@ def parse_priority(text: str) -> int:
 
 
 def is_name(text: str) -> bool:
-    """Returns whether a text can be a scope, or a part of a limit key."""
+    """Returns whether a string is a valid scope or limit key segment."""
     return _SCOPE.fullmatch(text) is not None
 
 
 def check_scope(scope: str) -> None:
-    """Checks that a scope is well-formed.
-
-    Raises:
-        ScopeError: it isn't.
-    """
+    """Raises ``ScopeError`` if the scope is malformed."""
     if not is_name(scope):
         raise ScopeError(f"scope {scope!r} is invalid: use 1 to 36 characters of A-Z a-z 0-9 _ . -")

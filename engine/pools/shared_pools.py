@@ -1,15 +1,15 @@
-"""Places in shared pools, which invocations of all partitions ask for by messages.
+"""Shared pools: distributed semaphores that invocations in any partition acquire by message.
 
 ::
 
-    invocation's partition                                  pool's home
-    wants to run            ── AcquirePlace(ticket) ──→     room: runs; else it waits in a queue
-    runs, or asks the next  ←── AnswerPlace(ticket) ───     its turn has come
-    ends, suspends, …       ── ReleasePlace(ticket) ──→     the next one has its turn
+    invocation's partition                              pool's home
+    wants to run             ── AcquireSlot(ticket) ─→  grants a slot, or queues the request
+    runs, or asks next pool  ←─ SlotDecision(ticket) ─  slot granted
+    ends, suspends, …        ── ReleaseSlot(ticket) ─→  grants the slot to the next request
 
-An answer counts only for the ticket that the invocation has now. For each request, its partition
-sends exactly one ``ReleaseSlot``, even if no answer has come yet. Messages arrive in order and
-once. So each place is given back, whatever happens to invocation and nodes.
+A response is valid only for the invocation's current ticket. Every request is followed by exactly
+one ``ReleaseSlot``, even if no response has arrived. Messages are delivered exactly once and in
+order, so a crash can't leak a slot.
 """
 
 from msgspec.structs import replace
@@ -45,10 +45,14 @@ from perdure.engine.tables.timers import POOL_TICKET_COUNTER
 def request_first_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, is_new: bool
 ) -> None:
-    """Asks the first shared pool of an invocation for a place. ``is_new``: it hasn't started."""
+    """Requests a slot from an invocation's first shared pool.
+
+    ``is_new`` is true if the invocation hasn't started yet.
+    """
     store, flow = context.store, spec.flow
     assert flow is not None
     order = entry_order(store.ruleset, flow.pools)
+    # Only a client's call can be rejected, and only if the current record is the one accepting it.
     is_request = (
         is_new and spec.accepted_lsn == context.lsn and spec.source.kind == SourceKind.INGRESS
     )
@@ -66,9 +70,9 @@ def request_first_slot(
 def request_next_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
 ) -> bool:
-    """Asks the next shared pool after one has granted a place. Returns False if that was the last.
+    """Records a granted slot and requests the next one. Returns False if no pools remain.
 
-    ``ticket``: the invocation's, before the answer.
+    ``ticket`` is the invocation's ticket as it was before the grant.
     """
     assert spec.flow is not None
     granted = ticket.granted + 1
@@ -83,7 +87,7 @@ def request_next_slot(
 
 
 def confirm_call(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
-    """Accepts a client's call that a pool could have rejected until now."""
+    """Confirms a client's call once no pool can reject it."""
     begin_if_pending(context, target, spec)
     context.actions.append(CallDecided(target, None))
 
@@ -106,22 +110,23 @@ def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
 
 
 def new_number(store: PartitionStore) -> int:
-    """Returns a new number for a ticket."""
+    """Allocates a ticket number."""
     number = last_number(store) + 1
     store.sequences.put(POOL_TICKET_COUNTER, number)
     return number
 
 
 def last_number(store: PartitionStore) -> int:
-    """Returns the number of the last ticket. After a loss, no lost ticket has a higher one."""
+    """Returns the last ticket number, or an upper bound on it after data loss."""
     last = store.sequences.get(POOL_TICKET_COUNTER) or 0
     return max(last, store.lost_epoch * OUTBOX_ERA_COUNT)
 
 
 def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
-    """Returns shared pools in the order in which an invocation enters them.
+    """Sorts shared pools into acquisition order. A global order prevents deadlock.
 
-    Each rule of a shared pool has a rank. So without ranks, nothing waits, and any order will do.
+    Every rule for a shared pool has a rank. If there are no ranks, no pool can block, so the order
+    doesn't matter.
     """
     ranks = ruleset.ranks
     if len(pools) < 2 or not ranks:
@@ -134,7 +139,7 @@ def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
 def request_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
 ) -> None:
-    """Asks the next pool of a ticket for a place."""
+    """Stores the ticket, and requests a slot from its next pool."""
     flow = spec.flow
     assert flow is not None
     context.store.pool_tickets.put(target, ticket)
@@ -149,7 +154,7 @@ def request_slot(
 
 
 def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
-    """Asks a shared pool to hold back its members, if the invocation is one of them."""
+    """Puts a shared pool on hold, provided that the invocation is one of its members."""
     pools = spec.flow.pools if spec.flow is not None else ()
     if any(effect.pool.encode() in path_of(pool) for pool in pools):
         context.send_by_key(home_key(effect.pool), HoldPool(effect.pool, effect.duration_ms))
@@ -159,13 +164,13 @@ def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
 
 
 def acquire_slot(context: ApplyContext, command: AcquireSlot) -> None:
-    """Gives an invocation a place, or puts it into a queue of the pool."""
+    """Grants, queues or rejects a request for a slot."""
     tree, store = context.pool_tree(), context.store
     id, ticket, pool = command.id, command.ticket, command.pool
     pools, queue = path_of(pool), shared_queue(pool, command.service)
     key = member_key(pools[0], id)
     if (known := store.pool_members.get(key)) is not None:
-        remove_member(context, key, known)  # its release was lost
+        remove_member(context, key, known)  # The previous release message was lost.
     if command.is_held:
         tree.keep_slot(pools)
         store.pool_members.put(key, PoolMember(ticket, queue, True, 0, 0, context.now_ms))
@@ -188,17 +193,18 @@ def acquire_slot(context: ApplyContext, command: AcquireSlot) -> None:
 
 
 def release_slot(context: ApplyContext, command: ReleaseSlot) -> None:
-    """Frees the place of an invocation, or takes it out of its queue."""
+    """Releases an invocation's slot, or withdraws its queued request."""
     root = path_of(command.pool)[0]
     key = member_key(root, command.id)
     member = context.store.pool_members.get(key)
-    if member is not None and member.ticket == command.ticket:  # else it was refused, or forgotten
+    # There is no matching member if the request was rejected, or was forgotten after data loss.
+    if member is not None and member.ticket == command.ticket:
         context.pool_tree().withdraw_permit_request(root, command.id)
         remove_member(context, key, member)
 
 
 def remove_member(context: ApplyContext, key: bytes, member: PoolMember) -> None:
-    """Frees the place of an invocation, or takes it out of its queue. ``key``: its row's."""
+    """Deletes a row from ``pool_members``, and releases its slot or queue position."""
     context.store.pool_members.delete(key)
     tree = context.pool_tree()
     if member.is_running:

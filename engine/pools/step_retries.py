@@ -38,7 +38,7 @@ def request_permit(context: ApplyContext, target: InvocationId, spec: Spec, pool
 
 
 def queue_request(context: ApplyContext, request: AcquirePermit) -> None:
-    """Queues a request at the pool's home. If the pool allows it, this record grants it too."""
+    """Queues a request at the pool's home. It may be granted at the end of the same record."""
     queue = shared_queue(request.pool, request.service + STEPS_SUFFIX)
     key, members = permit_key(root_of(queue), request.id), context.store.pool_members
     if members.get(key) is None:

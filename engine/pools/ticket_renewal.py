@@ -1,7 +1,6 @@
-"""Has invocations ask shared pools for their places again.
+"""Renews invocations' slot requests after data loss or a change in the order of shared pools.
 
-That is needed after a loss of records, and if the pools' order has changed. There may be many
-invocations. So a record processes some of them, and a timer continues with the others.
+Many invocations may be affected, so each record processes one batch and sets a timer for the next.
 """
 
 from msgspec.structs import replace
@@ -25,16 +24,17 @@ from perdure.engine.tables.pools import PoolTicket, home_key
 from perdure.engine.tables.timers import TimerKind
 
 _NEW_ORDER = (1 << 32) - 1
-"""Stands for a change of the order, where otherwise the partition is that has lost records."""
+"""The renewal reason for a change of order. Any other reason is a partition that lost records."""
 
 
 def report_members(context: ApplyContext, lost: int) -> None:
-    """Has the pools of other partitions recount this partition's invocations after a loss.
+    """Registers this partition's invocations with remote shared pools again after data loss.
 
-    ``lost``: the partition that has lost records. If it is this one, all others recount.
+    ``lost`` is the partition that lost records. If that is this partition, the pools in all other
+    partitions are updated.
 
-    All get new tickets, because earlier answers may still arrive. Until the reports have arrived,
-    more invocations may run than the rules allow.
+    The invocations get new tickets, because responses to the old ones may still arrive. Limits can
+    be exceeded until all registrations have been delivered.
     """
     if context.store.apply_version < SHARED_POOLS:
         return
@@ -45,20 +45,20 @@ def report_members(context: ApplyContext, lost: int) -> None:
 
 
 def on_order_changed(context: ApplyContext) -> None:
-    """Has invocations that wait for several pools enter them in the present order.
+    """Makes waiting invocations release their slots and reacquire them in the new order.
 
-    They free their places. So all wait in the same order, and never for each other in a circle.
+    This prevents a deadlock between invocations that follow different orders.
     """
     _renew(context, b"", _NEW_ORDER, last_number(context.store))
 
 
 def continue_renewal(context: ApplyContext, target: InvocationId, reason: int, last: int) -> None:
-    """Continues after an invocation, when the timer has fired."""
+    """Renews the next batch of tickets, starting after ``target``."""
     _renew(context, context.store.pool_tickets.after(target), reason, last)
 
 
 def forget_members(context: ApplyContext, command: ForgetMembers) -> None:
-    """Frees the places of all invocations of a partition, which will report them again."""
+    """Removes all members that belong to a partition, which will then register them again."""
     members, lower = context.store.pool_members, b""
     while rows := members.scan(lower, POOLS_PER_RECORD_MAX):
         for key, member in rows:
@@ -75,7 +75,7 @@ def _partitions_to_inform(context: ApplyContext, lost: int) -> list[int]:
 
 
 def _renew(context: ApplyContext, lower: bytes, reason: int, last: int) -> None:
-    """Renews tickets with numbers up to ``last``. Later ones are right."""
+    """Renews a batch of tickets numbered up to ``last``. Newer tickets are already valid."""
     store = context.store
     rows = store.pool_tickets.scan(lower, POOLS_PER_RECORD_MAX)
     for key, ticket in rows:
@@ -118,7 +118,7 @@ def _report(
     homes = {partition_of(home_key(pool), context.partition_count) for pool in requested}
     if homes.isdisjoint(_partitions_to_inform(context, lost)):
         return
-    for pool in requested:  # also in pools that have lost nothing: the number of the ticket changes
+    for pool in requested:  # This includes unaffected pools, because the ticket number changes.
         context.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
     renewed = replace(ticket, number=new_number(context.store), may_reject=False)
     context.store.pool_tickets.put(target, renewed)
@@ -132,6 +132,6 @@ def _report(
 
 
 def _accept(context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket) -> None:
-    """Answers the client of a call, if a pool could have refused it until now."""
+    """Confirms a client's call if it was still subject to rejection."""
     if ticket.may_reject:
         confirm_call(context, target, spec)

@@ -1,8 +1,8 @@
-"""Breaks, and the pieces that attempts of an invocation write.
+"""Stream chunks, which let a retried step replace its earlier output.
 
-A step names the piece of text that it writes. If the step runs again, its first append to the piece
-takes back what earlier attempts wrote to it. All else stays, and moves up. A break says from where
-on the text is another one.
+A step writes to a named chunk. If the step is retried, its first append removes whatever earlier
+attempts wrote to that chunk, and later items move up to close the gap. A *break* records the
+position from which the content changed, so that readers can detect stale offsets.
 """
 
 from collections.abc import Callable, Iterator
@@ -33,19 +33,19 @@ _PAGE_ROWS = 16_384
 def next_break(
     context: ApplyContext, breaks: tuple[StreamRewrite, ...], position: int
 ) -> StreamRewrite:
-    """Returns a break of this record. No stream of the same name has one with its number.
+    """Returns a new break whose number is unique among all streams with this name.
 
-    The time does that also between partitions, and after a loss of records. The LSN distinguishes
-    records of the same millisecond.
+    The number is based on the time, so it remains unique across partitions and after data loss. The
+    LSN distinguishes records within the same millisecond.
     """
     number = context.now_ms * 1000 + context.lsn % 1000
     return StreamRewrite(max(number, breaks[-1].number + 1) if breaks else number, position)
 
 
 def note_loss(context: ApplyContext, stream: Stream) -> Stream:
-    """Adds a break at the end of a stream that is written for the first time after a loss.
+    """Adds a break at the end of a stream before its first write after data loss.
 
-    Readers may have seen text that was lost. What comes now takes the same positions.
+    Readers may have seen content that was lost, and new content will reuse its positions.
     """
     stream_break = next_break(context, stream.breaks, stream.tail)
     breaks = (*stream.breaks, stream_break)[-STREAM_BREAKS_MAX:]
@@ -54,10 +54,10 @@ def note_loss(context: ApplyContext, stream: Stream) -> Stream:
 
 
 def standing(stream: Stream, at: StreamRewrite) -> int:
-    """Returns how much of the text before an offset is still what it was.
+    """Returns the position up to which the content before an offset is unchanged.
 
-    That is less than the offset's position if text was taken back, and 0 if the offset is of an
-    earlier stream with this name.
+    This is less than the offset's position if content was removed, and is 0 if the offset belongs
+    to an earlier stream with the same name.
     """
     position = at.position
     is_known = position == 0
@@ -69,7 +69,7 @@ def standing(stream: Stream, at: StreamRewrite) -> int:
 
 
 def is_outdated(context: ApplyContext, stream: Stream, append: StreamAppend) -> bool:
-    """Returns whether a later try has written the piece of an append."""
+    """Returns whether a later attempt has already written to the append's chunk."""
     group, suffix = stream_group(stream.spec.number), chunk_suffix(append.chunk)
     known = context.store.stream_writers.get(group, suffix)
     if known is None or (known.edition and known.edition == append.edition):
@@ -78,12 +78,12 @@ def is_outdated(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
 
 
 def knows_writers(store: PartitionStore) -> bool:
-    """Returns whether streams remember the pieces of their writers. Apply version 3 doesn't."""
+    """Returns whether streams record each writer's chunk, which apply version 3 doesn't."""
     return store.apply_version != STREAMS
 
 
 def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> Stream:
-    """Assigns a piece to the current try, and removes what earlier tries wrote to it."""
+    """Assigns a chunk to the current attempt, and removes what earlier attempts wrote to it."""
     writers = context.store.stream_writers
     group, suffix = stream_group(stream.spec.number), chunk_suffix(append.chunk)
     known = writers.get(group, suffix)
@@ -96,7 +96,7 @@ def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
             return stream
         if not known.edition or known.edition != append.edition:
             stream = _take_back(context, stream, append.chunk, known.sequence)
-            if known.edition and knows_writers(context.store):  # its writer has no say any longer
+            if known.edition and knows_writers(context.store):  # Fence off the old writer.
                 writers.delete(group, producer_suffix(0, known.edition))
             known = None
     begin = known.sequence if known is not None else stream.tail
@@ -106,16 +106,16 @@ def claim_chunk(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
 
 
 def _take_back(context: ApplyContext, stream: Stream, chunk: str, begin: int) -> Stream:
-    """Removes the items of a piece, which begins at ``begin``."""
+    """Removes the items of a chunk that starts at position ``begin``."""
     return remove_items(context, stream, begin, lambda _, item: item.chunk == chunk)
 
 
 def remove_items(
     context: ApplyContext, stream: Stream, begin: int, is_removed: Callable[[int, StreamItem], bool]
 ) -> Stream:
-    """Removes items from ``begin`` on, except for settled ones. Later items move up.
+    """Removes matching unsettled items at or after ``begin``, and closes the gaps.
 
-    ``is_removed`` is called in order, with each item and the position where it begins.
+    ``is_removed`` is called for each item in order, with the item's start position.
     """
     store, group = context.store, stream_group(stream.spec.number)
     cut: int | None = None
@@ -143,7 +143,7 @@ def remove_items(
 def scan_items(
     store: PartitionStore, stream: Stream, begin: int
 ) -> Iterator[tuple[int, StreamItem]]:
-    """Yields the items from ``begin`` on, each with the position where it begins."""
+    """Yields ``(start position, item)`` pairs, starting at ``begin``."""
     group = stream_group(stream.spec.number)
     for suffix, item in scan_pages(store.stream_items.scan_from, group, position_suffix(begin + 1)):
         yield int.from_bytes(suffix) - item.count, item
@@ -152,7 +152,7 @@ def scan_items(
 def scan_pages(
     scan_from: Callable[[bytes, bytes, int], list[tuple[bytes, V]]], group: bytes, lower: bytes
 ) -> Iterator[tuple[bytes, V]]:
-    """Yields a group's rows page by page. The caller may change the rows that it has passed."""
+    """Yields a group's rows page by page. The caller may modify rows it has already seen."""
     while True:
         rows = scan_from(group, lower, _PAGE_ROWS)
         yield from rows
@@ -162,7 +162,7 @@ def scan_pages(
 
 
 def _move_begin(context: ApplyContext, group: bytes, chunk: str, position: int, cut: int) -> None:
-    """Corrects where another piece begins, if its first item has moved."""
+    """Updates a chunk's start position if its first item has moved."""
     writers = context.store.stream_writers
     known = writers.get(group, chunk_suffix(chunk)) if chunk else None
     if known is not None and known.sequence >= cut:

@@ -1,14 +1,14 @@
-"""Forks: streams that begin with the text of another one, without a copy of it.
+"""Forks: streams that share a prefix of another stream without copying it.
 
-The partition of the fork asks that of the source, by messages through the outbox:
+The fork and its source may be in different partitions, so they exchange messages::
 
     fork                          source
-    FORKING  ── ForkStream ────→  checks, counts the fork
-    OPEN     ←─ ForkAnswer ─────  what the fork inherits, or a refusal
-    removed  ── ReleaseFork ───→  a deleted source goes with its last fork
+    FORKING  ── ForkStream ────→  validates and counts the fork
+    OPEN     ←─ ForkDecision ───  the inherited ranges, or a rejection
+    removed  ── ReleaseFork ───→  a deleted source is removed with its last fork
 
-A fork inherits parts of all streams that its source inherits from. A source keeps its own source,
-so none of the parts goes away before the fork does.
+A fork also inherits the ranges that its source has inherited. Each stream holds a reference to its
+own source, so all of these ranges outlive the fork.
 """
 
 import msgspec
@@ -39,7 +39,7 @@ from perdure.engine.tables.streams import (
 
 
 def fork(context: ApplyContext, command: ForkStream) -> None:
-    """Counts a fork of a stream here, and answers with what it inherits."""
+    """Registers a fork with its source, and responds with the ranges that it inherits."""
     key = stream_key(command.origin.source)
     source = context.store.streams.get(key)
     result = _check(source, command)
@@ -89,7 +89,7 @@ def _check(source: Stream | None, command: ForkStream) -> StreamResult:
 
 
 def _parts(source: Stream, end: int) -> tuple[StreamPart, ...]:
-    """Returns the streams that have the text of a stream up to a position."""
+    """Returns the inherited and own ranges that make up a stream's content up to ``end``."""
     parts: list[StreamPart] = []
     for part in source.spec.inherited:
         if part.end >= end:
@@ -99,7 +99,7 @@ def _parts(source: Stream, end: int) -> tuple[StreamPart, ...]:
 
 
 def release(context: ApplyContext, command: ReleaseFork) -> None:
-    """Forgets a fork that is gone. A source that was deleted goes with its last one."""
+    """Unregisters a deleted fork, and removes a deleted source once it has no forks left."""
     key = stream_key(command.source)
     source = context.store.streams.get(key)
     if source is None:
@@ -116,7 +116,7 @@ def release(context: ApplyContext, command: ReleaseFork) -> None:
 
 
 def decide(context: ApplyContext, command: ForkDecision) -> None:
-    """Opens a fork as its source has answered, or removes it."""
+    """Opens or removes a pending fork, depending on its source's response."""
     key = stream_key(command.fork)
     known = context.store.streams.get(key)
     result = StreamResult(command.result)
@@ -125,7 +125,7 @@ def decide(context: ApplyContext, command: ForkDecision) -> None:
         and known.spec.number == command.number
         and known.state == StreamState.FORKING
     )
-    if not is_waiting:  # it was deleted meanwhile
+    if not is_waiting:  # The fork was deleted in the meantime.
         if result is StreamResult.DONE:
             message = ReleaseFork(command.source, command.fork, command.number)
             context.send_by_key(stream_partition_key(command.source), message)

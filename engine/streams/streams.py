@@ -1,7 +1,7 @@
-"""Applies commands that create, extend, close and delete streams.
+"""Applies the commands that create, append to, close and delete streams.
 
-Positions are dense: each item begins where the one before ends. Text that was there only changes
-together with a new break (``StreamRewrite``), at or before the first position that differs.
+Positions are contiguous: each item starts where the previous one ends. Any change to existing
+content adds a break (``StreamRewrite``) at or before the first position that differs.
 """
 
 from collections.abc import Callable
@@ -58,14 +58,14 @@ OpenStream = Callable[[ApplyContext, StreamAppend], Stream | StreamResult]
 
 
 def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
-    """Makes a stream. A fork is open once its source has answered."""
+    """Creates a stream. A fork opens only after its source has responded."""
     store = context.store
     key = stream_key(command.name)
     known = store.streams.get(key)
     if known is not None:
         if known.spec.accepted_lsn == command.accepted_lsn:
             return _compare(known, command)
-        remove(context, key, known)  # of an earlier invocation with the same id
+        remove(context, key, known)  # It belongs to an earlier invocation with the same id.
     number = (store.sequences.get(STREAM_COUNTER) or 0) + 1
     store.sequences.put(STREAM_COUNTER, number)
     if command.accepted_lsn == 0:
@@ -84,7 +84,7 @@ def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
     first = (next_break(context, (), 0),)
     stream = Stream(spec, first, 0, 0, 0, context.now_ms, state, lost_epoch=store.lost_epoch)
     if command.origin is not None:
-        if command.count:  # it waits in the table until it is known what comes before it
+        if command.count:  # Park the item at position 0 until the inherited length is known.
             item, group = StreamItem(command.payload, command.count), stream_group(number)
             store.stream_items.put(group, position_suffix(0), item, len(item.payload))
         stream = msgspec.structs.replace(stream, state=StreamState.FORKING)
@@ -101,7 +101,7 @@ def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
 
 
 def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
-    """Returns the outcome for a stream that exists."""
+    """Returns the outcome of creating a stream that already exists."""
     if known.state == StreamState.DELETED:
         return StreamOutcome(StreamResult.TAKEN, known)
     spec = known.spec
@@ -119,9 +119,10 @@ def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
 
 
 def publish(context: ApplyContext, command: Publish, open_stream: OpenStream) -> Published:
-    """Appends to streams. One append that is refused doesn't concern the others.
+    """Applies a batch of appends, each of which succeeds or fails independently.
 
-    ``open_stream``: ``invocation_streams.open_stream``.
+    Callers pass ``invocation_streams.open_stream`` as ``open_stream``. That module imports this
+    one.
     """
     changed: dict[bytes, None] = {}
     outcomes: list[StreamOutcome] = []
@@ -205,7 +206,10 @@ def _call_of(context: ApplyContext, append: StreamAppend) -> str:
 
 
 def _is_discarded(context: ApplyContext, stream: Stream, call: str) -> bool:
-    """Returns whether a rerun has discarded a call. Later attempts and runs don't affect it."""
+    """Returns whether a rerun has discarded a call.
+
+    Unlike a step's appends, a call's appends aren't fenced off by later attempts or runs.
+    """
     owner = split_stream_name(stream.spec.name)
     main = context.store.streams.get(invocation_streams(owner[0])) if owner is not None else None
     if main is None:
@@ -215,7 +219,7 @@ def _is_discarded(context: ApplyContext, stream: Stream, call: str) -> bool:
 
 
 def _is_superseded(context: ApplyContext, stream: Stream, append: StreamAppend) -> bool:
-    """Returns whether a later run, attempt or try has taken over from the writer of an append."""
+    """Returns whether a later run or attempt has superseded the append's writer."""
     if append.attempt < stream.attempt or append.accepted_lsn not in (0, stream.spec.accepted_lsn):
         return True
     return bool(append.chunk) and is_outdated(context, stream, append)
@@ -229,7 +233,7 @@ def _extend(context: ApplyContext, extension: Extension) -> StreamOutcome:
     group = stream_group(stream.spec.number)
     suffix = producer_suffix(0, extension.writer)
     known = store.stream_writers.get(group, suffix)
-    if known is None:  # a later try has written the piece
+    if known is None:  # A later attempt has taken over the chunk.
         return StreamOutcome(StreamResult.STALE_ATTEMPT, stream)
     sequence = extension.sequence
     if sequence != known.sequence + 1:
@@ -248,7 +252,7 @@ def _extend(context: ApplyContext, extension: Extension) -> StreamOutcome:
 def _check_producer(
     context: ApplyContext, stream: Stream, append: StreamAppend, producer: Producer
 ) -> StreamOutcome | None:
-    """Returns the outcome for a producer whose request isn't the next one, or None."""
+    """Returns a rejection if a producer's request is out of sequence, and otherwise None."""
     suffix = producer_suffix(0 if append.edition else append.attempt, producer.name)
     known = context.store.stream_writers.get(stream_group(stream.spec.number), suffix)
     if known is None or producer.epoch > known.epoch:
@@ -271,9 +275,9 @@ def _check_producer(
 def extend(
     context: ApplyContext, stream: Stream, item: StreamItem, written_at_ms: int = 0
 ) -> Stream:
-    """Stores an item at the end of a stream, and returns the stream with its new end.
+    """Appends an item, and returns the updated stream row for the caller to store.
 
-    The caller writes the row. ``written_at_ms`` 0: that stays as it is.
+    If ``written_at_ms`` is 0, the stream's write time is left unchanged.
     """
     tail, size = stream.tail + item.count, len(item.payload)
     group = stream_group(stream.spec.number)
@@ -295,7 +299,7 @@ def extend(
 
 
 def delete(context: ApplyContext, command: DeleteStream) -> StreamOutcome:
-    """Deletes a stream, or keeps it for its forks only."""
+    """Deletes a stream, or marks it as deleted if forks still depend on it."""
     key = stream_key(command.name)
     stream = context.store.streams.get(key)
     if stream is None or command.number not in (0, stream.spec.number):
@@ -303,7 +307,8 @@ def delete(context: ApplyContext, command: DeleteStream) -> StreamOutcome:
     if stream.state == StreamState.DELETED:
         return StreamOutcome(StreamResult.DELETED, stream)
     if command.number and stream.spec.first_run is not None and not stream.spec.expires_at_ms:
-        return StreamOutcome(StreamResult.STILL_OPEN, stream)  # a rerun has overtaken its expiry
+        # A rerun reopened the stream after this expiry was proposed.
+        return StreamOutcome(StreamResult.STILL_OPEN, stream)
     if stream.fork_count:
         kept = msgspec.structs.replace(stream, state=StreamState.DELETED)
         context.store.streams.put(key, kept)

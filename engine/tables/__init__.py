@@ -1,5 +1,5 @@
-"""Row types of the partition tables, one module per topic. Each module lists its tables.
+"""The row types of a partition's tables, with one module per topic.
 
-Rows are immutable: a change writes a new row. They are encoded as arrays without field names. So
-fields are only appended, with a default.
+Rows are immutable, so every change writes a new row. They are encoded as arrays without field
+names, which means that new fields must be appended and must have a default.
 """

@@ -1,11 +1,11 @@
-"""The attempts of steps and handlers that have failed, for people who debug them.
+"""The history of failed step and handler attempts, which is stored for debugging.
 
 | table | key | row |
 | --- | --- | --- |
 | ``attempt_histories`` | id, u32 completion id of a step, or 0 for the handler | its history |
 
-These aren't events, because the invoker and the status depend on an invocation's last event, and
-one step's failures would evict those of all others.
+Attempts aren't stored as events, because the invoker and the status depend on an invocation's last
+event, and because one failing step would evict the history of all other steps.
 """
 
 from enum import IntEnum
@@ -24,27 +24,24 @@ class AttemptOutcome(IntEnum):
 
 
 class EndedAttempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An attempt of a step or of a handler.
+    """A finished attempt of a step or handler."""
 
-    Attributes:
-        number: Its position in the history, from 1. In an effect, it is the reporter's own count,
-            which starts over after a resume, or 0 for "the next one".
-        host: The host of the process with ``pid`` that ran it, if that is known.
-        logs: Its last log lines. They are a payload, so reading them needs the ``read`` permission.
-        retried_at_ms: When the next attempt started, or 0 if that is unknown.
-        has_next_stacktrace: ``stacktrace`` is omitted, because the next attempt has the same one.
-    """
-
+    # The attempt number, starting at 1. In an effect, this is the reporter's own count, which
+    # restarts after a resume, or 0 to use the next number.
     number: int
     outcome: int
     started_at_ms: int
     ended_at_ms: int
+    # The host and process that ran the attempt, if known.
     host: str = ""
     pid: int = 0
     message: str = ""
     stacktrace: str = ""
+    # The last log lines. They count as a payload, so they require the ``read`` permission.
     logs: str = ""
+    # When the next attempt started, or 0 if unknown.
     retried_at_ms: int = 0
+    # True if ``stacktrace`` is omitted because the next attempt has the same one.
     has_next_stacktrace: bool = False
 
     @property
@@ -57,18 +54,17 @@ class EndedAttempt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class AttemptHistory(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The first attempt and the latest ones: ``1 <= len(attempts) <= RECORDED_ATTEMPTS_MAX``.
+    """The first and the most recent attempts of a step or handler."""
 
-    ``step`` is the name of the step. In the handler's history, it is that of the step whose failure
-    ended the latest attempt, if any. ``recorded_at_ms`` and ``command_count`` are the partition's
-    time and the journal's number of commands when that attempt was added, and ``reported_number``
-    is the number that its effect had.
-    """
-
+    # The step's name. In a handler's history, this is the step whose failure ended the latest
+    # attempt, if any.
     step: str
+    # Invariant: 1 <= len(attempts) <= RECORDED_ATTEMPTS_MAX.
     attempts: tuple[EndedAttempt, ...]
+    # The partition's time and the journal's command count when the latest attempt was added.
     recorded_at_ms: int
     command_count: int
+    # The latest attempt's number as it was reported in its effect.
     reported_number: int
 
     @property

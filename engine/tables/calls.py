@@ -1,4 +1,4 @@
-"""What is known about the calls of an invocation, for as long as the invocation is retained.
+"""Records of the calls to an invocation, which are retained for as long as the invocation is.
 
 | table | key | row |
 | --- | --- | --- |
@@ -54,11 +54,11 @@ class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """A row whose key is all that matters."""
+    """A marker row that has no value."""
 
 
 class KeyClaim(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """The call with a unique key that an idempotency key belongs to."""
+    """Binds an idempotency key to a call with a unique key."""
 
     call: InvocationId
     claimed_at_ms: int

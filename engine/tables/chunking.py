@@ -1,4 +1,4 @@
-"""Splits a value into a tree of chunks, so that similar values have most chunks in common. Pure.
+"""Content-defined chunking, which splits a value into a Merkle tree for deduplication.
 
 Chunk boundaries depend on the bytes just before them rather than on offsets, so an insertion or
 deletion changes only the chunks around it. Leaves hold the bytes of the value. Every other chunk
@@ -25,7 +25,7 @@ _BLOCK_BYTES = 512
 # Matches one in 1,024 positions of the product.
 _find_boundary = re.compile(rb"\xa7[\x40-\x7f]").search
 
-# An inner chunk ends after a digest that begins with a byte below this: one in sixteen.
+# An inner chunk ends after a digest whose first byte is below this value (one in sixteen).
 _LAST_CHILD_BELOW = 16
 _CHILDREN_MIN = 4
 _CHILDREN_MAX = 60
@@ -50,7 +50,7 @@ def split_value(value: bytes) -> tuple[bytes, dict[bytes, bytes]]:
 
 
 def join_value(root: bytes, read_chunk: Callable[[bytes], bytes]) -> bytes:
-    """Returns the value that a root chunk stands for. ``read_chunk`` returns a chunk by its id."""
+    """Reassembles a value from its root chunk. ``read_chunk`` looks up a chunk by id."""
     ids = [root]
     while not is_leaf(ids[0]):
         ids = [child for id in ids for child in children_of(id, read_chunk(id))]
@@ -76,7 +76,7 @@ def _leaves(value: bytes) -> Iterator[bytes]:
 
 
 def _leaf_end(value: bytes, start: int) -> int:
-    """Returns the first boundary after the minimum length. The bytes before it aren't hashed."""
+    """Returns the first boundary after the minimum length, skipping the bytes before that."""
     limit = min(start + _LEAF_BYTES_MAX, len(value))
     for at in range(start + _LEAF_BYTES_MIN, limit, _BLOCK_BYTES):
         block = value[at - _WINDOW_BYTES : at + _BLOCK_BYTES + 1]

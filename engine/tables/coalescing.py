@@ -44,15 +44,16 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):
-    """Settings of a handler that gathers calls: a row of the rules, by ``Service/handler``.
+    """A handler's debouncing or batching settings, stored in the rules by ``Service/handler``.
 
-    ``by``: a template, which separates groups. For the other fields see ``CoalescingOptions``.
-    Calls aren't coalesced if ``wait_ms`` is 0. ``apply`` doesn't read this row: it is stored so
-    that snapshots include it.
+    ``apply`` doesn't read this row, which is stored only so that snapshots include it. See
+    ``CoalescingOptions`` for the undocumented fields.
     """
 
+    # A template whose value determines a call's group.
     by: str = ""
     quiet_ms: int = 0
+    # 0 disables coalescing.
     wait_ms: int = 0
     count: int = 0
     takes_lists: bool = False
@@ -60,20 +61,18 @@ class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=Tru
 
     @property
     def is_off(self) -> bool:
-        """True if calls don't gather, whatever the code declares."""
+        """True if coalescing is disabled, regardless of what the code declares."""
         return not self.wait_ms
 
 
 class CoalescedInput(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The input of a call in a batch, in JSON.
-
-    ``call``: suffix of its row in ``attachers``. Rows that were stored before callers could leave
-    have none. ``labels`` and ``sender``, the target of the calling handler, tell an erasure whose
-    input this is. Both are empty before apply version 7.
-    """
+    """The JSON input of one call in a batch."""
 
     value: bytes
+    # The suffix of the call's row in ``attachers``. Empty in rows written by older releases.
     call: bytes = b""
+    # The call's labels and the calling handler's target, which identify the input's owner for
+    # erasure. Both are empty before apply version 7.
     labels: Labels = ()
     sender: str = ""
 

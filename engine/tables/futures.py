@@ -6,7 +6,7 @@ import msgspec
 
 
 class Combinator(IntEnum):
-    """Decides when a node of the tree is complete. Numbers are those of protocol version 7."""
+    """Determines when a node of the tree completes. The values match protocol version 7."""
 
     UNKNOWN = 0
     FIRST_COMPLETED = 1

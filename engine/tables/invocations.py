@@ -67,8 +67,7 @@ class SourceKind(IntEnum):
 
 FROM_SERVICES = frozenset({SourceKind.SERVICE, SourceKind.SERVICE_OF_HOOK})
 FROM_HOOKS = frozenset({SourceKind.HOOK, SourceKind.SERVICE_OF_HOOK})
-"""Invocations caused by a hook, directly or indirectly. They fire no hooks, to avoid loops.
-"""
+"""Invocations caused directly or indirectly by a hook. They fire no hooks, to avoid loops."""
 
 SourceName = Literal["ingress", "service", "restart_as_new", "schedule", "hook", "subscription"]
 SOURCE_NAMES: dict[int, SourceName] = {
@@ -107,23 +106,20 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The origin of an invocation.
-
-    Attributes:
-        invocation: The caller, or the invocation that was restarted.
-        target: That invocation's target, the schedule's name, or the subscription's ID.
-        request: A random number that identifies an ingress request whose command may be appended
-            twice, or 0 if the invocation ID is enough to detect that.
-        lineage: The run that made the call, if ``invocation`` is not enough to tell: the call
-            descends from a rerun, or this is the rerun of a workflow that a handler had started.
-        is_cleanup: The call is part of its caller's cleanup.
-    """
+    """The origin of an invocation."""
 
     kind: int
+    # The caller, or the invocation that was restarted.
     invocation: InvocationId | None = None
+    # That invocation's target, the schedule's name, or the subscription's ID.
     target: str | None = None
+    # A random number that identifies an ingress request whose command may be appended twice, or 0
+    # if the invocation ID is enough to detect duplicates.
     request: int = 0
+    # The run that made the call. It is set only if the call descends from a rerun, or if this is
+    # the rerun of a workflow that a handler started.
     lineage: Lineage | None = None
+    # True if the call is part of its caller's cleanup.
     is_cleanup: bool = False
 
     def caller_lineage(self) -> Lineage | None:
@@ -144,15 +140,13 @@ class SinkType(IntEnum):
 
 
 class CallerSink(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Address for an invocation's result: a completion in the journal of its caller.
-
-    ``type`` is the type code of the completion, or a ``SinkType``. ``accepted_lsn`` distinguishes
-    the caller from a later one with the same id.
-    """
+    """The destination of a result, which is usually a completion in the caller's journal."""
 
     caller: InvocationId
+    # Distinguishes the caller from later runs and invocations with the same id.
     accepted_lsn: int
     completion_id: int
+    # The completion's type code, or a ``SinkType``.
     type: int
 
 
@@ -190,39 +184,38 @@ def make_flow(
 
 
 class Pin(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Deployment and protocol version that an invocation keeps using."""
+    """The deployment and protocol version that an invocation is pinned to."""
 
     deployment_id: str
     protocol_version: int
 
 
 class Prefix(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Describes the journal entries that an invocation starts with.
+    """Describes the journal entries that a run starts with.
 
-    They are either copied by a restart, or are the input and any signals that arrived early.
-
-    ``seed_of`` is the invocation whose random seed it uses. For a sticky handler, ``host`` is where
-    the steps in those entries ran. After a rerun of an unfinished invocation, ``adopted`` lists the
-    earlier runs whose results still count, each as its accepted LSN and its last kept completion.
+    They are either copied from an earlier run, or are the input and any signals that arrived early.
     """
 
     journal_length: int
     command_count: int
     pin: Pin | None
+    # The invocation whose random seed this run uses.
     seed_of: InvocationId
+    # For a sticky handler, the host on which the retained steps ran.
     host: str = ""
+    # After an unfinished invocation is rerun, the earlier runs whose results are still accepted, as
+    # (accepted LSN, last retained completion id) pairs.
     adopted: tuple[tuple[int, int], ...] = ()
 
 
 class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Properties that are fixed when an invocation is accepted.
+    """The properties that are fixed when an invocation is accepted.
 
-    Times are in milliseconds since the epoch, or 0 if unset. ``accepted_lsn`` identifies the
-    invocation uniquely, whereas an ID that is derived from a key can be reused. ``random_seed`` is
-    0 if the seed is derived from the ID alone, as it was before apply version 2. ``flow`` is None
-    outside of scopes. Only ``labels`` and ``host`` can change later, by ``relabel`` and ``move``.
+    ``labels`` and ``host`` can be changed later by ``relabel`` and ``move``. Timestamps are in
+    milliseconds since the epoch, or 0 if unset.
     """
 
+    # Identifies the invocation uniquely, whereas an ID that is derived from a key can be reused.
     accepted_lsn: int
     target: Target
     source: Source
@@ -233,27 +226,28 @@ class Spec(msgspec.Struct, frozen=True, array_like=True, gc=False):
     completion_retention_ms: int
     journal_retention_ms: int
     prefix: Prefix | None = None
+    # 0 if the seed is derived from the ID alone, as it is before apply version 2.
     random_seed: int = 0
+    # None if the invocation doesn't use flow control.
     flow: FlowControl | None = None
     labels: Labels = ()
     deadline_ms: int = 0
-    run: Run | None = None  # None in the first run
-    unique: bytes = b""  # its row in ``unique``, if it has a unique key
-    host: str = ""  # if the call named one
+    run: Run | None = None  # None in the first run.
+    unique: bytes = b""  # The key of the invocation's row in ``unique``, if any.
+    host: str = ""  # The host that the call specified, if any.
 
 
 class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A process that runs handlers. An empty ``id`` stands for the node's own process.
+    """A process that runs handlers."""
 
-    ``node`` is the node that supervises it, or 0. With ``pid`` and ``pid_namespace``, that lets a
-    leader see that the worker has exited instead of waiting for it.
-    """
-
+    # Empty for the node's own process.
     id: str
     deployment: str
     machine: str = ""
     pid: int = 0
     pid_namespace: str = ""
+    # The supervising node, or 0. Together with ``pid`` and ``pid_namespace``, this lets a leader
+    # detect that the worker has exited instead of waiting for it.
     node: int = 0
 
 
@@ -268,7 +262,7 @@ class CancelReason(IntEnum):
     """Why an invocation was cancelled."""
 
     REQUESTED = 0
-    """Someone named this invocation. Only such a request can interrupt its cleanup."""
+    """The invocation was cancelled explicitly. Only this reason can interrupt its cleanup."""
     BULK = 1
     """A bulk operation selected it."""
     PARENT = 2
@@ -309,83 +303,73 @@ class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Progress of an invocation that has started.
+    """The progress of an invocation that has started."""
 
-    ``journal_length`` counts all entries, while ``command_count`` counts only commands, including
-    the input. ``modified_at_ms`` changes when entries are stored, and when the invocation is
-    pinned, suspended or resumed. ``host`` is where all attempts of a sticky invocation run, and is
-    otherwise empty. ``code_move`` is the latest move to another deployment.
-    ``has_attempt_history`` lets invocations without failures skip the table of attempts.
-    """
-
+    # The number of journal entries of all types.
     journal_length: int
+    # The number of commands, including the input.
     command_count: int
     pin: Pin | None
+    # Updated when entries are stored, and when the invocation is pinned, suspended or resumed.
     modified_at_ms: int
     started_at_ms: int
     event_count: int
+    # True if the invocation may have attached callers, streams or call records.
     has_attachers: bool
     steps: RunningSteps | None = None
+    # The host that runs all attempts of a sticky invocation. Empty for other invocations.
     host: str = ""
     cancellation: Cancellation | None = None
+    # The latest move to another deployment.
     code_move: CodeMove | None = None
+    # Lets invocations that never failed skip the ``attempt_histories`` table.
     has_attempt_history: bool = False
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """The invocation waits for its execution time.
-
-    ``group`` identifies the calls that it debounces or batches until then, if any. See
-    ``coalescing.py``.
-    """
+    """An invocation that is waiting for its start time."""
 
     spec: Spec
     has_attachers: bool
+    # The group of calls that it is debouncing or batching, if any (see ``coalescing.py``).
     group: bytes = b""
 
 
 class Inboxed(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """The invocation waits for its key's lock, at position ``sequence`` of the key's inbox.
-
-    In a scope it also waits for a slot, and ``sequence`` is its position in a queue in ``pools``.
-    """
+    """An invocation that is waiting for its key's lock or for a slot before it can start."""
 
     spec: Spec
     has_attachers: bool
+    # The position in the key's inbox or, in a scope, in the pool's queue.
     sequence: int
     inboxed_at_ms: int
 
 
 class Invoked(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """The invocation runs, or waits for its next attempt.
-
-    ``session`` is the LSN of the record that started the session. Effects from any other session
-    are rejected. ``is_pausing`` means that an operator has requested a pause, which takes effect
-    when the current attempt ends.
-    """
+    """An invocation that is running, or is waiting for its next attempt."""
 
     spec: Spec
     progress: Progress
+    # The LSN of the record that started the session. Effects from other sessions are rejected.
     session: int
+    # True if an operator has requested a pause, which takes effect when the attempt ends.
     is_pausing: bool = False
 
 
 class Suspended(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """The invocation waits for ``awaiting``. ``delivered`` entries were sent to the service.
-
-    If ``awaiting`` is only a sample of a larger tree, ``resumes_on_failure`` is set, and any
-    failure resumes the invocation.
-    """
+    """An invocation that is suspended until ``awaiting`` completes."""
 
     spec: Spec
     progress: Progress
     awaiting: Future
+    # The number of journal entries that were sent to the service.
     delivered: int
+    # True if any failure resumes the invocation, because ``awaiting`` is only a sample.
     resumes_on_failure: bool = False
 
 
 class Paused(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """The invocation waits for an operator."""
+    """An invocation that is waiting for an operator to resume it."""
 
     spec: Spec
     progress: Progress
@@ -401,34 +385,32 @@ class InvocationOutcome(IntEnum):
 
 
 class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """The invocation has ended. While retained, its result is in ``results``.
-
-    ``journal_length`` is 0 if the journal was deleted. ``rerun_as`` is the invocation's latest
-    rerun or restart. ``outcome`` is 0 before apply version 7, so read it with ``outcome_of``.
-    """
+    """An invocation that has ended. Its result is stored in ``results``."""
 
     spec: Spec
+    # ``progress.journal_length`` is 0 if the journal has been deleted.
     progress: Progress
     completed_at_ms: int
     is_success: bool
+    # The invocation's latest rerun or restart.
     rerun_as: InvocationId | None = None
+    # This is 0 before apply version 7, so read it with ``outcome_of``.
     outcome: int = 0
 
 
 class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """The invocation has already run, and is waiting for a slot in order to continue.
-
-    ``sequence`` is its position in the queue. If ``retry_at_ms`` isn't 0, the invocation is backing
-    off, and joins the queue only at that time. ``retries`` and ``failures`` carry over to its next
-    session. ``needs_start`` means that it is a retry which counts towards rate limits.
-    """
+    """An invocation that has already run, and needs a slot to continue."""
 
     spec: Spec
     progress: Progress
+    # The position in the queue.
     sequence: int
+    # If nonzero, the invocation is backing off, and joins the queue only at this time.
     retry_at_ms: int = 0
+    # The retry and failure counts carry over to the next session.
     retries: int = 0
     failures: int = 0
+    # True for a retry that counts towards rate limits.
     needs_start: bool = False
 
 
@@ -437,7 +419,7 @@ Invocation = Scheduled | Inboxed | Invoked | Suspended | Paused | Completed | Qu
 
 
 class Status(IntEnum):
-    """State of an invocation. Keys in ``statuses`` begin with it."""
+    """An invocation's status, which is the first byte of its key in ``statuses``."""
 
     SCHEDULED = 0
     INBOXED = 1
@@ -460,21 +442,20 @@ STATUS_OF: dict[type[Invocation], Status] = {
 SCOPE_MARK = "\x01"
 _STATUSES = tuple(Status)
 _STATUS_BYTES = tuple(status.to_bytes(1) for status in Status)
-TIME_AND_ID_BYTES = 8 + INVOCATION_ID_BYTES  # end of keys in ``statuses`` and ``targets``
+# The size of the key suffix in ``statuses`` and ``targets``.
+TIME_AND_ID_BYTES = 8 + INVOCATION_ID_BYTES
 
 
 class Success(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """Result of an invocation: a value.
-
-    ``content_type`` is empty if the value has none, and None if an older release stored it.
-    """
+    """The result of an invocation that returned a value."""
 
     value: bytes
+    # Empty if the value has no content type, and None if an older release stored the result.
     content_type: str | None = None
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Result of an invocation: a terminal error. ``code`` fits in 16 bits."""
+    """The result of an invocation that failed with a terminal error. ``code`` fits in 16 bits."""
 
     code: int
     message: str
@@ -486,7 +467,7 @@ Result = Success | Failure
 
 
 def modified_at_ms(row: Invocation) -> int:
-    """Returns the time of the last change of an invocation."""
+    """Returns the time at which an invocation last changed."""
     match row:
         case Scheduled():
             return row.spec.created_at_ms
@@ -516,7 +497,7 @@ def outcome_key(outcome: int, created_at_ms: int, invocation: InvocationId) -> b
 
 
 def split_status_key(key: bytes) -> tuple[Status, int, InvocationId]:
-    """Returns status, creation time in ms, and invocation of a key in ``statuses``."""
+    """Splits a key in ``statuses`` into the status, creation time in ms and invocation id."""
     return _STATUSES[key[0]], int.from_bytes(key[1:9]), InvocationId(key[9:])
 
 
@@ -531,7 +512,7 @@ def filed_service(service: str, flow: FlowControl | None) -> str:
 
 
 def split_filed_service(name: str) -> tuple[str, str | None]:
-    """Returns service and scope of a name that ``filed_service`` has made."""
+    """Splits a name returned by ``filed_service`` into the service and scope."""
     service, mark, scope = name.partition(SCOPE_MARK)
     return service, scope if mark else None
 
@@ -562,7 +543,7 @@ def target_key(target: Target, created_at_ms: int, invocation: InvocationId) -> 
 
 
 def split_target_key(key: bytes) -> tuple[bytes, int, InvocationId]:
-    """Returns group, creation time in ms, and invocation of a key in ``targets``."""
+    """Splits a key in ``targets`` into the group, creation time in ms and invocation id."""
     time, id = -TIME_AND_ID_BYTES, -INVOCATION_ID_BYTES
     return key[:time], int.from_bytes(key[time:id]), InvocationId(key[id:])
 

@@ -1,16 +1,16 @@
-"""Invoked invocations by queue, in the order in which they became ready to run.
+"""The ready queues: an index of Invoked invocations in the order in which they became runnable.
 
 | table | key | row |
 | --- | --- | --- |
 | ``invoked_order`` | queue, session, id | 0 |
-| ``invoked_counts`` | queue | number of its rows in ``invoked_order`` |
-| ``invoked_hosts`` | id | the host of its queue, if that has one |
+| ``invoked_counts`` | queue | the queue's number of rows in ``invoked_order`` |
+| ``invoked_hosts`` | id | the host, if the invocation is in a per-host queue |
 
-Each handler has a queue, and from apply version ``HOST_QUEUES`` on another for each host. The
-leader reads them a few rows at a time. The tables are empty before ``INVOKED_INDEX``.
+Each handler has a queue and, since apply version ``HOST_QUEUES``, another for each host. The leader
+reads them a few rows at a time. The tables are empty before ``INVOKED_INDEX``.
 
-Most invocations end before anything reads the index. So new ones are only noted in the memtable,
-and get their rows before the next read or flush.
+Most invocations end before anything reads the index, so new entries are buffered in the memtable
+and are written as rows only before the next read or flush.
 """
 
 from functools import lru_cache
@@ -29,7 +29,7 @@ Position = tuple[int, InvocationId]
 """A session and its invocation. Positions sort like the rows of a queue."""
 
 CANCELLED_QUEUE = "*"
-"""Takes the place of the host once an invocation is cancelled before it has done anything.
+"""The pseudo-host for invocations that were cancelled before doing any work.
 
 Such an invocation can end without its host, so it must not wait in that host's queue.
 """
@@ -46,7 +46,7 @@ def split_queue(queue: str) -> tuple[str, str]:
 
 
 class InvokedIndex:
-    """Queues are named ``Service/handler`` or ``Service/handler@host``."""
+    """A partition's ready queues, named ``Service/handler`` or ``Service/handler@host``."""
 
     def __init__(self, store: Layers, statuses: Rows[int]) -> None:
         self._store = store
@@ -65,7 +65,7 @@ class InvokedIndex:
         return self._hosts.get(id) or ""
 
     def remove(self, spec: Spec, id: InvocationId) -> None:
-        """Call this before the invocation's row in ``statuses`` changes."""
+        """Removes an invocation. Call this before its row in ``statuses`` changes."""
         if self._store.active.unindexed.pop(id, None) is not None:
             return
         session = self._statuses.get(status_key(Status.INVOKED, spec.created_at_ms, id))
@@ -77,7 +77,7 @@ class InvokedIndex:
         self._set_count(group, (self._counts.get(group) or 0) - 1)
 
     def write_rows(self) -> None:
-        """Writes the rows of the invocations that have only been noted so far."""
+        """Writes the buffered entries to the tables."""
         unindexed = self._store.active.unindexed
         while unindexed:
             id, (spec, session, host) = unindexed.popitem()
@@ -114,7 +114,7 @@ class InvokedIndex:
 
     def _set_count(self, group: bytes, count: int) -> None:
         if count > 0:
-            # It overwrites the same row all the time, which takes no additional memory.
+            # The same row is overwritten repeatedly, so don't count it towards the memtable's size.
             self._counts.put(group, count, -ROW_OVERHEAD_BYTES)
         else:
             self._counts.delete(group)

@@ -1,14 +1,14 @@
-"""Journals: the recorded steps of an invocation.
+"""Journals, which record an invocation's commands and their results.
 
 | table | key | row |
 | --- | --- | --- |
 | ``journal`` | id, u32 index | ``Entry`` |
 | ``notifications`` | id, notification id | journal index, and whether the notification failed |
 | | id, id of a shared invocation that it has joined | how many calls to it were cancelled |
-| | id, digest of a reusable workflow's key | how often the run has started it |
-| ``events`` | id, u32 number | ``Event``: failed attempts and the like, for people |
+| | id, digest of a reusable workflow's key | how many times the run has started it |
+| ``events`` | id, u32 number | a diagnostic ``Event``, such as a failed attempt |
 | ``late_awakeables`` | id, u32 number | ``Entry`` of a signal that arrived after the end |
-| ``awakeable_forwards`` | id, id of a rerun | 0: the rerun has kept awakeables of that invocation |
+| ``awakeable_forwards`` | id, id of a rerun that retained its awakeables | 0 |
 """
 
 from enum import IntEnum
@@ -26,42 +26,39 @@ _JOINED = b"r"
 
 
 class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Child invocation and options of a call. They are determined once, when the call is recorded.
-
-    ``traceparent`` continues the trace of the caller, if there is one. ``coalescing``: the call
-    joins others, and ``child`` is not the id of the shared invocation. ``flow``: scope and limit
-    key with an urgency, or with shared pools; None if the call only has what its command says.
-    ``labels``: changes to those that the child inherits.
-    """
+    """A call's child invocation and options, which are resolved once when it is recorded."""
 
     child: InvocationId
     kind: int
     key: str | None
     completion_retention_ms: int
     journal_retention_ms: int
+    # Continues the caller's trace, if there is one.
     traceparent: str | None = None
+    # Set if the call shares an invocation. ``child`` then identifies only the call itself.
     coalescing: CoalescingOptions | None = None
+    # Set if the call has a priority or shared pools. Otherwise, the scope and limit key are taken
+    # from the journal command.
     flow: FlowControl | None = None
+    # Changes to the labels that the child inherits.
     labels: Labels = ()
     deadline_ms: int = 0
     host: str = ""
 
     @property
     def own_child(self) -> InvocationId | None:
-        """The invocation that this call alone has made, if there is one."""
+        """The child invocation, or None if it may be shared with other calls."""
         return self.child if self.coalescing is None else None
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A command or notification: its type code, and the payload as it was received.
-
-    ``root`` is set only in stored rows. It is the chunk that holds the rest of the payload.
-    """
+    """A journaled command or notification, with its payload exactly as it was received."""
 
     type: int
     payload: bytes
     appended_at_ms: int
     call: CallInfo | None = None
+    # The root chunk that holds the remainder of a large payload. Only set in stored rows.
     root: bytes | None = None
 
 
@@ -72,7 +69,7 @@ class EventKind(IntEnum):
 
 
 class AttemptFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Reason why an attempt failed, as it is shown to people."""
+    """A user-facing description of why an attempt failed."""
 
     code: int
     message: str
@@ -84,16 +81,13 @@ class AttemptFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An event after journal entry ``after_index``.
-
-    ``awaiting``: the notifications that a suspended invocation waits for. None if there are too
-    many.
-    """
+    """A diagnostic event that occurred after journal entry ``after_index``."""
 
     kind: int
     after_index: int
     appended_at_ms: int
     failure: AttemptFailure | None = None
+    # What a suspended invocation is waiting for, or None if the tree is too large to store.
     awaiting: Future | None = None
 
 
@@ -103,12 +97,12 @@ def completion_suffix(completion_id: int) -> bytes:
 
 
 def signal_suffix(index: int) -> bytes:
-    """Returns the suffix of a signal with an index in ``notifications``."""
+    """Returns the suffix of a numbered signal in ``notifications``."""
     return b"s" + index.to_bytes(4)
 
 
 def named_signal_suffix(name: str) -> bytes:
-    """Returns the suffix of a signal with a name in ``notifications``."""
+    """Returns the suffix of a named signal in ``notifications``."""
     return b"n" + text_suffix(name)
 
 
@@ -128,7 +122,7 @@ def parse_joined_suffix(suffix: bytes) -> InvocationId | None:
 
 
 def pack_notification(index: int, failed: bool) -> int:
-    """Returns a row of ``notifications``: index of the latest entry, and whether it failed."""
+    """Packs a journal index and a failure flag into a row of ``notifications``."""
     return index << 1 | failed
 
 

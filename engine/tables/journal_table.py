@@ -44,7 +44,7 @@ T = TypeVar("T")
 
 
 class _EntryView(msgspec.Struct, array_like=True):
-    """The first fields of an encoded ``Entry``, whose payload isn't copied."""
+    """A zero-copy view of the first fields of an encoded ``Entry``."""
 
     type: int
     payload: memoryview
@@ -128,7 +128,7 @@ class JournalTable:
                 self._retain(prefix, child, chunks)
 
     def _release(self, prefix: bytes, id: bytes) -> None:
-        """Removes a reference to a chunk. The last one deletes it, and releases its children."""
+        """Releases a reference to a chunk, and deletes unreferenced chunks recursively."""
         key = prefix + id
         count = self._counts.get(key)
         if count is None:
@@ -146,7 +146,7 @@ class JournalTable:
 def restore_entry(
     invocation: bytes, entry: Entry, get_chunk: Callable[[bytes], bytes | None]
 ) -> Entry:
-    """Returns a stored entry with its payload. ``get_chunk`` returns a row of ``chunks``."""
+    """Reassembles a stored entry's payload. ``get_chunk`` looks up a row in ``chunks``."""
     if entry.root is None:
         return entry
     prefix = invocation[:PARTITION_KEY_BYTES]

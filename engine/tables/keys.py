@@ -1,11 +1,11 @@
-"""Encodes table keys as bytes that sort like the values they contain.
+"""Order-preserving encoding of table keys.
 
-Pairs of texts are escaped (0x00 becomes 0x00FF) and terminated (0x0000). So pairs sort by their
-first text, then by the second, and no pair is a prefix of another.
+Strings in a pair are escaped (0x00 becomes 0x00FF) and terminated with 0x0000. Pairs therefore sort
+by their first string and then by their second, and no pair is a prefix of another.
 
-LMDB limits the length of keys. A longer key keeps its beginning and ends in a SHA-256 of the whole.
-In a group, 0x0001 separates the two parts. No escaped text contains that, so no complete group can
-be a prefix of a hashed one.
+LMDB limits the length of keys, so a long key is truncated and followed by the SHA-256 of the full
+key. In a group, 0x0001 separates the two parts. Escaped strings never contain that sequence, so an
+unhashed group can't be a prefix of a hashed one.
 """
 
 import hashlib
@@ -17,7 +17,7 @@ from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId
 from perdure.core.limits import LMDB_KEY_BYTES_MAX
 
 GROUP_BYTES_MAX = 248
-SUFFIX_BYTES_MAX = 248  # one more byte in tables with several kinds of suffixes
+SUFFIX_BYTES_MAX = 248  # Tables with several kinds of suffix add a one-byte tag.
 _HASH_BYTES = 32
 _UUID_BYTES = 16
 PARTITION_KEY_BYTES = INVOCATION_ID_BYTES - _UUID_BYTES
@@ -33,19 +33,19 @@ assert 1 + GROUP_BYTES_MAX + SUFFIX_BYTES_MAX + 1 <= LMDB_KEY_BYTES_MAX
 
 @lru_cache(maxsize=_OBJECTS_CACHED)
 def object_group(service: str, key: str) -> bytes:
-    """Returns the group of all rows of a virtual object or workflow key."""
+    """Returns the group (key prefix) of a virtual object's or workflow's rows."""
     encoded = _escape(service) + _escape(key)
     if len(encoded) < GROUP_BYTES_MAX:
         return encoded
     capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
-    # If the cut is within an escape sequence, its first half must not join with the marker.
+    # Don't leave half of an escape sequence in front of the marker.
     head = encoded[:capacity].rstrip(b"\x00")
     marker = _HASHED.ljust(len(_HASHED) + capacity - len(head), b"\x01")
     return head + marker + hashlib.sha256(encoded).digest()
 
 
 def split_object_group(group: bytes) -> tuple[str, str] | None:
-    """Returns service and key of a group, or None if the group ends in a hash."""
+    """Returns a group's service and key, or None if the group is hashed."""
     if is_hashed_group(group):
         return None
     service, end = _unescape(group, 0)
@@ -58,7 +58,7 @@ def split_object_group(group: bytes) -> tuple[str, str] | None:
 
 
 def is_hashed_group(group: bytes) -> bool:
-    """Returns whether a group ends in a hash. All others are shorter than the maximum."""
+    """Returns whether a group is hashed. Only hashed groups have the maximum length."""
     return len(group) == GROUP_BYTES_MAX
 
 
@@ -85,7 +85,7 @@ def service_prefix(service: str) -> bytes:
 
 
 def service_of_group(key: bytes) -> str | None:
-    """Returns the service that a key's group begins with. None if the group has no room for it."""
+    """Returns the service name at the start of a key, or None if the name was truncated."""
     end, marker = key.find(_TERMINATOR), key.find(_HASHED)
     if end < 0 or 0 <= marker < end:
         return None
@@ -95,7 +95,7 @@ def service_of_group(key: bytes) -> str | None:
 def scoped_prefix(service: str) -> bytes:
     """Returns the common prefix of the groups of a service's objects in all scopes.
 
-    ``engine/tables/invocations.filed_service`` makes the names under which they are filed.
+    See ``invocations.filed_service`` for how scoped service names are formed.
     """
     encoded = _escape(service)[: -len(_TERMINATOR)] + b"\x01"
     capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
@@ -103,9 +103,9 @@ def scoped_prefix(service: str) -> bytes:
 
 
 def key_range(service: str, prefix: str) -> tuple[bytes, bytes]:
-    """Returns the range of groups for the keys of a service that begin with a text.
+    """Returns the range of groups for a service's object keys that start with ``prefix``.
 
-    If keys are long, it may contain further ones.
+    A long prefix is truncated, so the range may include keys that don't match.
     """
     lower = service_prefix(service) + _escape(prefix)[: -len(_TERMINATOR)]
     capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
@@ -114,21 +114,21 @@ def key_range(service: str, prefix: str) -> tuple[bytes, bytes]:
 
 
 def text_suffix(text: str) -> bytes:
-    """Returns the suffix of a promise's row below the group of its workflow."""
+    """Returns a promise's key suffix within its workflow's group."""
     return _hash_if_long(text.encode(), SUFFIX_BYTES_MAX)
 
 
 def state_suffix(key: bytes) -> bytes:
-    """Returns the suffix of a state entry below the group of its object."""
+    """Returns a state entry's key suffix within its object's group."""
     return _hash_if_long(key, SUFFIX_BYTES_MAX)
 
 
 index_suffix: Callable[[int], bytes] = struct.Struct(">I").pack
-"""Returns the suffix of a u32 index below an invocation."""
+"""Encodes a u32 index as a key suffix."""
 
 
 def sequence_suffix(sequence: int) -> bytes:
-    """Returns the suffix of a u64 sequence number below an object."""
+    """Encodes a u64 sequence number as a key suffix."""
     return sequence.to_bytes(8)
 
 
@@ -147,16 +147,16 @@ def split_invocation_key(key: bytes) -> InvocationId:
 
 
 def timer_key(fire_at_ms: int, kind: int, invocation_id: InvocationId, number: int) -> bytes:
-    """Returns the key of a timer, so that timers sort by time (u64, in ms).
+    """Returns a timer's key, which sorts by firing time (u64 milliseconds).
 
-    Kind (u8), invocation and number (u32) distinguish timers of the same time.
+    The kind (u8), invocation and number (u32) distinguish timers that fire at the same time.
     """
     head = _TIME_AND_KIND.pack(fire_at_ms, kind)
     return head + invocation_key(invocation_id) + number.to_bytes(4)
 
 
 def split_timer_key(key: bytes) -> tuple[int, int, InvocationId, int]:
-    """Returns time in ms, kind, invocation and number of a timer."""
+    """Splits a timer's key into the time in ms, kind, invocation id and number."""
     return (
         int.from_bytes(key[:8]),
         key[8],

@@ -4,7 +4,7 @@
 | --- | --- | --- |
 | ``labels`` | hash of name and value, creation time, id | 0 |
 
-Keys end like those of ``statuses`` and ``targets``, so all three sort invocations alike.
+Keys have the same suffix as in ``statuses`` and ``targets``, so all three share a sort order.
 """
 
 from hashlib import blake2b

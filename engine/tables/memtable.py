@@ -1,8 +1,8 @@
-"""Rows that were written since the last flush, in dictionaries.
+"""The memtable, which buffers the rows written since the last flush.
 
-A plain table maps keys to rows. A grouped table maps a group to its rows by suffix, and can delete
-a whole group. None instead of a row marks a deletion, and hides the row in lower layers. Rows are
-immutable, so another thread can encode a frozen memtable.
+A plain table maps keys to rows. A grouped table maps each group to its rows by suffix, and supports
+deleting a whole group. A value of None is a tombstone, which hides the row in older layers. Rows
+are immutable, so another thread can safely encode a frozen memtable.
 """
 
 from bisect import bisect_left
@@ -15,17 +15,18 @@ from perdure.engine.tables.invocations import Spec
 
 
 class Group:
-    """Rows of one group. ``cleared``: rows of this group in lower layers are deleted."""
+    """The buffered rows of one group."""
 
     __slots__ = ("cleared", "rows")
 
     def __init__(self) -> None:
+        # If true, all of this group's rows in older layers are deleted.
         self.cleared = False
         self.rows: dict[bytes, object] = {}
 
 
 class Memtable:
-    """Rows by table number. ``bytes`` estimates the memory that they use."""
+    """Buffered rows, indexed by table number. ``bytes`` is their estimated memory use."""
 
     def __init__(self, table_count: int) -> None:
         self.rows: list[dict[bytes, object]] = [{} for _ in range(table_count)]
@@ -49,7 +50,10 @@ class Memtable:
         return reversed(keys[bisect_left(keys, lower) : bisect_left(keys, upper)])
 
     def next_key(self, table: int, lower: bytes, is_grouped: bool) -> bytes | None:
-        """Returns the first key or group from ``lower`` on, in a table that stores it unchanged."""
+        """Returns the first key or group at or after ``lower``.
+
+        This works only for tables whose keys are stored without further encoding.
+        """
         rows = self.groups[table] if is_grouped else self.rows[table]
         keys = self._ordered[table]
         if len(keys) < len(rows):
@@ -59,10 +63,10 @@ class Memtable:
         return keys[index] if index < len(keys) else None
 
     def _sorted_keys(self, table: int, encode_key: Callable[[bytes], bytes]) -> list[bytes]:
-        """Returns the encoded keys of a plain table.
+        """Returns a plain table's encoded keys in sorted order.
 
-        Keys are never removed from a memtable. So only keys that were added since the last call
-        must be sorted, which keeps scans in many small steps cheap.
+        Keys are never removed from a memtable, so the list is cached and only new keys are added to
+        it. This keeps paginated scans cheap.
         """
         rows, keys = self.rows[table], self._ordered[table]
         if len(keys) < len(rows):
@@ -79,9 +83,10 @@ class Memtable:
 
 
 MISSING: Final = object()
-"""Means that a layer has no entry for a key. None means that the row is deleted."""
+"""The sentinel for a key that a layer has no entry for, as opposed to a tombstone (None)."""
 
 ROW_OVERHEAD_BYTES: Final = 300
-"""Memory that a row needs besides its payload, for its key, dictionaries and small objects.
+"""The estimated memory per row for its key, dictionary entries and small objects.
 
-With this value, estimates are within 25 % of the memory that was measured with invocations."""
+With this value, estimates are within 25% of the memory use measured for invocations.
+"""

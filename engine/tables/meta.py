@@ -1,4 +1,4 @@
-"""Metadata row of a partition's tables. It says what they are before anything else is read."""
+"""The metadata row, which identifies a partition's tables and their format."""
 
 import msgspec
 
@@ -7,10 +7,10 @@ from perdure.storage.kv_store import KeyValueStore
 
 STORE_FORMAT_VERSION = 3
 STORE_FORMAT_OLDEST = 2
-"""Format of tables with apply version 1.
+"""The format of tables at apply version 1.
 
-Releases that don't know apply versions read only this one. So they refuse tables with a later apply
-version, instead of applying records differently.
+Releases that predate apply versions accept only this format. They therefore reject tables with a
+newer apply version instead of applying records differently.
 """
 
 META_KEY = b"\0meta"
@@ -20,13 +20,7 @@ _FIRST_KEY, _AFTER_KEYS = b"", b"\xff"  # keys begin with the number of their ta
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True):
-    """Identity and progress of the tables. Each flush writes it.
-
-    - ``lost_epoch``: epoch of the last segment of this partition that lost records.
-    - ``may_repeat``: some partition has lost records, so results of calls may arrive twice.
-    - ``apply_version``: how records are applied (``apply_version.py``). ``apply_release`` is
-      the first release that knows this version.
-    """
+    """The identity and progress of a partition's tables, written by every flush."""
 
     format: int
     fingerprint: bytes
@@ -34,17 +28,21 @@ class Meta(msgspec.Struct, frozen=True, array_like=True):
     applied_lsn: int
     applied_epoch: int
     time_ms: int
+    # The epoch of this partition's latest segment that lost records.
     lost_epoch: int = 0
+    # True if any partition has lost records, so that call results may arrive twice.
     may_repeat: bool = False
+    # Determines how records are applied (see ``apply_version.py``).
     apply_version: int = 1
+    # The first release that supports ``apply_version``.
     apply_release: str = ""
 
 
 def read_meta(env: KeyValueStore, fingerprint: bytes, partition: int) -> Meta:
-    """Returns the row, or that of tables which have applied nothing yet.
+    """Reads the metadata row, or returns the initial metadata if the tables are empty.
 
     Raises:
-        StoreUnreadable: the row is damaged.
+        StoreUnreadable: The row is corrupt.
     """
     raw = env.get(META_KEY)
     if raw is None:
@@ -59,9 +57,9 @@ def read_meta(env: KeyValueStore, fingerprint: bytes, partition: int) -> Meta:
 
 
 def drop_partial(env: KeyValueStore) -> None:
-    """Deletes tables without an applied LSN, which an interrupted copy left behind.
+    """Deletes incomplete tables left by an interrupted copy.
 
-    Otherwise the log could be applied to them from its first record.
+    Such tables have no metadata row, so the whole log would otherwise be replayed on top of them.
     """
     if env.get(META_KEY) is None and next(env.scan(_FIRST_KEY, _AFTER_KEYS), None) is not None:
         env.commit([(_FIRST_KEY, _AFTER_KEYS)], [], [])

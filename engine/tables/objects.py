@@ -10,7 +10,7 @@
 | ``listeners`` | group, hash of a promise's name, caller, completion id | ``CallerSink`` |
 | ``names`` | group | ``ObjectNames``, if the group ends in a hash |
 
-The group is that of the object (``keys.object_group``).
+The group identifies the object (see ``keys.object_group``).
 """
 
 import hashlib
@@ -22,13 +22,11 @@ from perdure.engine.tables.invocations import Result
 
 
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The lock of a key, which is held by an exclusive invocation.
-
-    Positions ``[head, tail)`` of the inbox wait for it. Some may be empty.
-    """
+    """An object's lock, which is held by an exclusive invocation."""
 
     holder: InvocationId
     acquired_at_ms: int
+    # Waiters occupy inbox positions [head, tail). Cancelled calls leave holes.
     head: int
     tail: int
 
@@ -40,18 +38,17 @@ class WaitingInvocation(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=
 
 
 class WaitingMutation(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """An operator's request to replace the whole state of an object.
+    """An operator's queued request to replace an object's entire state."""
 
-    It is dropped if the state has another ``version``. None accepts any version.
-    """
-
+    # The request is dropped unless the state has this version. None matches any version.
     version: str | None
     entries: tuple[tuple[bytes, bytes], ...]
 
 
 class WaitingQueue(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """A queue of exclusive calls in a scope. ``key``: its key in ``pools``."""
+    """A pool queue whose exclusive calls are waiting for the lock."""
 
+    # The queue's key in ``pools``.
     key: bytes
 
 
@@ -59,7 +56,7 @@ Waiting = WaitingInvocation | WaitingMutation | WaitingQueue
 
 
 class StateEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A state value with its complete key. The key of the row may end in a hash."""
+    """A state value and its full key, which is needed because row keys may be hashed."""
 
     key: bytes
     value: bytes
@@ -81,7 +78,7 @@ class Promise(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ObjectNames(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Service and key of a group that ends in a hash."""
+    """The original service name and key of a hashed group."""
 
     service: str
     key: str

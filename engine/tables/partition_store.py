@@ -1,10 +1,10 @@
-"""The tables of a partition: rows in memory on top of rows in LMDB.
+"""A partition's tables, stored in memtables on top of LMDB.
 
-Reads look into the active memtable, then the frozen one, then LMDB. A flush writes the frozen
-memtable and its applied LSN in one synced commit. So after a crash, the tables are the state at
-some applied LSN.
+Reads check the active memtable, then the frozen one, and then LMDB. A flush writes the frozen
+memtable and its applied LSN in a single synced commit, so the tables always reflect exactly one
+LSN, even after a crash.
 
-All calls run on the event loop, except ``Flush.run``, which runs on a storage thread.
+All methods run on the event loop, except for ``Flush.run``, which runs on a storage thread.
 
 Invariants:
 
@@ -60,7 +60,7 @@ _GROUPED = (TableId.STATE, TableId.PROMISES)
 
 
 class StoreStatistics(msgspec.Struct, frozen=True):
-    """LSNs, and the sizes of the memtables in bytes."""
+    """The store's LSNs and memtable sizes."""
 
     applied_lsn: int
     durable_lsn: int
@@ -69,7 +69,7 @@ class StoreStatistics(msgspec.Struct, frozen=True):
 
 
 class Flush:
-    """A frozen memtable that is written to LMDB. ``run`` may be called again after an error."""
+    """Writes a frozen memtable to LMDB. ``run`` can be retried after an error."""
 
     def __init__(self, env: KeyValueStore, memtable: Memtable, meta: Meta) -> None:
         self._kv_store = env
@@ -167,10 +167,7 @@ class PartitionStore(Layers):
         self.pool_members: Rows[PoolMember] = Rows(self, TableId.POOL_MEMBERS, PoolMember)
 
     def reset(self) -> None:
-        """Resets the store before its tables in LMDB are replaced.
-
-        No record counts as applied afterwards.
-        """
+        """Resets the store to LSN 0 before its LMDB tables are replaced."""
         invariant(self.frozen is None, "no flush is running", partition=self.opened_meta.partition)
         opened = self.opened_meta
         self.active = Memtable(TABLE_COUNT)
@@ -178,7 +175,7 @@ class PartitionStore(Layers):
         self.ruleset.clear()
 
     def reload(self) -> None:
-        """Drops the memtable and continues with the tables that were copied into LMDB."""
+        """Discards the memtable, and loads the tables that were copied into LMDB."""
         invariant(self.frozen is None, "no flush is running", partition=self.opened_meta.partition)
         self.kv_store.refresh()
         self.active = Memtable(TABLE_COUNT)
@@ -209,7 +206,7 @@ class PartitionStore(Layers):
     def next_scoped_object(self, lower: bytes, upper: bytes) -> bytes | None:
         """Returns the first group in ``[lower, upper)`` with state, promises or a lock.
 
-        ``targets`` doesn't know scopes.
+        Unlike ``next_object``, this can't use the ``targets`` index, which ignores scopes.
         """
         tables = (TableId.STATE, TableId.PROMISES, TableId.LOCKS)
         while (group := self._next_of(tables, lower, upper)) is not None:
@@ -221,12 +218,12 @@ class PartitionStore(Layers):
         return group
 
     def _next_of(self, tables: tuple[TableId, ...], lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the first group in a range of some tables; its rows may be deleted."""
+        """Returns the first group in the range in any of the tables, ignoring tombstones."""
         groups = (self._next_group(table, lower, upper) for table in tables)
         return min((each for each in groups if each is not None), default=None)
 
     def _next_group(self, table: TableId, lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the first group in a range of a table; its rows may be deleted."""
+        """Returns a table's first group in the range, even if its rows have been deleted."""
         prefix = bytes([table])
         stored = next(self.kv_store.scan(prefix + lower, prefix + upper), None)
         keys = [stored[0][1:]] if stored is not None else []
@@ -268,6 +265,7 @@ class PartitionStore(Layers):
             flushed=flush.meta.applied_lsn,
             durable=self.durable_lsn,
         )
+        # Reads must see the commit before the frozen memtable is dropped.
         self.kv_store.refresh()
         self.frozen = None
         self.durable_lsn = flush.meta.applied_lsn
@@ -275,7 +273,10 @@ class PartitionStore(Layers):
     def scan_statuses(
         self, first: Status, last: Status, lower: bytes, limit: int
     ) -> list[tuple[bytes, int]]:
-        """Returns up to ``limit`` rows of ``statuses`` from ``lower`` on, for some statuses."""
+        """Returns up to ``limit`` index rows with a status from ``first`` to ``last``.
+
+        The scan starts at the key ``lower``.
+        """
         rows = self.statuses.scan(max(lower, bytes([first])), limit)
         while rows and rows[-1][0][0] > last:
             rows.pop()

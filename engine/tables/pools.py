@@ -1,25 +1,23 @@
-"""Pools: how many invocations of a scope run, and which ones wait.
+"""The flow control tables, which count running invocations and queue waiting ones.
 
 | table | key | row |
 | --- | --- | --- |
 | ``pools`` | pool, branch or queue | ``Pool`` |
-| ``pool_turns`` | the same, number of a line, position | key of a branch, or id of an invocation |
-| ``pool_times`` | time in ms, pool | 0 |
-| ``pool_tickets`` | id of an invocation | ``PoolTicket`` |
-| ``pool_members`` | shared pool, id of an invocation; or a ``permit_key`` | ``PoolMember`` |
+| ``pool_turns`` | key in ``pools``, line number, position | branch key or invocation id |
+| ``pool_times`` | wake-up time in ms, rate-limited pool | 0 |
+| ``pool_tickets`` | invocation id | ``PoolTicket`` |
+| ``pool_members`` | shared pool and invocation id, or a ``permit_key`` | ``PoolMember`` |
 
-``pool_times`` says when a pool with a rate has to be looked at.
+A scope and a limit key identify up to three nested pools, such as ``acme``, ``acme/growth`` and
+``acme/growth/alice``. An invocation waits in a queue under its innermost pool. There is one queue
+per service, and one per object for exclusive calls. A pool's queues are grouped under a single
+branch, such as ``acme/growth/``, which is a sibling of its child pools. Calling more services
+therefore doesn't earn a larger share. Rate-limited retries have a separate queue per service, so
+they alternate with new calls.
 
-A **shared pool** has a name that begins with ``@``, such as ``@openai/acme``. All rows of
-``@openai`` are in its home, the partition of the hash of this name. Invocations are members from
-any partition: ``pool_tickets`` is on their side, ``pool_members`` on that of the pool.
-
-Scope and limit key name up to three pools, one within the other: ``acme``, ``acme/growth``,
-``acme/growth/alice``. An invocation that waits is in a queue below the last of them. There is one
-queue for each service, and for exclusive calls one for each object. These queues are below a branch
-of their own, ``acme/growth/``, beside the pools within ``acme/growth``. So each key of a pool has
-one turn, however many services it calls. Retries that wait for a rate limit have a separate queue
-for each service, so they take turns with new calls.
+The name of a **shared pool** starts with ``@``, as in ``@openai/acme``. All rows under ``@openai``
+are stored in its *home*, the partition that this name hashes to. Members can be in any partition:
+``pool_tickets`` is stored with the invocation, and ``pool_members`` with the pool.
 """
 
 from functools import lru_cache
@@ -39,24 +37,25 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import object_group
 
 STARTED = PRIORITY_LOWEST + 1
-"""Branches have a line for each urgency, which is its number. With this added, it is the line for
-invocations that ran before. These need no start of a rate."""
+"""The line offset for branches with resuming invocations, which are exempt from rate limits.
+
+A branch's line number is its priority plus an offset, which is 0 for new invocations.
+"""
 
 RUNNING = 2 * STARTED
-"""With this added, it is the line for running invocations that retry a step. These count towards
-rate limits, but need no slot."""
+"""The line offset for step retries, which count towards rate limits but need no slot."""
 
 STEPS_SUFFIX = "/steps"
-"""Follows a service's name in the key of the queue for those retries."""
+"""Appended to a service name to form the name of its queue for step retries."""
 
 RETRIES_SUFFIX = "/retries"
-"""Follows a service's name in the key of the queue for its rate-limited retries."""
+"""Appended to a service name to form the name of its queue for rate-limited retries."""
 
-_QUEUE_MARK = b"//"  # no pool's name has it, because no part is empty
+_QUEUE_MARK = b"//"  # Can't occur in a pool's name, because segments are never empty.
 
 
 class FifoRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """First come, first served: positions ``[head, tail)``, of which ``count`` are taken."""
+    """A FIFO line that spans positions ``[head, tail)``, of which ``count`` are occupied."""
 
     number: int
     head: int
@@ -65,69 +64,65 @@ class FifoRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Pool(msgspec.Struct, frozen=True, array_like=True):
-    """A pool, branch or queue. It has no row if nothing runs or waits in it.
+    """A node of the pool tree: a pool, a branch or a queue. Unused nodes have no row."""
 
-    - ``usage``: invocations that run. Only pools count them.
-    - ``waiting``: invocations that wait in it and below. Branches don't count them.
-    - ``lines``: in the order in which they are served.
-    - ``turn``: position in its parent's line of the default urgency, plus 1. 0 if it isn't there.
-    - ``is_parked``: the queue waits for the lock of its object, in whose inbox it is.
-    - ``turns``: number of a line and position, for other lines of its parent.
-    - ``arrival_us``: with a rate, the time in which all starts so far would fit, in microseconds.
-    - ``look_at_ms``: its time in ``pool_times``, or 0.
-    - ``starts``: since its turn began, or for the outermost pool since the last less urgent start.
-    - ``held_until_ms``: unless this is 0, nothing starts. The timer of ``look_at_ms`` resets it.
-    """
-
+    # The number of running invocations. Only maintained for pools.
     usage: int = 0
+    # The number of invocations waiting in this subtree. Not maintained for branches.
     waiting: int = 0
+    # The non-empty lines, sorted by number.
     lines: tuple[FifoRange, ...] = ()
+    # The node's position in its parent's default-priority line plus 1, or 0 if it isn't listed.
     turn: int = 0
+    # True if this queue is waiting in its object's inbox for the lock.
     is_parked: bool = False
+    # The node's (line number, position) in each of its parent's other lines.
     turns: tuple[tuple[int, int], ...] = ()
+    # The rate limiter's theoretical arrival time (see ``pools/rates.py``).
     arrival_us: int = 0
+    # The pool's wake-up time in ``pool_times``, or 0.
     look_at_ms: int = 0
+    # The number of starts in the current turn. In a root pool, this counter instead determines when
+    # a lower priority is served.
     starts: int = 0
+    # While this is nonzero, nothing starts. The wake-up timer resets it.
     held_until_ms: int = 0
 
 
 class PoolTicket(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The request of an invocation for places in its shared pools, and then these places.
+    """Tracks the slots that an invocation has requested and acquired in shared pools."""
 
-    - ``number``: unique in the partition. The pool's answers have it.
-    - ``granted``: so many pools have given it a place. It asks one after the other.
-    - ``requested_at_ms``: when it asked the present one.
-    - ``may_reject``: its client doesn't know yet that the call is accepted.
-    - ``order``: the pools in the order in which it asks, if that isn't the one in its call.
-    """
-
+    # Unique within the partition, and echoed in the pools' responses.
     number: int
+    # The number of pools that have granted a slot. Slots are requested one at a time.
     granted: int
+    # When the current request was sent.
     requested_at_ms: int
+    # True if the client hasn't been told yet that its call was accepted.
     may_reject: bool = False
+    # The acquisition order, if it differs from the order in the call.
     order: tuple[str, ...] = ()
 
     def pools(self, flow: FlowControl) -> tuple[str, ...]:
-        """Returns the shared pools in the order in which the invocation asks. ``flow``: its own."""
+        """Returns the invocation's shared pools in acquisition order."""
         return self.order or flow.pools
 
     def current_pool(self, flow: FlowControl) -> str | None:
-        """Returns the pool that it asks now. None if it has all places."""
+        """Returns the pool being waited for, or None if all slots have been granted."""
         pools = self.pools(flow)
         return pools[self.granted] if self.granted < len(pools) else None
 
 
 class PoolMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An invocation that runs or waits in a shared pool, or its request for a permit in any pool.
-
-    ``line`` and ``position``: in the queue, while it waits. ``since_ms``: when it began to.
-    """
+    """A running or waiting member of a shared pool, or a permit request in any pool."""
 
     ticket: int
     queue: bytes
     is_running: bool
+    # The member's line and position in the queue, while it is waiting.
     line: int
     position: int
+    # When the member started waiting or running.
     since_ms: int
 
 
@@ -136,19 +131,19 @@ EMPTY = Pool()
 
 @lru_cache(maxsize=4096)
 def pools_of(flow: FlowControl) -> tuple[bytes, ...]:
-    """Returns the keys of the pools that an invocation counts in, from the scope down."""
+    """Returns the keys of an invocation's pools in its scope, outermost first."""
     return path_of(f"{flow.scope}/{flow.limit_key}" if flow.limit_key else flow.scope)
 
 
 @lru_cache(maxsize=4096)
 def path_of(pool: str) -> tuple[bytes, ...]:
-    """Returns the keys of a pool and those around it, the outermost first."""
+    """Returns the keys of a pool and its ancestors, outermost first."""
     parts = pool.split("/")
     return tuple("/".join(parts[:length]).encode() for length in range(1, len(parts) + 1))
 
 
 def innermost_pools(flow: FlowControl) -> tuple[str, ...]:
-    """Returns the names of an invocation's innermost pools: in its scope, then the shared ones."""
+    """Returns an invocation's innermost pool in its scope, followed by its shared pools."""
     return (pools_of(flow)[-1].decode(), *flow.pools) if flow.scope else flow.pools
 
 
@@ -159,7 +154,7 @@ def is_shared(key: bytes) -> bool:
 
 @lru_cache(maxsize=4096)
 def home_key(pool: str) -> int:
-    """Returns the partition key of a shared pool. It is the same for all pools within one."""
+    """Returns a shared pool's partition key, which depends only on its root."""
     return key_partition_key(pool.partition("/")[0])
 
 
@@ -169,7 +164,7 @@ def shared_queue(pool: str, service: str) -> bytes:
 
 
 def member_key(root: bytes, invocation: bytes) -> bytes:
-    """Returns the key of an invocation in ``pool_members``. ``root``: such as ``@openai``."""
+    """Returns a member's key in ``pool_members``, given a root pool such as ``@openai``."""
     return root + b"/" + invocation
 
 
@@ -190,7 +185,7 @@ def queue_of(flow: FlowControl, target: Target) -> bytes:
 
 
 def line_of(flow: FlowControl, is_new: bool) -> int:
-    """Returns the number of the queue's line for an invocation. ``is_new``: it hasn't started."""
+    """Returns an invocation's line number: odd for a new start, and even when resuming."""
     return 2 * flow.priority + is_new
 
 
@@ -205,7 +200,7 @@ def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
 
 
 def branch_line(line: int) -> int:
-    """Returns the number of the line for branches that serves a line of queues."""
+    """Converts a queue's line number to the corresponding line number in its ancestors."""
     return line >> 1 if line & 1 else (line >> 1) + STARTED
 
 
@@ -216,7 +211,7 @@ def _queue_name(flow: FlowControl, target: Target) -> bytes:
 
 
 def parent_of(key: bytes) -> bytes | None:
-    """Returns the key of what a pool, branch or queue belongs to. None for a scope."""
+    """Returns the parent key of a pool, branch or queue, or None for a root pool."""
     pool, mark, _ = key.partition(_QUEUE_MARK)
     if mark:
         return pool + b"/"
@@ -230,7 +225,7 @@ def is_queue(key: bytes) -> bool:
 
 
 def is_pool(key: bytes) -> bool:
-    """Returns whether a key names a pool, and neither a branch nor a queue."""
+    """Returns whether a key refers to a pool, rather than a branch or a queue."""
     return not key.endswith(b"/") and _QUEUE_MARK not in key
 
 

@@ -1,6 +1,7 @@
-"""The table ``book`` of a partition, with its rows in memory.
+"""A partition's copy of the cluster's rules (the ``book`` table), cached in memory.
 
-``apply`` looks at them for each invocation, and there are few. So a look is one in a dictionary.
+There are few rules, and ``apply`` consults them for every invocation, so they are held in
+dictionaries.
 """
 
 from perdure.engine.tables.ruleset import (
@@ -21,15 +22,13 @@ from perdure.engine.tables.ruleset import (
 )
 from perdure.engine.tables.table_rows import Layers, Rows, TableId
 
-_ROWS_MAX = 1 << 20  # more than a register can have
+_ROWS_MAX = 1 << 20  # More rows than fit in a register.
 
 
 class RuleTable:
-    """The rules as of the last ``AdoptRules``. ``version`` 0: the partition has none.
+    """The rules as of the last ``AdoptRules`` command.
 
-    ``rules`` are by pattern, ``hooks`` by event, with their names, ``subscriptions`` by id,
-    ``connections`` by address, and ``ranks`` by the first part of a shared pool's name. All are in
-    the order of their keys, on each replica.
+    All dictionaries are built in key order, so that every replica iterates over them identically.
     """
 
     def __init__(self, store: Layers) -> None:
@@ -43,21 +42,27 @@ class RuleTable:
         self._replace(rows, list(rows.values()))
 
     def clear(self) -> None:
-        """Forgets the rows in memory, because the tables are about to be replaced."""
+        """Clears the cache before the tables are replaced."""
         self.rows: dict[str, RuleRow] = {}
+        # 0 if the partition hasn't adopted any rules.
         self.version = 0
+        # Keyed by pattern.
         self.rules: dict[str, Rule] = {}
-        # What ``engine/pools/rules.py`` has found in these rules.
+        # The lookup cache for ``engine/pools/rules.py``.
         self.found_rules: dict[bytes, tuple[str, Rule] | None] = {}
+        # Keyed by the first segment of a shared pool's name.
         self.ranks: dict[str, int] = {}
+        # Keyed by address.
         self.connections: dict[str, Connection] = {}
+        # Keyed by id.
         self.subscriptions: dict[str, Subscription] = {}
+        # The (name, hook) pairs for each event.
         self.hooks: dict[str, list[tuple[str, Hook]]] = {}
 
     def adopt(
         self, version: int, put: tuple[tuple[str, RuleRow], ...], removed: tuple[str, ...]
     ) -> None:
-        """Changes the rows to those of a later version of the rules."""
+        """Applies the changes for a newer version of the rules."""
         rows, changed = dict(self.rows), list[RuleRow]()
         for key in removed:
             row = rows.pop(key, None)
@@ -71,7 +76,7 @@ class RuleTable:
         self._replace(dict(sorted(rows.items())), changed)
 
     def _replace(self, rows: dict[str, RuleRow], changed: list[RuleRow]) -> None:
-        """Takes over the rows. ``changed``: those that are new, were removed or replaced."""
+        """Replaces the cached rows, and rebuilds the indexes that ``changed`` affects."""
         self.rows = rows
         version = rows.get(VERSION_KEY)
         self.version = version.version if isinstance(version, RulesVersion) else 0

@@ -1,11 +1,11 @@
-"""The cluster's rules in a partition, its hooks among them: ``apply`` goes by them.
+"""The row types for the cluster's rules: limits, hooks, webhooks and subscriptions.
 
 | table | key | row |
 | --- | --- | --- |
 | ``book`` | kind and name, such as ``rule:acme/*`` | ``RuleRow`` |
 
-Rows are maps, and so are those of the register that they come from: an older node that changes the
-register keeps the fields that it doesn't know.
+These rows are encoded as maps, both here and in the register that they are copied from. This lets
+an older node preserve unknown fields when it updates the register.
 """
 
 from collections.abc import Iterable
@@ -17,7 +17,7 @@ from perdure.engine.tables.invocations import Target
 
 VERSION_KEY = "version"
 RANK_DEFAULT = 50
-"""The rank of a shared pool that no rule or membership names."""
+"""The rank of a shared pool if no rule or membership specifies one."""
 
 
 class RulesVersion(msgspec.Struct, frozen=True, tag="version"):
@@ -27,82 +27,77 @@ class RulesVersion(msgspec.Struct, frozen=True, tag="version"):
 
 
 class Rule(msgspec.Struct, frozen=True, omit_defaults=True, tag="rule"):
-    """A rule for the pools that match a pattern, which is its key.
+    """The limits for all pools that match a pattern. Rules are keyed by their pattern."""
 
-    - ``concurrency``: how many invocations may run at the same time, None for no limit.
-    - ``rate``: how many may start in so many milliseconds, None for no limit.
-    - ``burst``: how many of them may start at once.
-    - ``queue``: how many may wait before calls of clients are refused, None for no limit.
-    - ``weight``: how many turns the pool has for one of another branch beside it.
-    - ``rank``: a shared pool's place in the order in which invocations enter several of them. All
-      rules and memberships of the pool have the same.
-    - ``idle_ms``: an attempt that only waits is suspended after this time, None for that of its
-      handler.
-    - ``declared_by``: the services whose code declares it. Empty if an operator has set it.
-    """
-
+    # The maximum number of concurrent invocations, or None for no limit.
     concurrency: int | None = None
     description: str | None = None
     disabled: bool = False
     version: int = 1
     modified_at_ms: int = 0
+    # The rate limit as (starts, period in ms), or None for no limit.
     rate: tuple[int, int] | None = None
+    # How many invocations the rate limit allows to start simultaneously.
     burst: int = 1
+    # The queue length at which calls from clients are rejected, or None for no limit.
     queue: int | None = None
+    # The pool's share of starts relative to its siblings.
     weight: int = 1
+    # A shared pool's position in the acquisition order. It is the same in all of the pool's rules
+    # and memberships.
     rank: int | None = None
+    # How long an idle attempt waits before suspending, or None to use the handler's setting.
     idle_ms: int | None = None
+    # The services whose code declares the rule. Empty if an operator set it.
     declared_by: tuple[str, ...] = ()
 
 
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="membership"):
-    """Makes calls of some handlers members of a shared pool.
+    """Assigns the calls to matching handlers to a shared pool.
 
-    ``apply`` doesn't use it: each call has its pools. It is here so that snapshots have it.
-
-    - ``handlers``: a pattern such as ``Agent/*``.
-    - ``pool``: a template for its name, such as ``@openai/{header:x-tenant}``.
-    - ``urgency``: of its calls, from 0 (first) to 7, None for what callers say.
-    - ``rank``: as in ``Rule``.
+    ``apply`` doesn't read this row, because each call already lists its pools. It is stored so that
+    snapshots include it.
     """
 
+    # A pattern such as ``Agent/*``.
     handlers: str
+    # A template for the pool's name, such as ``@openai/{header:x-tenant}``.
     pool: str
+    # The calls' priority, from 0 (highest) to 7, or None to let callers choose.
     urgency: int | None = None
+    # See ``Rule.rank``.
     rank: int | None = None
     disabled: bool = False
     modified_at_ms: int = 0
 
 
 class Hook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="hook"):
-    """A hook: events of invocations call ``target``. Its name is its key.
+    """A hook that calls ``target`` for invocation events. Hooks are keyed by name."""
 
-    - ``events``: names of events (``engine/hook_events.py``).
-    - ``handlers``: patterns such as ``Billing/*``; empty for all handlers.
-    - ``to``: the URL for a webhook, or ``service://…``.
-    - ``retention``: how long result and journal of its invocations are kept, in milliseconds.
-    - ``source``: names this cluster in events.
-    - ``include``: payloads that events have: ``input``, ``result``.
-    - ``secrets``: where nodes find the secrets that webhooks are signed with, never the secrets.
-    """
-
+    # The events to deliver (see ``engine/hook_events.py``).
     events: tuple[str, ...]
+    # A webhook URL, or ``service://…``.
     to: str
     target: Target
+    # The result and journal retention of the hook's invocations, in milliseconds.
     retention: tuple[int, int]
+    # Identifies this cluster in events.
     source: str
+    # Patterns such as ``Billing/*``. An empty tuple matches all handlers.
     handlers: tuple[str, ...] = ()
+    # The payloads to include in events: ``input``, ``result`` or both.
     include: tuple[str, ...] = ()
+    # References to the webhook signing secrets. The secrets themselves are never stored.
     secrets: tuple[str, ...] = ()
     disabled: bool = False
     modified_at_ms: int = 0
 
 
 class Webhook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="webhook"):
-    """A path at which another system calls a handler, or completes an awakeable.
+    """An inbound webhook, through which another system calls a handler or an awakeable.
 
-    ``apply`` doesn't use it: it is here so that snapshots have it. ``node/webhooks/inbound.py``
-    explains the fields.
+    ``apply`` doesn't read this row, which is stored only so that snapshots include it. See
+    ``node/webhooks/inbound.py`` for the fields.
     """
 
     scheme: str
@@ -118,11 +113,9 @@ class Webhook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag
 
 
 class Connection(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="connection"):
-    """A system that subscriptions read from, such as a Kafka cluster.
+    """An external system that subscriptions read from, such as a Kafka cluster."""
 
-    ``properties`` are those of its client. A value may be the place of a secret.
-    """
-
+    # The client's configuration. Values may be references to secrets.
     properties: dict[str, str]
     created_at_ms: int = 0
 
@@ -130,21 +123,20 @@ class Connection(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, 
 class Subscription(
     msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="subscription"
 ):
-    """Records of ``source`` call the handler ``sink``. Its id is its key.
-
-    - ``created`` and ``version``: versions of the rules that have created it, and last changed what
-      is read. What was read for another version isn't applied.
-    - ``options``: of its client; those that begin with ``perdure.`` are our own.
-    - ``seek``: where to continue, since ``seek_version``.
-    """
+    """Calls the handler ``sink`` for each record in ``source``. Subscriptions are keyed by id."""
 
     source: str
     sink: str
+    # Options for the source's client, plus our own options, which start with ``perdure.``.
     options: dict[str, str]
+    # The version of the rules in which the subscription was created.
     created: int
+    # The version of the rules that last affected reading. Batches read under any other version are
+    # ignored.
     version: int
     created_at_ms: int
     is_paused: bool = False
+    # The position that an operator requested, and the version in which it was requested.
     seek: str = ""
     seek_version: int = 0
 
@@ -155,12 +147,10 @@ RuleRow = (
 
 
 def rule_key(pattern: str) -> str:
-    """Returns the key of a rule in the table."""
     return f"rule:{pattern}"
 
 
 def hook_key(name: str) -> str:
-    """Returns the key of a hook in the table."""
     return f"hook:{name}"
 
 
@@ -177,7 +167,6 @@ def hooks_in(rows: dict[str, RuleRow]) -> dict[str, Hook]:
 
 
 def webhook_key(name: str) -> str:
-    """Returns the key of a webhook in the table."""
     return f"webhook:{name}"
 
 
@@ -188,7 +177,6 @@ def webhooks_in(rows: dict[str, RuleRow]) -> dict[str, Webhook]:
 
 
 def membership_key(name: str) -> str:
-    """Returns the key of a membership in the table."""
     return f"membership:{name}"
 
 
@@ -201,14 +189,14 @@ def memberships_in(rows: dict[str, RuleRow]) -> dict[str, Membership]:
 def ranks_in(
     rules: Iterable[tuple[str, Rule]], memberships: Iterable[Membership]
 ) -> dict[str, int]:
-    """Returns the ranks of shared pools, by the first part of their names. Others have no rank."""
+    """Returns the rank of each shared pool that has one, keyed by its root name."""
     ranks = [(pattern, rule.rank) for pattern, rule in rules]
     ranks += [(each.pool, each.rank) for each in memberships]
     return {pool.partition("/")[0]: rank for pool, rank in ranks if rank is not None}
 
 
 def connection_key(address: str) -> str:
-    """Returns the key of a connection in the table. ``address``: such as ``kafka/main``."""
+    """Returns the table key for a connection address such as ``kafka/main``."""
     return f"connection:{address}"
 
 
@@ -219,7 +207,6 @@ def connections_in(rows: dict[str, RuleRow]) -> dict[str, Connection]:
 
 
 def subscription_key(id: str) -> str:
-    """Returns the key of a subscription in the table."""
     return f"subscription:{id}"
 
 
@@ -230,11 +217,10 @@ def subscriptions_in(rows: dict[str, RuleRow]) -> dict[str, Subscription]:
 
 
 def coalescing_key(handler: str) -> str:
-    """Returns the key of a handler's gathering in the table."""
     return f"gathering:{handler}"
 
 
 def coalescing_rows_in(rows: dict[str, RuleRow]) -> dict[str, CoalescingRow]:
-    """Returns the gatherings among the rows, by handler."""
+    """Returns the debouncing and batching settings among the rows, by handler."""
     start = len(coalescing_key(""))
     return {key[start:]: row for key, row in rows.items() if isinstance(row, CoalescingRow)}

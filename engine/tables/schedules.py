@@ -1,13 +1,13 @@
-"""Schedules, and the runs that they have planned.
+"""The tables for schedules and their runs.
 
 | table | key | row |
 | --- | --- | --- |
 | ``schedules`` | name | ``Schedule`` |
 | ``schedule_runs`` | name, planned time | ``ScheduleRun`` |
-| ``schedule_times`` | time to look at the schedule, name | 0 |
+| ``schedule_times`` | wake-up time, name | 0 |
 
-A schedule is in the partition of its name's hash. A name has no zero byte, so a key that ends in
-one is never a prefix of another.
+A schedule is stored in the partition that its name hashes to. Keys are terminated with a zero byte,
+which names can't contain, so no key is a prefix of another.
 """
 
 from enum import IntEnum
@@ -20,7 +20,7 @@ from perdure.engine.tables.invocations import FlowControl
 
 
 class Overlap(IntEnum):
-    """Treatment of a planned time while the previous run hasn't ended."""
+    """The policy for a run that falls due while the previous run is still active."""
 
     SKIP = 0
     QUEUE_ONE = 1
@@ -31,12 +31,13 @@ class Overlap(IntEnum):
 
 
 class RunStatus(IntEnum):
-    """State of a run. ``CANCELING``: the schedule has cancelled or replaced it for a later one."""
+    """The status of a schedule's run."""
 
     MISSED = 0
     SKIPPED = 1
     QUEUED = 2
     RUNNING = 3
+    # The schedule has cancelled or replaced the run in favour of a later one.
     CANCELING = 4
     SUCCEEDED = 5
     FAILED = 6
@@ -44,7 +45,7 @@ class RunStatus(IntEnum):
 
     @property
     def was_accepted(self) -> bool:
-        """True if the run has an invocation, or waits for its turn."""
+        """True unless the run was missed or skipped."""
         return self >= RunStatus.QUEUED
 
     @property
@@ -54,7 +55,7 @@ class RunStatus(IntEnum):
 
 
 class RunCause(IntEnum):
-    """Reason for a run: its time came, or an operator has asked for it."""
+    """Why a run was created: on schedule, by a manual trigger, or by a backfill."""
 
     PLAN = 0
     TRIGGER = 1
@@ -62,14 +63,12 @@ class RunCause(IntEnum):
 
 
 class Times(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """When a schedule runs, in the words of its author. ``node/schedules`` reads them.
-
-    ``start``: no run is planned before it, and ``every`` counts from it.
-    """
+    """A schedule's timing as the user wrote it. ``node/schedules`` parses these strings."""
 
     cron: tuple[str, ...] = ()
     every: tuple[str, ...] = ()
     at: tuple[str, ...] = ()
+    # The earliest time for a run, and the origin of ``every`` intervals.
     start: str = ""
     until: str = ""
     omitted: tuple[str, ...] = ()
@@ -78,13 +77,11 @@ class Times(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Definition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The calls of a schedule, their times, and rules for late and overlapping runs.
+    """A schedule's call, its timing, and its policies for late and overlapping runs."""
 
-    ``call``: the target as in a URL. ``input``: body of the call. ``is_from_code``: a deployment
-    has declared the schedule, and removes it. ``flow``: scope and limit key of the calls.
-    """
-
+    # The target, written as in an ingress URL.
     call: str
+    # The request body.
     input: bytes
     headers: tuple[tuple[str, str], ...]
     times: Times
@@ -92,64 +89,65 @@ class Definition(msgspec.Struct, frozen=True, array_like=True, gc=False):
     catch_up_ms: int = 24 * 3600 * 1000
     catch_up_most: int = 1
     pause_on_failure: int = 0
+    # True if a deployment declared the schedule, and can therefore also remove it.
     is_from_code: bool = False
+    # The scope and limit key for the calls.
     flow: FlowControl | None = None
 
 
 class Schedule(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A schedule and its progress. Times are milliseconds since the epoch, or 0 if unset.
-
-    - ``created_lsn`` distinguishes it from a later schedule with the same name.
-    - ``plan_lsn``: the record that last changed the plan. A plan that was made from an earlier one
-      isn't applied (F-3).
-    - ``planned_until_ms``: all earlier times are decided.
-    - ``next_ms``: the next planned time. ``look_at_ms``: when the leader looks at the schedule. It
-      is later than ``next_ms`` by the jitter, and set alone while the next time must be computed.
-    - ``running`` and ``queued``: planned times of the runs that have not ended.
-    - ``ran``: spans ``(first, last)`` without a missed time. Usually there is one. If the leader's
-      clock was ahead, there are some in the future, and their times don't run again.
-    - ``run_count``: rows in ``schedule_runs``.
-    - ``failures``: in a row. ``zone_data``: release of the zone data that ``next_ms`` comes from.
-    """
+    """A schedule and its progress. Times are in milliseconds since the epoch, or 0 if unset."""
 
     definition: Definition
+    # Distinguishes the schedule from a later one with the same name.
     created_lsn: int
     created_at_ms: int
     changed_at_ms: int
+    # The record that last changed the plan. Plans based on an earlier record are ignored (F-3).
     plan_lsn: int
+    # All planned times up to this one have been processed.
     planned_until_ms: int
+    # The next planned time.
     next_ms: int = 0
+    # When the leader next processes the schedule, which is ``next_ms`` plus jitter. If this is set
+    # but ``next_ms`` isn't, the next time has yet to be computed.
     look_at_ms: int = 0
+    # The planned times of the running and queued runs.
     running: tuple[int, ...] = ()
     queued: tuple[int, ...] = ()
+    # The (first, last) spans in which no time was missed. There is usually only one. If a leader's
+    # clock was ahead, some spans lie in the future, and their times don't run again.
     ran: tuple[tuple[int, int], ...] = ()
+    # The number of rows in ``schedule_runs``.
     run_count: int = 0
+    # The number of consecutive failed runs.
     failures: int = 0
     paused_at_ms: int = 0
     pause_reason: str = ""
+    # The version of the time zone database that was used to compute ``next_ms``.
     zone_data: str = ""
 
 
 class ScheduleRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A run of a schedule. ``id`` is empty if there is no invocation.
-
-    ``reason``: why it was skipped, or couldn't start. ``call``: the encoded command that will start
-    it, while it is queued. ``unique``: the digest of its call's unique key, while it is running.
-    """
+    """One run of a schedule."""
 
     status: int
     cause: int
+    # Empty if the run has no invocation.
     id: InvocationId
     decided_at_ms: int
     started_at_ms: int = 0
     ended_at_ms: int = 0
+    # Why the run was skipped or couldn't start.
     reason: str = ""
+    # While the run is queued, the encoded command that will start it.
     call: bytes = b""
+    # While the run is active, the digest of its call's unique key.
     unique: bytes = b""
 
 
 SCHEDULE_COUNTER = b"schedules"
-"""Key in ``sequences`` of the number of schedules."""
+"""The key in ``sequences`` that stores the number of schedules."""
 
 
 def schedule_key(name: str) -> bytes:
@@ -173,20 +171,20 @@ def schedule_time_key(at_ms: int, key: bytes) -> bytes:
 
 
 def split_schedule_time_key(key: bytes) -> tuple[int, bytes]:
-    """Returns time in ms and key of the schedule."""
+    """Splits a key in ``schedule_times`` into the time in ms and the schedule's key."""
     return int.from_bytes(key[:8]), key[8:]
 
 
 def schedule_address(name: str) -> InvocationId:
-    """Returns the address for the results of a schedule's runs.
+    """Returns the address to which a schedule's runs send their results.
 
-    Like an invocation id, it begins with a partition key. It is longer, and ends in the name.
+    The address is a placeholder invocation id, which routes it, followed by the schedule's name.
     """
     return InvocationId(make_invocation_id(key_partition_key(name), 0) + name.encode())
 
 
 def is_schedule_address(address: InvocationId) -> bool:
-    """Returns whether this is the address of a schedule, and no invocation id."""
+    """Returns whether an address refers to a schedule rather than an invocation."""
     return len(address) > INVOCATION_ID_BYTES
 
 

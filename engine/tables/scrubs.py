@@ -1,4 +1,4 @@
-"""When the nodes have to remove erased rows from their files.
+"""The deadline by which nodes must remove erased rows from their files.
 
 | table | key | row |
 | --- | --- | --- |
@@ -13,15 +13,14 @@ SCRUB_KEY = b"scrub"
 
 
 class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Everything that was deleted before record ``lsn`` must leave the files from ``due_ms`` on.
+    """A partition's pending scrub."""
 
-    ``overdue_lsn`` is the same for earlier erasures that are already due. ``forced_lsn`` and
-    ``forced_ms`` identify the last erasure that doesn't wait for the regular snapshots.
-    """
-
+    # Data that was deleted before this LSN must be removed from the files at ``due_ms``.
     lsn: int = 0
     due_ms: int = 0
+    # The LSN of the latest earlier erasure that is already due.
     overdue_lsn: int = 0
+    # The LSN and time of the latest erasure that doesn't wait for the regular snapshots.
     forced_lsn: int = 0
     forced_ms: int = 0
 

@@ -1,12 +1,12 @@
-"""Progress of subscriptions, and the records that could not become invocations.
+"""The tables for subscriptions' read positions and parked records.
 
 | table | key | row |
 | --- | --- | --- |
 | ``sources`` | subscription, part | ``SourcePartition`` |
 | ``parked`` | subscription and part, number | ``ParkedRecord`` |
 
-A part is what one reader reads in order, such as a partition of a Kafka topic. Its rows are in the
-partition that ``partition_key_of_source`` names, whose leader reads it.
+A *part* is an ordered sequence of records with a single reader, such as a partition of a Kafka
+topic. ``partition_key_of_source`` assigns it to one of our partitions, whose leader reads it.
 """
 
 import msgspec
@@ -16,43 +16,41 @@ from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId, make_invocation_
 
 
 class SourcePartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A part, and the progress of its reader.
+    """The read progress of one part of a source."""
 
-    - ``position``: the next record, in the words of its source. It changes only in the record that
-      sends the invocations of what lies before it (F-4).
-    - ``record_count``: records that became invocations.
-    - ``parked_count`` and ``parked_last``: rows in ``parked``, and the number of the latest one.
-    - ``seek_version``: of the last ``Subscription.seek`` that was carried out.
-    - ``stop_version`` and ``stop_reason``: reading has stopped until the subscription gets another
-      version, because an operator has to decide something.
-    - ``open_count``: samples that have not ended. ``era`` grows when they are recounted.
-    """
-
+    # The position of the next record, in the source's own format. It advances atomically with the
+    # calls for the preceding records (F-4).
     position: bytes
     changed_at_ms: int
+    # The number of records that became invocations.
     record_count: int = 0
+    # The number of rows in ``parked``.
     parked_count: int = 0
+    # The sequence number of the latest parked record.
     parked_last: int = 0
+    # The version of the last ``Subscription.seek`` that was performed.
     seek_version: int = 0
+    # While the subscription has this version, reading is stopped and needs an operator.
     stop_version: int = 0
     stop_reason: str = ""
+    # The number of sampled invocations that haven't finished.
     open_count: int = 0
+    # Incremented whenever ``open_count`` is reset.
     era: int = 0
 
 
 class ParkedRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A record that can't be an invocation, and why.
+    """A source record that couldn't be converted to a call."""
 
-    ``id``: as its source names it. ``value`` is None for a deleted key, and if it ``is_cut``: then
-    it is too large to be stored.
-    """
-
+    # The record's id in its source.
     id: str
     reason: str
     parked_at_ms: int
     key: bytes | None
+    # None for a tombstone, or if ``is_cut`` is set.
     value: bytes | None
     headers: tuple[tuple[str, str], ...] = ()
+    # True if the value was too large to store.
     is_cut: bool = False
 
 
@@ -62,18 +60,18 @@ def source_partition_key(subscription: str, source_partition: str) -> bytes:
 
 
 def subscription_prefix(subscription: str) -> bytes:
-    """Returns the beginning of the keys of a subscription's parts."""
+    """Returns the key prefix shared by all parts of a subscription."""
     return f"{subscription}\0".encode()
 
 
 def split_source_partition_key(key: bytes) -> tuple[str, str]:
-    """Returns subscription and part."""
+    """Splits a key in ``sources`` into the subscription and the part."""
     subscription, source_partition, _ = key.decode().split("\0")
     return subscription, source_partition
 
 
 def parked_suffix(number: int) -> bytes:
-    """Returns the suffix of a parked record. They sort by number."""
+    """Returns a parked record's key suffix, which sorts by number."""
     return number.to_bytes(8)
 
 
@@ -83,9 +81,9 @@ def partition_key_of_source(subscription: str, source_partition: str) -> int:
 
 
 def source_partition_address(subscription: str, source_partition: str) -> InvocationId:
-    """Returns the address for the ends of a part's samples.
+    """Returns the address to which a part's sampled invocations report their completion.
 
-    Like an invocation id, it begins with a partition key. It is longer, and ends in the part's key.
+    The address is a placeholder invocation id, which routes it, followed by the part's key.
     """
     home = make_invocation_id(partition_key_of_source(subscription, source_partition), 0)
     return InvocationId(home + source_partition_key(subscription, source_partition))

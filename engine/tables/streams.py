@@ -1,16 +1,15 @@
-"""Streams: text and messages that are read while they are written.
+"""The tables for streams, whose content can be read while it is being written.
 
 | table | key | row |
 | --- | --- | --- |
 | ``streams`` | ``stream_key`` | ``Stream`` |
-| ``stream_items`` | number of the stream, position after the item | ``StreamItem`` |
-| ``stream_writers`` | number of the stream, kind and name | ``StreamWriter`` |
+| ``stream_items`` | stream number, end position of the item | ``StreamItem`` |
+| ``stream_writers`` | stream number, kind and name | ``StreamWriter`` |
 
-A stream has a number, which is never used again in its partition. So a stream that is recreated
-under an old name shares no row with the old one, and rows that are written together are next to
-each other.
+Stream numbers are never reused within a partition. A stream that is recreated under the same name
+therefore shares no rows with its predecessor, and rows that are written together are adjacent.
 
-Positions count what lies before them: messages if the content type is JSON, else bytes.
+Positions are measured in messages for JSON streams, and in bytes for all others.
 """
 
 import hashlib
@@ -26,16 +25,19 @@ from perdure.engine.tables.keys import invocation_key
 
 JSON = "application/json"
 STREAM_COUNTER = b"stream"
-"""Key in ``sequences`` of the number of the newest stream."""
+"""The key in ``sequences`` that stores the latest stream number."""
 FREE_STREAM_COUNT = b"streams"
-"""Key in ``sequences`` of the number of free-standing streams."""
+"""The key in ``sequences`` that counts standalone streams, which belong to no invocation."""
 
 STREAMS_SERVICE = "perdure.Streams"
 """The built-in service that appends on behalf of its caller."""
 CALL_EDITION = "call"
 """The edition of appends that come from calls to ``perdure.Streams``."""
 CALL_CHUNK = ";"
-"""Precedes the call's id in the chunk of such an item. A piece's name can't start with it."""
+"""The prefix of the chunk name for such an append, followed by the call's id.
+
+User-defined chunk names can't start with this character.
+"""
 
 _STEP_CHUNK = re.compile(r"@([0-9]{1,20})\.[0-9]+\Z")
 _INVOCATION = b"i"
@@ -45,14 +47,14 @@ _HASH_BYTES = 32
 _INVOCATION_TEXT = 38
 _POSITION_MAX = (1 << 64) - 1
 ITEM_OVERHEAD_BYTES = 32
-"""Bytes that an item counts besides its payload."""
+"""The size that is charged for each item in addition to its payload."""
 
 
 class StreamRewrite(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A change of text that was there already: it begins at ``position``.
+    """A break: a change to a stream's existing content, starting at ``position``.
 
-    Numbers grow with time, also from one stream to a later one of the same name. The first break of
-    a stream is its creation.
+    Break numbers increase over time, even across streams that reuse a name. A stream's first break
+    marks its creation.
     """
 
     number: int
@@ -60,77 +62,71 @@ class StreamRewrite(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamPart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The text of another stream from the end of the previous part up to ``end``."""
+    """A range inherited from another stream, from the end of the previous range to ``end``."""
 
     stream: str
     end: int
 
 
 class ForkOrigin(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The source of a fork, as the request names it.
-
-    ``at``: None for the source's end. ``further``: messages or bytes after it that belong to the
-    fork, too.
-    """
+    """The source and position of a fork, as specified in the request."""
 
     source: str
+    # The offset to fork at, or None for the end of the source.
     at: StreamRewrite | None
+    # The number of additional messages or bytes to inherit after that offset.
     further: int
 
 
 class StreamState(IntEnum):
-    """``FORKING``: the source has not answered. ``DELETED``: forks still read the stream."""
-
     OPEN = 0
     CLOSED = 1
+    # The fork is waiting for its source to respond.
     FORKING = 2
+    # The stream was deleted, but is retained for its forks.
     DELETED = 3
 
 
 class StreamSpec(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Properties that are fixed when a stream is made. Times are milliseconds, or 0 if unset.
-
-    ``lifetime_ms``: how long it is kept after it was last read or written. ``accepted_lsn``: that
-    of the invocation that it belongs to, or 0.
-
-    An invocation's stream outlives its runs. ``first_run`` is the number of the oldest run whose
-    steps a rerun can still discard, or None before apply version 7. Everything before the position
-    ``settled`` was published before the invocation last continued as new, and is final.
-    """
+    """A stream's identity and settings. Times are in milliseconds, or 0 if unset."""
 
     name: str
     number: int
     content_type: str
     created_at_ms: int
+    # How long the stream is retained after it was last read or written.
     lifetime_ms: int = 0
     expires_at_ms: int = 0
     inherited: tuple[StreamPart, ...] = ()
     origin: ForkOrigin | None = None
+    # The accepted LSN of the owning invocation, or 0 for a standalone stream.
     accepted_lsn: int = 0
+    # An invocation's stream outlives its runs. This is the oldest run whose steps a rerun can still
+    # discard, or None before apply version 7.
     first_run: int | None = None
+    # Content before this position was published before the last ``continue_as_new``, and is final.
     settled: int = 0
 
 
 class Stream(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A stream and how far it is.
-
-    Items have the positions from ``first`` to ``tail``. What lies before is inherited, or was
-    dropped. ``size``: bytes of the items, with an overhead for each. ``attempt``: the latest
-    attempt of the invocation that has written. ``outcome``: how the invocation ended.
-    ``lost_epoch``: the partition's last loss of records before the last change.
-    """
+    """The current state of a stream."""
 
     spec: StreamSpec
     breaks: tuple[StreamRewrite, ...]
+    # Items occupy positions [first, tail). Earlier content is inherited or has been trimmed.
     first: int
     tail: int
+    # The total size of the items in bytes, including their overhead.
     size: int
     written_at_ms: int
     state: int = StreamState.OPEN
     last_sequence: str = ""
     fork_count: int = 0
+    # The latest invocation attempt that wrote to the stream.
     attempt: int = 0
+    # How the owning invocation ended.
     outcome: str = ""
+    # The partition's ``lost_epoch`` when the stream last changed.
     lost_epoch: int = 0
 
     @property
@@ -139,42 +135,40 @@ class Stream(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The content of one append: ``count`` messages, separated by commas, or bytes.
-
-    ``chunk`` is its piece. It also identifies the command that published it, if that is a step of
-    perdure's SDK (see ``step_of_chunk``) or a call (see ``CALL_CHUNK``).
-    """
+    """The content of one append: ``count`` bytes, or ``count`` comma-separated messages."""
 
     payload: bytes
     count: int
+    # The chunk's name. It also identifies the publisher, if that is a step in perdure's SDK (see
+    # ``step_of_chunk``) or a call (see ``CALL_CHUNK``).
     chunk: str = ""
 
     @property
     def size(self) -> int:
-        """Bytes that the item counts: its payload, and its key and fields on disk."""
+        """The payload size plus an allowance for the item's key and other fields."""
         return len(self.payload) + ITEM_OVERHEAD_BYTES
 
 
 class StreamWriter(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A producer with its epoch and its last sequence number, a piece, or a fork.
+    """The state of a producer or a chunk, or a marker for a fork."""
 
-    For a piece: the latest attempt and try that have written it, and the position where it begins.
-    ``edition``: the writer's own name for the try, if it may go on in a later attempt.
-    """
-
+    # A producer's epoch, or the latest invocation attempt that wrote a chunk.
     epoch: int
+    # A producer's last sequence number, or a chunk's start position.
     sequence: int
+    # For a chunk, the latest ``StreamAppend.tries``.
     tries: int = 0
+    # For a chunk, the latest ``StreamAppend.edition``. For a producer, the name of its chunk.
     edition: str = ""
 
 
 def media_type(content_type: str) -> str:
-    """Returns a content type without its parameters. Those may differ between appends."""
+    """Strips the parameters from a content type, because they may differ between appends."""
     return content_type.partition(";")[0].rstrip()
 
 
 def split_stream_name(name: str) -> tuple[InvocationId, str] | None:
-    """Returns the invocation that a stream belongs to, and the rest of its name, or None."""
+    """Splits a stream name into its invocation and the remainder. Returns None if standalone."""
     if not name.startswith("inv_") or name[_INVOCATION_TEXT:][:1] not in ("", "/"):
         return None
     try:
@@ -185,14 +179,14 @@ def split_stream_name(name: str) -> tuple[InvocationId, str] | None:
 
 @lru_cache(maxsize=4096)
 def stream_partition_key(name: str) -> int:
-    """Returns the partition key of a stream: that of its invocation, or a hash of its name."""
+    """Returns the owning invocation's partition key, or a hash of a standalone stream's name."""
     owner = split_stream_name(name)
     return partition_key_of(owner[0]) if owner is not None else hash_parts("stream", name)
 
 
 @lru_cache(maxsize=4096)
 def stream_key(name: str) -> bytes:
-    """Returns the key of a stream. Those of an invocation are next to each other."""
+    """Returns a stream's table key. An invocation's streams have adjacent keys."""
     owner = split_stream_name(name)
     if owner is None:
         return _FREE + _fitted(name.encode(), _KEY_BYTES_MAX)
@@ -200,20 +194,19 @@ def stream_key(name: str) -> bytes:
 
 
 def invocation_streams(invocation: InvocationId) -> bytes:
-    """Returns the common prefix of the keys of an invocation's streams. It is that of the main one,
-    too."""
+    """Returns the key prefix of an invocation's streams, which is also its main stream's key."""
     return _INVOCATION + invocation_key(invocation)
 
 
 def free_streams(prefix: str) -> bytes:
-    """Returns where the keys of free-standing streams begin whose names have a prefix."""
+    """Returns the key prefix of the standalone streams whose names start with ``prefix``."""
     return _FREE + prefix.encode()[: _KEY_BYTES_MAX - _HASH_BYTES]
 
 
 def free_stream_name(key: bytes) -> str | None:
-    """Returns the name of a free-standing stream with a key.
+    """Recovers a standalone stream's name from its key.
 
-    None: the stream belongs to an invocation, or the key has only a part of a long name.
+    Returns None if the stream belongs to an invocation, or if the name was truncated.
     """
     if not key.startswith(_FREE) or len(key) > _KEY_BYTES_MAX:
         return None

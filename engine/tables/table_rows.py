@@ -1,6 +1,6 @@
-"""Rows of a partition's tables, in memtables on top of LMDB.
+"""Typed access to a partition's tables, which are stored in memtables on top of LMDB.
 
-``Rows`` and ``Groups`` read the layers from the newest to the oldest, and write to the newest.
+``Rows`` and ``Groups`` read the layers from newest to oldest, and write only to the newest.
 """
 
 from collections.abc import Callable, Iterator
@@ -24,7 +24,7 @@ class TableId(IntEnum):
 
     META = 0
     INVOCATIONS = 1
-    INVOKED = 2  # unused since STATUSES exists
+    INVOKED = 2  # Unused: superseded by STATUSES.
     RESULTS = 3
     ATTACHERS = 4
     JOURNAL = 5
@@ -117,14 +117,15 @@ _DECODE_KEY: list[Callable[[bytes], bytes]] = [
 
 @cache
 def _decoder_of(row_type: Any) -> Callable[[bytes], Any]:
-    """Returns the decoder for a type of rows. All partitions share it: making one takes long."""
+    """Returns the decoder for a row type. It is slow to build, so all partitions share it."""
     return msgspec.msgpack.Decoder(row_type).decode
 
 
 class Layers:
-    """The layers that have a partition's rows. A newer layer hides the rows of those below it.
+    """A partition's storage layers: the active memtable, the frozen memtable and LMDB.
 
-    They are the active memtable, the frozen one while it is flushed, and LMDB.
+    Rows in a newer layer shadow rows in older layers. The frozen memtable exists only during a
+    flush.
     """
 
     apply_version: int
@@ -227,9 +228,9 @@ class Rows(Generic[V]):
                 yield key
 
     def _scan_memtables(self, lower: bytes) -> Iterator[tuple[bytes, bytes, Any]]:
-        """Yields stored keys, ascending, with keys and rows. Row None is a deletion.
+        """Yields ``(stored key, key, row)`` in ascending order, with None for tombstones.
 
-        The active memtable has priority.
+        The active memtable shadows the frozen one.
         """
         table, frozen, encode_key = self._table, self._store.frozen, self._encode_key
         active = self._store.active.rows[table]
@@ -329,9 +330,9 @@ class Groups(Generic[V]):
         return self._merge(group, self._scan_stored(group))
 
     def scan_first(self, group: bytes, bytes_max: int) -> tuple[list[tuple[bytes, V]], bool]:
-        """Like ``scan``, but reads few rows after the first ``bytes_max`` bytes.
+        """Like ``scan``, but stops reading from LMDB after roughly ``bytes_max`` bytes.
 
-        Also returns whether these are all rows.
+        Also returns whether the result is complete.
         """
         is_complete = True
 
@@ -352,7 +353,7 @@ class Groups(Generic[V]):
         return self._store.kv_store.scan(prefix, after_prefix(prefix))
 
     def _merge(self, group: bytes, stored: Iterator[tuple[bytes, bytes]]) -> list[tuple[bytes, V]]:
-        """Returns stored rows with the changes of the memtables."""
+        """Merges the changes in the memtables into the stored rows."""
         overlay: dict[bytes, object] = {}
         for memtable in (self._store.active, self._store.frozen):
             if memtable is not None and (rows := memtable.groups[self._table].get(group)):
@@ -363,7 +364,7 @@ class Groups(Generic[V]):
         for raw_key, raw in stored:
             overlay.setdefault(raw_key[size:], raw)
         decode = self._decode
-        # Rows from LMDB are still encoded. No table has rows of type bytes.
+        # Rows from LMDB are still encoded. No grouped table has rows of type bytes.
         return [
             (suffix, decode(row) if isinstance(row, bytes) else cast(V, row))
             for suffix, row in sorted(overlay.items(), key=_by_suffix)
@@ -371,7 +372,7 @@ class Groups(Generic[V]):
         ]
 
     def scan_from(self, group: bytes, lower: bytes, limit: int) -> list[tuple[bytes, V]]:
-        """Returns up to ``limit`` rows of the group whose suffix is ``lower`` or a later one."""
+        """Returns up to ``limit`` rows of the group, starting at the suffix ``lower``."""
         overlay: dict[bytes, object] = {}
         is_cleared = False
         for memtable in (self._store.active, self._store.frozen):
@@ -385,7 +386,7 @@ class Groups(Generic[V]):
         if not is_cleared:
             prefix = self._prefix + self._encode_key(group)
             size = len(prefix)
-            # Rows in memory may be deletions. So as many more are read as there are of those.
+            # Any memtable entry may be a tombstone, so read one extra row for each.
             capacity = limit + len(overlay)
             for raw_key, raw in self._store.kv_store.scan(prefix + lower, after_prefix(prefix)):
                 overlay.setdefault(raw_key[size:], raw)

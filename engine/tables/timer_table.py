@@ -45,14 +45,14 @@ class TimerTable:
         self.shared: Rows[int] = Rows(store, TableId.TIMERS, int)
 
     def begin_queues(self, lsn: int) -> None:
-        """Keeps the runs that began before ``lsn`` in the shared queue, if that has any timers."""
+        """Enables per-handler queues. If timers exist, earlier runs keep the shared queue."""
         if self.shared.scan(b"", 1):
             self._sequences.put(SHARED_TIMERS_UNTIL, lsn)
 
     def key_of(
         self, at_ms: int, kind: TimerKind, id: InvocationId, spec: Spec, number: int = 0
     ) -> bytes:
-        """Returns the key under which a timer of an invocation is stored, or would be."""
+        """Returns the storage key for one of an invocation's timers."""
         key = timer_key(at_ms, kind, id, number)
         if self._store.apply_version < HANDLER_TIMERS:
             return key
@@ -103,12 +103,12 @@ class TimerTable:
 
 
 def deadline_queue(queue: bytes) -> bytes:
-    """Returns the queue that has the deadlines of the same handler, which may be this one."""
+    """Returns a handler's deadline queue, given either of its two queues."""
     return queue[:-1] + bytes((queue[-1] | 1,))
 
 
 def decode_stored_key(stored: bytes) -> bytes:
-    """Returns the key of a timer, given that of its row in ``handler_timers``."""
+    """Converts a row key in ``handler_timers`` to a timer key."""
     end = _QUEUE_BYTES + _NUMBER_OFFSET
     number = stored[end + 1 :] or _SHORT_NUMBER_PADDING + stored[end:]
     return stored[_QUEUE_BYTES:end] + number + stored[:_QUEUE_BYTES]
@@ -123,6 +123,9 @@ def _encode(key: bytes) -> bytes:
 
 @lru_cache(maxsize=_HANDLERS_CACHED)
 def _queue_of(service: str, handler: str, has_deadlines: bool) -> bytes:
-    """Returns 23 bits of a hash and a flag. Handlers with the same hash just share their turns."""
+    """Returns a queue id, which consists of a 23-bit hash and the deadline flag.
+
+    Collisions are harmless: the handlers simply share a queue.
+    """
     digest = crc32(f"{service}/{handler}".encode())
     return (digest >> 9 << 1 | has_deadlines).to_bytes(_QUEUE_BYTES)

@@ -1,4 +1,4 @@
-"""Timers, retention, and messages to other partitions.
+"""The tables for retention timers, the outbox and counters.
 
 | table | key | row |
 | --- | --- | --- |
@@ -6,8 +6,7 @@
 | ``outbox`` | target partition, sequence | ``Outgoing`` |
 | ``sequences`` | counter | last sequence number, or an LSN |
 
-Retention has its own table, ``expiries``, so that other timers never wait for it. Those are in
-``timer_table.py``.
+Retention timers have a separate table so that they never delay the timers in ``timer_table.py``.
 """
 
 from enum import IntEnum
@@ -19,25 +18,24 @@ from perdure.engine.tables.keys import timer_key
 
 
 class TimerKind(IntEnum):
-    """Action of a timer. ``number`` is the completion id of a sleep, else 0.
+    """What a timer does when it fires."""
 
-    ``POOLS_DUE`` has no invocation: ``pool_times`` has the pools. ``RENEW_TICKETS`` continues after
-    an invocation, with the last ticket that matters as its row.
-    """
-
+    # The timer's number is the completion id of the sleep.
     SLEEP = 0
     START = 1
     EXPIRE_COMPLETION = 2
     EXPIRE_JOURNAL = 3
     RETRY = 4
+    # The timer has no invocation. The pools to wake are listed in ``pool_times``.
     POOLS_DUE = 5
+    # Renewal continues after the timer's invocation. The row is the last ticket number to renew.
     RENEW_TICKETS = 6
     FORGET_CALL = 8
     DEADLINE = 9
 
     @property
     def is_expiry(self) -> bool:
-        """True if the timer ends a retention. Such timers are in ``expiries``."""
+        """True for retention timers, which are stored in ``expiries``."""
         return self in (
             TimerKind.EXPIRE_COMPLETION,
             TimerKind.EXPIRE_JOURNAL,
@@ -49,7 +47,7 @@ _EXPIRIES = frozenset(int(kind) for kind in TimerKind if kind.is_expiry)
 
 
 def is_expiry(key: bytes) -> bool:
-    """Returns whether a timer ends a retention, by its key (``timer_key``)."""
+    """Returns whether a ``timer_key`` belongs to a retention timer."""
     return key[8] in _EXPIRIES
 
 
@@ -59,7 +57,7 @@ def deadline_key(deadline_ms: int, invocation: InvocationId) -> bytes:
 
 
 class Outgoing(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An encoded command for another partition, and the partition key that it is for."""
+    """An outbox message: an encoded command and its destination partition key."""
 
     partition_key: int
     payload: bytes
@@ -76,19 +74,19 @@ def inbound_counter(source_partition: int) -> bytes:
 
 
 POOL_TICKET_COUNTER = b"ticket"
-"""Key of the last number of a ticket for shared pools."""
+"""The key that stores the last ticket number for shared pools."""
 POOLS_TO_SCAN = b"pools"
-"""Key of the LSN since which all pools must be looked at, if they must."""
+"""The key that stores the LSN at which a pending scan of all pools was requested."""
 UNINDEXED_OUTCOMES = b"outcomes"
-"""Key of the latest creation time of an invocation that may be missing from ``outcomes``."""
+"""The key that stores the creation time up to which ``outcomes`` may be incomplete."""
 SHARED_TIMERS_UNTIL = b"timers"
-"""Key of the LSN before which runs keep their timers in the shared queue, if any do."""
+"""The key that stores the LSN before which runs use the shared timer queue, if any do."""
 RESULT_REQUESTS = b"ask"
 
 
 def result_request_key(partition: int) -> bytes:
-    """Returns the key of a loss of records in a partition that is not yet resolved.
+    """Returns the key that marks unresolved data loss involving a partition.
 
-    Its value is the LSN since which results of calls to that partition must be requested again.
+    Its value is the LSN at which it became necessary to request that partition's results again.
     """
     return RESULT_REQUESTS + partition.to_bytes(4)

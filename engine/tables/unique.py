@@ -1,4 +1,4 @@
-"""Unique keys: at most one invocation runs for each.
+"""Unique keys, which allow at most one running invocation per key.
 
 | table | key | row |
 | --- | --- | --- |

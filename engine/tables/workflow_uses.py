@@ -20,33 +20,31 @@ class ReusableKind(IntEnum):
 
     START = 5
     QUERY = 6
-    """A call of a shared handler whose caller waits for the result, so it may only want to read."""
+    """A request-response call to a shared handler, which may be just a read."""
     MESSAGE = 7
-    """A one-way call of a shared handler."""
+    """A one-way call to a shared handler."""
 
 
 class Use(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One use of a key: an invocation with all of its runs.
-
-    ``lsn`` is that of its first run, because an idempotency key can yield the same id again.
-    """
+    """One use of a workflow key: an invocation with all of its runs."""
 
     id: InvocationId
+    # The LSN of the first run. It is needed because an idempotency key can yield the same id again.
     lsn: int
 
 
 def handler_kind(kind: int) -> int:
-    """Returns the ``HandlerKind`` that the kind of a call stands for."""
+    """Converts a call's kind, which may be a ``ReusableKind``, to a ``HandlerKind``."""
     if kind < ReusableKind.START:
         return kind
     return HandlerKind.WORKFLOW_RUN if kind == ReusableKind.START else HandlerKind.WORKFLOW_SHARED
 
 
 def latest_key(key_id: InvocationId) -> bytes:
-    """Returns the key of the row that has a workflow key's latest use."""
+    """Returns the table key for a workflow key's latest use."""
     return key_id + b"k"
 
 
 def pending_key(key_id: InvocationId) -> bytes:
-    """Returns the key of the row that has a workflow key's pending use."""
+    """Returns the table key for a workflow key's pending use."""
     return key_id + b"p"
