@@ -1,7 +1,7 @@
-"""Tells mixed-up results from changed arguments when a replay differs from its journal.
+"""Distinguishes mixed-up results from changed arguments when a replay differs from its journal.
 
-Different arguments alone are harmless: a deploy may have changed a constant. It is a *mix-up* if
-the arguments have moved, so that a step or call now has those that were recorded for another one.
+Different arguments alone are harmless: a deploy may have changed a constant. In a *mix-up*, the
+arguments have moved from one step or call to another, which would receive the wrong result.
 """
 
 import json
@@ -25,7 +25,7 @@ Position = tuple[int, str, object]
 
 
 class ArgumentCodec(Protocol):
-    """The program's payload codec, as the journal uses it."""
+    """The part of the program's payload codec that the journal needs."""
 
     def encode_fingerprint(self, content: bytes) -> bytes: ...
 
@@ -35,14 +35,14 @@ class ArgumentCodec(Protocol):
 
 
 class ArgumentDifference(msgspec.Struct, frozen=True, gc=False):
-    """A step or call that a replay has reached with other arguments than the recorded ones.
+    """A replayed step or call whose arguments differ from the recorded ones.
 
     Attributes:
-        command: Its number among the journal's commands.
-        description: The command in words, such as ``step "charge"``.
-        location: The line of code that has reached it.
-        is_expected: True if there is no reason to report it: a rerun has retained the command from
-            an invocation with another ID, or only the timestamps in a call's input differ.
+        command: The command's number in the journal.
+        description: A readable description, such as ``step "charge"``.
+        location: The source location of the step or call.
+        is_expected: True if the difference needn't be reported: either a rerun has retained the
+            command from an invocation with another ID, or only timestamps in the input differ.
     """
 
     command: int
@@ -60,7 +60,7 @@ class MixUp(NamedTuple):
     location: str
 
     def describe(self) -> str:
-        """Returns the lines of a journal mismatch between its headline and its advice."""
+        """Returns the body of the mismatch message, without the headline and the advice."""
         where = f"   {self.location}" if self.location != "?" else ""
         return (
             f"  recorded #{self.recorded_command}  {self.description}\n"
@@ -70,10 +70,10 @@ class MixUp(NamedTuple):
 
 
 class _Group:
-    """The differing commands of one step or call target, by the digest of their arguments.
+    """The changed commands of one step or call target, keyed by the digest of their arguments.
 
-    Commands that repeat their recorded arguments aren't here, because they show nothing: a
-    changed constant may well equal the argument of another command.
+    Unchanged commands are excluded because they prove nothing: a changed constant may happen to
+    equal another command's argument.
     """
 
     def __init__(self, description: str, bits: int) -> None:
@@ -103,7 +103,10 @@ class _Group:
         return MixUp(self._description, self._recorded[moved[0]], number, location)
 
     def _may_be_chance(self, number: int) -> bool:
-        """Bounds the probability of n collisions by ``expected ** n / n!``."""
+        """Returns whether hash collisions could plausibly explain the matches.
+
+        The probability of n collisions is at most ``expected ** n / n!``.
+        """
         # Few commands come right after the last difference, so one match among them is enough.
         if 0 < len(self._recorded) * (number - self._last_recorded) < _CHANCE_MAX * 2**self._bits:
             return False
@@ -113,12 +116,15 @@ class _Group:
 
 
 class ArgumentComparison:
-    """Collects the differences of one attempt. ``last_retained`` is 0 unless it is a rerun."""
+    """Collects the argument differences of one attempt.
+
+    ``last_retained`` is the last command that a rerun has retained, or 0 if this isn't a rerun.
+    """
 
     def __init__(self, codec: ArgumentCodec | None, last_retained: int) -> None:
         self.differences: list[ArgumentDifference] = []
-        self.changed_steps: set[int] = set()  # their completion IDs
-        self._reported = 0  # the number of differences
+        self.changed_steps: set[int] = set()  # completion IDs of steps with changed arguments
+        self._reported = 0  # the number of differences already reported
         self._codec = codec
         self._last_retained = last_retained
         self._groups: dict[tuple[str, object], _Group] = {}
@@ -157,7 +163,7 @@ class ArgumentComparison:
         return self._groups[key].add(*digests, position)
 
     def check_new(self, command: Command, fingerprint: bytes, position: Position) -> MixUp | None:
-        """Checks whether a new command has the arguments that an earlier one has lost."""
+        """Checks whether the recorded arguments of an earlier command have moved to a new one."""
         if not self._groups or not commands.has_arguments(command):
             return None
         group = self._groups.get((commands.describe(command), position[2]))
@@ -174,7 +180,7 @@ class ArgumentComparison:
         return self.differences[first:]
 
     def _read_fingerprint(self, run: Command) -> bytes | None:
-        """Returns None if no fingerprint was recorded, and nothing if it can't be decoded."""
+        """Returns the recorded fingerprint: None if absent, or empty if it can't be decoded."""
         plain, encoded = commands.read_fingerprint(run)
         if encoded is None:
             return plain
@@ -185,7 +191,7 @@ class ArgumentComparison:
 
 
 def _digest(content: bytes | None, host: bytes) -> bytes:
-    """Hashes a call's input and host. The spacing of JSON and the order of its keys don't count."""
+    """Hashes a call's input and host, ignoring JSON whitespace and key order."""
     if content is None:
         return b""
     try:

@@ -1,4 +1,4 @@
-"""The commands that code records: their encoding, comparison and description."""
+"""Encodes, compares and describes journal commands."""
 
 import json
 import re
@@ -22,16 +22,16 @@ _VOID, _VALUE, _FAILURE = 13, 14, 15  # the result in an output, or in an eager 
 _STATE_VALUE = 3
 _ENDING = _IS_COMPENSATION = 1000
 _WAKE_UP_TIME = 1
-_CALLED_AT = 1000  # perdure's SDK only. Servers store a command as it is, and replay it
-# Of a run, likewise. A number below 16 saves a byte in every step.
+_CALLED_AT = 1000  # an SDK extension, which works because servers replay commands verbatim
+# SDK extensions of the run command. A field number below 16 saves a byte in every step.
 _FINGERPRINT, _ENCODED_FINGERPRINT = 9, 1001
-_COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # of a promise or awakeable
+_COMPLETION_VALUE, _COMPLETION_FAILURE = 2, 3  # the result of a promise or awakeable
 _SIGNAL_NUMBER, _SIGNAL_NAME, _IS_PROPAGATED = 2, 3, 1000
 _SERVICE, _HANDLER, _PARAMETER, _INVOKE_TIME = 1, 2, 3, 4
 _HEADER_NAME, _HEADER_VALUE = 1, 2
 
 FINGERPRINT_KEY = bytes((_FINGERPRINT << 3,))
-"""Precedes the fingerprint, which is already a varint, at the end of a run."""
+"""The protobuf tag for a fingerprint, which is appended to a run command as a ready-made varint."""
 
 
 class _RequestFields(NamedTuple):
@@ -47,7 +47,7 @@ _SEND = _RequestFields(headers=5, key=6, options=(7, 8, 9))
 
 
 class Command(NamedTuple):
-    """A command: its type, and its message as bytes."""
+    """A command's message type and encoded payload."""
 
     kind: int
     payload: bytes
@@ -112,7 +112,7 @@ _TIME = re.compile(rb"\d{4}-\d\d-\d\dT\d\d:\d\d[\d:.]*(?:Z|[+-]\d\d:\d\d)?")
 
 
 def describe(command: Command) -> str:
-    """Returns a command in words, such as ``step "charge"``."""
+    """Returns a readable description of a command, such as ``step "charge"``."""
     kind = _KINDS.get(command.kind)
     if kind is None:
         return f"a command of type {command.kind:#06x}"
@@ -152,7 +152,7 @@ def fits(recorded: Command, now: Command, *, is_strict: bool) -> bool:
 
 
 def _value(command: Command) -> bytes:
-    """Returns a command's argument or value, or nothing if it has neither."""
+    """Returns a command's argument or value, or empty bytes if it has neither."""
     field = _VALUES.get(command.kind)
     content = dict(wire.fields(command.payload)).get(field, b"") if field is not None else b""
     assert isinstance(content, bytes)
@@ -181,7 +181,7 @@ def read_input(command: Command) -> bytes:
 
 
 def read_host(command: Command) -> bytes:
-    """Returns the host that a call or send names, or nothing."""
+    """Returns the host that a call or send is addressed to, or empty bytes if there is none."""
     field = (_CALL if command.kind == MessageType.CALL_COMMAND else _SEND).headers
     headers = (content for number, content in wire.fields(command.payload) if number == field)
     for header in (dict(wire.fields(content)) for content in headers):
@@ -191,7 +191,7 @@ def read_host(command: Command) -> bytes:
 
 
 def is_same(recorded: bytes, now: bytes) -> bool:
-    """Compares JSON structurally, ignoring timestamps, which libraries add to what they create."""
+    """Compares JSON structurally, ignoring timestamps, which libraries often add automatically."""
     if recorded == now:
         return True
     recorded, now = _TIME.sub(b"", recorded), _TIME.sub(b"", now)
@@ -214,7 +214,7 @@ def run(completion: int, name: str) -> Command:
 
 
 def timed_run(completion: int, name: str, now_ms: int) -> Command:
-    """Returns a run that records when it was called. Replays accept it in place of a plain one."""
+    """Returns a run command with a timestamp. In a replay, it matches a plain run command."""
     return Command(_RUN, run(completion, name).payload + wire.number(_CALLED_AT, now_ms))
 
 
@@ -231,13 +231,13 @@ def encode_fingerprint(fingerprint: bytes, encode: Callable[[bytes], bytes]) -> 
 
 
 def parse_fingerprint(decoded: bytes) -> bytes:
-    """Returns the fingerprint in a decoded field, or nothing if the field is still encoded."""
+    """Parses a decoded fingerprint field. Returns empty bytes if the field is still encoded."""
     match = _FINGERPRINT_JSON.fullmatch(decoded)
     return bytes.fromhex(match[1].decode()) if match else b""
 
 
 def read_fingerprint(run: Command) -> tuple[bytes | None, bytes | None]:
-    """Returns the plain and the encoded fingerprint of a run, which has at most one of them."""
+    """Returns a run command's plain and encoded fingerprints. At most one of them is set."""
     fields = dict(wire.fields(run.payload))
     if (number := fields.get(_FINGERPRINT)) is None:
         return None, fields.get(_ENCODED_FINGERPRINT)
@@ -319,7 +319,11 @@ def signal(target: str, name: str, result: bytes | Failure) -> Command:
 
 
 def cancel(target: str, is_propagated: bool = False) -> Command:
-    """``is_propagated``: the caller has stopped waiting, which never interrupts cleanup."""
+    """Returns a command that cancels an invocation.
+
+    Set ``is_propagated`` if the caller has merely stopped waiting for the result. Such a
+    cancellation never interrupts the target's cleanup.
+    """
     payload = wire.text(_SUBJECT, target) + wire.number(_SIGNAL_NUMBER, CANCEL_SIGNAL)
     mark = wire.number(_IS_PROPAGATED, 1) if is_propagated else b""
     return Command(MessageType.SEND_SIGNAL_COMMAND, payload + wire.data(wire.VOID, b"") + mark)
@@ -331,7 +335,7 @@ def eager_get(key: str, content: bytes | None) -> Command:
 
 
 def read_eager_get(command: Command) -> bytes | None:
-    """Returns the value that a recorded read has found."""
+    """Returns the value recorded by an eager state read, or None if the key had no value."""
     found = dict(wire.fields(command.payload))
     return wire.read_value(found[_VALUE]) if _VALUE in found else None
 
@@ -390,12 +394,12 @@ def output(result: bytes | Failure) -> Command:
 
 
 def as_compensation(call: Command) -> Command:
-    """Marks a call or send, so that a bulk cancellation doesn't select what it starts."""
+    """Marks a call or send as a compensation, which excludes it from bulk cancellations."""
     return Command(call.kind, call.payload + wire.number(_IS_COMPENSATION, 1))
 
 
 def with_ending(output: Command, ending: bytes) -> Command:
-    """Returns an output with an encoded ``Ending``, which the server expects to come first."""
+    """Prepends an encoded ``Ending`` to an output command. The server expects that field first."""
     return Command(output.kind, wire.data(_ENDING, ending) + output.payload)
 
 

@@ -22,12 +22,12 @@ from perdure.sdk.serialization.copies import Items, is_copied
 from perdure.sdk.serialization.round_trip import field_names
 from perdure.sdk.source_location import is_users
 
-FINGERPRINT_BITS = 28  # what a varint of four bytes holds
+FINGERPRINT_BITS = 28  # the capacity of a four-byte varint
 
 # These bound the cost. Values are visited breadth first, so shallow fields such as IDs come first.
 _VALUES_MAX = 256
 _ITEMS_MAX = 32  # read from each sequence, set or dictionary
-_SORTED_MAX = 1024  # of a larger set or dictionary, only the size counts
+_SORTED_MAX = 1024  # larger sets and dictionaries contribute only their size
 _KEY_VALUES_MAX = 16  # visited in each key that has to be outlined in order to be sorted
 _TEXT_MAX = 4096  # characters or bytes; longer texts are sampled
 _NUMBER_MAX = 2**256
@@ -37,7 +37,7 @@ _OPAQUE = ...
 _attribute = object.__getattribute__  # bypasses the hooks of the value's class
 
 Reader = Callable[[Any], tuple[Any, Collection[Any]]]
-"""Returns what a value contributes to the outline itself, and the values that it contains."""
+"""Returns a value's own entry in the outline, and the child values to visit."""
 
 
 def take_fingerprint(values: tuple[Any, ...], keywords: dict[str, Any]) -> bytes:
@@ -187,7 +187,7 @@ def _read_dict(mapping: Any) -> tuple[Any, list[Any]]:
 
 
 def _sort(keys: list[Any]) -> list[int]:
-    """Returns the indexes of the first keys in an order that doesn't depend on their hashes."""
+    """Returns the indexes of the first ``_ITEMS_MAX`` keys, in a hash-independent order."""
     if {*map(type, keys)} not in ({str}, {int}):
         if len(keys) > _ITEMS_MAX:
             return []

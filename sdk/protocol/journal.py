@@ -57,7 +57,7 @@ _RERUN_ADVICE = (
 
 
 class Start(msgspec.Struct, frozen=True, gc=False):
-    """The server's first message. ``retries`` counts retries since the last recorded entry."""
+    """The server's first message in an attempt."""
 
     id: bytes
     name: str  # inv_...
@@ -65,45 +65,44 @@ class Start(msgspec.Struct, frozen=True, gc=False):
     state: dict[str, bytes | None]  # None: the key is known to have no value
     is_state_complete: bool
     key: str
+    # The number of retries since the last recorded entry.
     retries: int
     seed: int
     scope: str = ""
-    declared_input: str | None = None  # what the handler declared when the call was accepted
-    step_report: bytes | None = None  # the latest one; None if the server doesn't accept reports
+    declared_input: str | None = None  # the input declaration when the call was accepted
+    step_report: bytes | None = None  # the latest report; None if the server doesn't accept them
     knows_runs: bool = False  # the server accepts an ``Ending``
     run: "Run | None" = None  # None in the first run
-    labels: str | None = None  # None: the server supports neither labels nor deadlines
+    labels: str | None = None  # None if the server supports neither labels nor deadlines
     deadline_ms: int = 0
     holdable_pools: bytes = b""
     is_unique: bool = False
     supports_hosts: bool = False
-    attempts_report: bytes | None = None  # None: the server doesn't store the attempts of steps
+    attempts_report: bytes | None = None  # None if the server doesn't store step attempts
 
 
 class Notification(msgspec.Struct, frozen=True, gc=False):
-    """The result of a command, identified by completion ID, or a signal, by number or name.
-
-    ``kind`` is the protobuf field number of the result. It is None for an acknowledgement that the
-    server has recorded a result that this attempt proposed.
-    """
+    """A command's result (by completion ID) or a signal (by number or name)."""
 
     completion: int | None
     signal: int | str | None
+    # The protobuf field number of the result. None if this only acknowledges a result that the
+    # current attempt proposed.
     kind: int | None
     content: bytes
 
 
 class Journal:
-    """Reads the server's messages and collects those to send."""
+    """Parses messages from the server, and buffers outgoing messages."""
 
     is_pooled = False  # each retry of a step needs a permit
-    is_rate_limited = False  # one of those pools has a rate limit
+    is_rate_limited = False  # one of the invocation's pools has a rate limit
     on_permit: Callable[[], None] | None = None
     _awaited_command = 0  # see ``call_after``
     _on_command: Callable[[], None] | None = None
     before_new_command: "Callable[[Journal], None] | None" = None
     arguments: "ArgumentComparison | None" = None  # set once a replayed command differs at all
-    _has_foreign_result = False  # a step has finished with other arguments than its entry's
+    _has_foreign_result = False  # a step finished with arguments that differ from its entry
 
     def __init__(self, version: int, codec: "ArgumentCodec | None" = None) -> None:
         self.version = version
@@ -122,10 +121,10 @@ class Journal:
         self._completions = 0
         self.last_signal = _FIRST_SIGNAL - 1  # the number of the latest awakeable
         self._output: list[bytes] = []
-        self._unsent_bytes = 0  # of commands
-        self.on_much_unsent: Callable[[], None] = _ignore  # called when a limit is reached
-        self.on_stored: Callable[[bytes], None] = _ignore_stored  # messages for streams
-        self.has_unsent_value = False  # which steps may depend on
+        self._unsent_bytes = 0  # the total size of buffered commands
+        self.on_much_unsent: Callable[[], None] = _ignore  # called at the high-water mark
+        self.on_stored: Callable[[bytes], None] = _ignore_stored  # receives stream confirmations
+        self.has_unsent_value = False  # true if the buffer holds a result that steps may depend on
         self.last_place = ""  # the source location of the last command
         self.is_strict = False  # compare payloads, too
         self.mismatch: JournalMismatch | None = None
@@ -177,7 +176,7 @@ class Journal:
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers of the request that began the invocation."""
+        """The headers of the request that started the invocation."""
         pairs = (dict(wire.fields(header)) for field, header in self._input_fields if field == 1)
         return {pair.get(1, b"").decode(): pair.get(2, b"").decode() for pair in pairs}
 
@@ -242,6 +241,8 @@ class Journal:
                 self.before_new_command(self)
             self._unsent_bytes += len(payload)
             if self._unsent_bytes >= HANDLER_UNSENT_BYTES_HIGH:
+                # An oversized command always exceeds the high-water mark, so checking here is
+                # enough.
                 check_size(payload, describe(command), location)
                 self.on_much_unsent()
             self._output.append(encode_frame(command.kind, payload))
@@ -280,7 +281,7 @@ class Journal:
         if mix_up is not None and self.mismatch is None:
             self.take_output()  # unsent commands may be based on the wrong results
             advice = "Restore the old order or, if steps have run since, rerun the invocation."
-            if self._has_foreign_result:  # the recorded order would silently receive it
+            if self._has_foreign_result:  # restoring the old order would silently use that result
                 self.send(*commands.run(self.next_completion(), _MIX_UP_MARKER))
                 advice = _RERUN_ADVICE
             self.mismatch = JournalMismatch(
@@ -305,7 +306,7 @@ class Journal:
             raise self._mismatch(describe(self._recorded[0]), now)
 
     def take_notification(self) -> Notification:
-        """Removes and returns the next notification. There has to be one."""
+        """Removes and returns the next notification. The queue must not be empty."""
         if self._known_notifications:
             self._known_notifications -= 1
         return self.notifications.popleft()
@@ -330,7 +331,7 @@ class Journal:
         return False
 
     def put_back_cancel(self) -> None:
-        """Makes a cancellation that was held back the next notification."""
+        """Puts a deferred cancellation back at the front of the queue."""
         self.notifications.appendleft(Notification(None, CANCEL_SIGNAL, VOID, b""))
         if self._known_notifications:
             self._known_notifications += 1
@@ -402,11 +403,11 @@ class Journal:
 
 
 def _ignore() -> None:
-    """Called unless an invocation has set another callback."""
+    """The default ``on_much_unsent`` callback, which does nothing."""
 
 
 def _ignore_stored(_: bytes) -> None:
-    """Called if the attempt publishes nothing in its connection."""
+    """The default ``on_stored`` callback, for attempts without a stream channel."""
 
 
 def _read_start(payload: bytes) -> Start:

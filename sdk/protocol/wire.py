@@ -10,7 +10,7 @@ from typing import Any
 from perdure.core.limits import MIB
 from perdure.sdk.errors import Failure
 
-# Services cut the text of an error here. A message above the frame limit would hide its cause.
+# Error text is truncated to this length, because exceeding the frame limit would hide the error.
 ERROR_TEXT_CHARACTERS_MAX = MIB
 
 
@@ -20,12 +20,12 @@ VOID, VALUE, FAILURE, INVOCATION_ID, STATE_KEYS = 4, 5, 6, 16, 17
 Fields = list[tuple[int, Any]]
 
 _SMALL = [bytes((number,)) for number in range(128)]
-_CONTENT = b"\x0a"  # begins field 1, which holds bytes
-_FIRST_NUMBER = 1 << 3  # the key of a field
+_CONTENT = b"\x0a"  # the tag of field 1 as a length-delimited field
+_FIRST_NUMBER = 1 << 3  # the tag of field 1 as a varint
 
 
 class InvalidMessage(Exception):
-    """The bytes are not a message of the protocol."""
+    """The bytes are not a valid protocol message."""
 
 
 def varint(number: int) -> bytes:
@@ -41,14 +41,14 @@ def varint(number: int) -> bytes:
 
 
 def number(field: int, value: int) -> bytes:
-    """Returns a field that holds a number."""
+    """Encodes a varint field."""
     if field < 16 and value < 128:
         return _SMALL[field << 3] + _SMALL[value]
     return varint(field << 3) + varint(value)
 
 
 def data(field: int, value: bytes) -> bytes:
-    """Returns a field that holds bytes, text or a message."""
+    """Encodes a length-delimited field: bytes, a string or a nested message."""
     size = len(value)
     if field < 16 and size < 128:
         return _SMALL[field << 3 | 2] + _SMALL[size] + value
@@ -56,17 +56,17 @@ def data(field: int, value: bytes) -> bytes:
 
 
 def text(field: int, value: str) -> bytes:
-    """Returns a field that holds text; nothing if it is empty."""
+    """Encodes a string field, omitting it if the string is empty."""
     return data(field, value.encode()) if value else b""
 
 
 def value(field: int, content: bytes) -> bytes:
-    """Returns a field that holds a ``Value``."""
+    """Encodes a ``Value`` field."""
     return data(field, data(1, content) if content else b"")
 
 
 def failure(field: int, failed: Failure) -> bytes:
-    """Returns a field that holds a ``Failure``."""
+    """Encodes a ``Failure`` field."""
     return data(field, encode_failure(failed))
 
 
@@ -86,7 +86,7 @@ def error_text(field: int, value: str) -> bytes:
 
 
 def headers(field: int, pairs: Mapping[str, str]) -> bytes:
-    """Returns repeated fields that hold a ``Header`` each."""
+    """Encodes a repeated ``Header`` field."""
     return b"".join(
         data(field, data(1, name.encode()) + data(2, entry.encode()))
         for name, entry in pairs.items()
@@ -94,7 +94,7 @@ def headers(field: int, pairs: Mapping[str, str]) -> bytes:
 
 
 def numbers(field: int, values: Iterable[int]) -> bytes:
-    """Returns a packed list of numbers; nothing if it is empty."""
+    """Encodes a packed repeated varint field, omitting it if there are no values."""
     packed = b"".join(map(varint, values))
     return data(field, packed) if packed else b""
 
@@ -112,7 +112,8 @@ def fields(message: bytes) -> Fields:
             key = message[at]
             at += 1
             if key > 127:
-                if message[at] < 128:  # the numbers of perdure's own fields need two bytes
+                # Fast path for perdure's own fields, whose tags are two bytes.
+                if message[at] < 128:
                     key, at = key & 127 | message[at] << 7, at + 1
                 else:
                     key, at = _read_varint(message, at - 1)
@@ -159,7 +160,7 @@ def read_value(message: bytes) -> bytes:
 
 
 def read_number(message: bytes) -> int:
-    """Returns the first field of a message, which is a number."""
+    """Returns the integer in field 1 of a message, or 0 if it is absent."""
     if len(message) == 2 and message[0] == _FIRST_NUMBER and message[1] < 128:
         return message[1]  # fast path for small numbers
     found: int = dict(fields(message)).get(1, 0)

@@ -20,9 +20,10 @@ _STACKTRACE_BYTES_MAX = 10_000  # so that the server needn't truncate it, even i
 
 
 def send_handler_report(invocation: "Invocation", error: BaseException | None = None) -> None:
-    """Sends the attempt's log lines ahead of its failure. ``error``: if that failure is terminal.
+    """Sends the attempt's log lines ahead of its failure.
 
-    They aren't part of the failure itself, which the server passes on to callers and hooks.
+    The lines are sent separately because the server passes the failure itself on to callers and
+    hooks. Pass ``error`` if the failure is terminal.
     """
     if invocation.logs is not None and invocation.has_attempt_history:
         with invocation.loop.hidden():
@@ -34,8 +35,8 @@ def send_handler_report(invocation: "Invocation", error: BaseException | None = 
 def complete_report(
     report: AttemptReport, invocation: "Invocation", error: BaseException | None, logs: str
 ) -> AttemptReport:
-    """Adds the process, the error and the log lines to a report. The codec encodes the texts."""
-    if invocation.start.step_report is None:  # the server only knows the processes of workers
+    """Adds the host, PID, error and log lines to a report, applying the payload codec."""
+    if invocation.start.step_report is None:  # the server only knows the host and PID of workers
         host = os.environ.get("PERDURE_HOSTNAME") or socket.gethostname()
         report = replace(report, host=host, pid=os.getpid())
     payloads = invocation.payloads

@@ -1,7 +1,7 @@
 """Warns about steps, calls and tasks that are never awaited, in development and in tests.
 
-Such code appears to work, but silently loses results and errors. The futures of a synchronous
-handler are watched in production too, and it fails with the errors of those that it discarded.
+Such code appears to work, but silently loses results and errors. Synchronous handlers are checked
+in production too: if a step or call whose result was discarded fails, so does the handler.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ class _AwaitTracker(asyncio.Future[Any]):
     def add_done_callback(
         self, fn: Callable[..., object], /, *, context: Context | None = None
     ) -> None:
-        """Called by ``gather``, ``wait`` and the like."""
+        """Counts as awaiting, because this is how ``gather`` and ``wait`` watch a future."""
         note_waiting(self)
         super().add_done_callback(fn, context=context)
 
@@ -68,7 +68,7 @@ class _Guarded(PendingFuture, _Watched):
     """A future that a synchronous handler has created."""
 
     is_work = False  # a step or call, rather than a value such as a signal
-    is_discarded = False  # the handler took it for a synchronous call, and didn't store it
+    is_discarded = False  # the handler treated it as a blocking call and didn't store it
 
     def _is_unawaited(self) -> bool:
         return hash(self) in self.durable_loop.unawaited
@@ -145,7 +145,7 @@ def guard_future(future: DurableFuture[Any], subject: str, **attributes: object)
 
 
 def watch_handle(future: object) -> None:
-    """Notes that the handler has called ``start``, so it knows that the result is pending."""
+    """Records that the handler called ``start``, and therefore knows that the result is pending."""
     if isinstance(future, DurableFuture):
         future.has_handle = True
     if isinstance(future, _Guarded) and future.is_work:
@@ -174,6 +174,7 @@ async def check_unawaited(invocation: Any) -> None:
     if unfinished := [future for future in discarded if not future.done()]:
         invocation.steps.check_awaited(invocation._completions_before)
         await asyncio.wait(unfinished, timeout=UNAWAITED_WAIT_MS / 1000)
+    # asyncio keeps ``_log_traceback`` set until a future's exception has been retrieved.
     failed = [future for future in discarded if future._log_traceback]
     loop.unseen_failures += failed[1:]  # only the first error can be raised
     # Waiting has marked them as awaited, but the handler still needs the warning.
@@ -190,7 +191,7 @@ def log_unawaited(loop: DurableLoop) -> None:
         if isinstance(future, _Guarded)
         and future.is_work
         and not future._log_traceback  # the loop logs its failure
-        and not (future.has_handle and future.done())  # it has lost nothing
+        and not (future.has_handle and future.done())  # it finished, so no error was lost
     ]
     for text in dict.fromkeys(texts):
         _log.warning("%s", text)
@@ -211,7 +212,7 @@ def warn_of_unawaited(loop: DurableLoop, *, is_replay: bool) -> None:
     """Warns about each result that the finished handler never awaited."""
     for result, text in () if is_replay else loop.unawaited.values():
         if isinstance(result, WatchedTask) and result.done():
-            continue  # it has lost nothing
+            continue  # the warning is only for tasks that will never finish
         if isinstance(result, _Guarded) and result.is_work:
             continue  # see ``log_unawaited``
         if result.cancelled() or result._log_traceback:  # the loop logs its failure

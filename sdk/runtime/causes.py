@@ -15,7 +15,7 @@ from perdure.sdk.serialization.responses import is_about_recorded
 from perdure.sdk.source_location import is_users
 
 _RAISE = opmap["RAISE_VARARGS"]
-_TIMERS = ("anyio", "async_timeout", "asyncio")  # packages whose timeouts are timers of the loop
+_TIMERS = ("anyio", "async_timeout", "asyncio")  # packages whose timeouts use the loop's timers
 
 
 def find_result(
@@ -102,10 +102,10 @@ def name_error(error: BaseException) -> str:
 
 
 def drop_tracebacks(error: BaseException) -> None:
-    """Removes the tracebacks of an error that has been dealt with, and of all errors behind it.
+    """Removes the tracebacks of a handled error and of all its chained and grouped errors.
 
-    Their frames often refer back to the error. Until the garbage collector finds that cycle, it
-    keeps all their variables alive, and with them the attempt and its payloads.
+    A traceback's frames often refer back to the error. Until the garbage collector finds that
+    cycle, their local variables stay alive, including the attempt and its payloads.
     """
     pending, seen = [error], set[int]()
     while pending:
@@ -121,8 +121,8 @@ def drop_tracebacks(error: BaseException) -> None:
 def drop_failure(task: Task[Any]) -> None:
     """Calls ``drop_tracebacks`` for the error of a finished task, if it has one."""
     try:
-        task.result()  # only this makes the task give up its own reference to the traceback
-    except BaseException as error:  # bulkhead: the caller has no use for it
+        task.result()  # the only way to make the task drop its own reference to the traceback
+    except BaseException as error:  # bulkhead: the caller doesn't need the error
         drop_tracebacks(error)
 
 

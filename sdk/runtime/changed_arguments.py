@@ -1,4 +1,4 @@
-"""Warns when a replay passes other arguments to a step or call than the recorded ones."""
+"""Warns when the arguments of a replayed step or call differ from the recorded ones."""
 
 from collections.abc import Iterable
 
@@ -11,7 +11,7 @@ _reported_locations = set[str]()
 
 
 def warn_of_changed_arguments(invocation: str, differences: Iterable[ArgumentDifference]) -> None:
-    """Logs the differences at lines for which this process hasn't logged one yet."""
+    """Logs a warning for each unexpected difference, at most once per source location."""
     for difference in differences:
         if difference.is_expected or difference.location in _reported_locations:
             continue

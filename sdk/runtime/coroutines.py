@@ -17,7 +17,7 @@ class _NoFuture(type):
 
 
 class _AsyncioCoroutine(metaclass=_NoFuture):
-    """The type for which ``asyncio.iscoroutine`` is true."""
+    """Replaces ``Coroutine`` in ``asyncio.iscoroutine``, so that futures don't match."""
 
 
 _kinds: Any = vars(coroutines).get("_COROUTINE_TYPES", ())
@@ -27,7 +27,7 @@ vars(coroutines)["_COROUTINE_TYPES"] = tuple(
 
 
 def pass_as_coroutine(kind: type[asyncio.Future[Any]]) -> None:
-    """Makes futures of this class coroutines for everything but asyncio."""
+    """Registers a future class as a ``Coroutine``. asyncio still treats it as a future."""
     Coroutine.register(kind)
 
 

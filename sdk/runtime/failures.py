@@ -18,7 +18,8 @@ from perdure.sdk.runtime.causes import find_fault, find_root, name_error
 from perdure.sdk.runtime.payloads import Payloads
 from perdure.sdk.source_location import find_last_line, find_raising_line, skip_to_users
 
-# Causes of failures that a service remembers, so that it logs the exception of each once.
+# The number of distinct failure causes that a process remembers in order to log each traceback only
+# once.
 FAULTS_NOTED_MAX = 10_000
 
 
@@ -84,7 +85,7 @@ def encode_error(
 def encode_description(
     error: BaseException, payloads: Payloads, characters_max: int | None = None
 ) -> str:
-    """Returns an error's message for the server. A codec leaves its class and line readable."""
+    """Encodes an error's description. Its class and source location always stay readable."""
     primary, message = find_fault(error), describe_error(error)[:characters_max]
     if not payloads.covers_text or isinstance(primary, UndecodablePayload):
         return message
@@ -117,6 +118,7 @@ def log_fault(
     is_planned = (is_passing and not is_pause) or isinstance(primary, RetryLater)
     location = find_last_line(primary), find_raising_line(error)
     times = _count(subject, type(primary), location, is_planned, outcome)
+    # The bit test is true unless ``times`` is a power of two.
     if times & (times - 1) and not (is_pause or is_last):
         return
     is_new = times == 1 and not is_planned
@@ -132,6 +134,7 @@ _counts = dict[tuple[object, ...], int]()
 
 def _count(*cause: object) -> int:
     """Counts an occurrence of a cause, and returns the total. Only recent causes are remembered."""
+    # Reinserting the key keeps the dictionary in least-recently-used order.
     times = _counts[cause] = _counts.pop(cause, 0) + 1
     if len(_counts) > FAULTS_NOTED_MAX:
         del _counts[next(iter(_counts))]

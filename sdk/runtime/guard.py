@@ -49,7 +49,7 @@ _FILES = {  # events with a path, which are rejected only if user code causes th
     "os.rmdir": "removes",
     "os.scandir": "lists",
 }
-# Standard library modules that do such things on behalf of their caller.
+# Standard library modules that access files or start threads on behalf of their caller.
 _FILE_MODULES = (
     *("bz2", "codecs", "concurrent", "configparser", "dbm", "fileinput", "genericpath", "glob"),
     *("gzip", "io", "lzma", "multiprocessing", "os", "pathlib", "posixpath", "shelve", "shutil"),
@@ -73,9 +73,9 @@ _ENTROPY_SOURCES = (
     "getrandom",
     "generate_time_safe",
 )  # the last is used by ``uuid.uuid1``
-_NOW = ("now", "utcnow", "today")  # of ``datetime``
+_NOW = ("now", "utcnow", "today")  # methods of ``datetime``
 _TIME = ("time", "time_ns")
-_RANDOM_METHODS = ("getrandbits", "getstate", "random", "seed", "setstate")  # of a ``Random``
+_RANDOM_METHODS = ("getrandbits", "getstate", "random", "seed", "setstate")  # ``Random`` methods
 _WATCHED = frozenset(
     ("sleep", *_UNAUDITED, *_CLOCKS, *_ENTROPY_SOURCES, *_NOW, *_TIME, *_RANDOM_METHODS)
 )
@@ -129,7 +129,7 @@ def protect(loop: DurableLoop, on_nondeterminism: Callable[[str], None] | None =
 
 @cache
 def _add_hook() -> None:
-    sys.addaudithook(_audit)  # which can't be removed
+    sys.addaudithook(_audit)  # audit hooks can't be removed, so add it only once
 
 
 @cache
@@ -211,12 +211,12 @@ def _is_constant(path: str) -> bool:
 
 
 def _watch(frame: FrameType, event: str, function: Any) -> None:
-    """A profile function: called for each function that a handler calls."""
+    """A profile function that rejects unaudited side effects and non-deterministic calls."""
     if event != "c_call":
         if event == "return" and frame.f_code is _FIND_RESOURCES:
             _note_resources(function)  # for "return" events, this argument is the return value
         return
-    if getattr(function, "__name__", "") not in _WATCHED:  # nearly always
+    if getattr(function, "__name__", "") not in _WATCHED:  # fast path for almost every call
         return
     module, name = _name_of(function)
     if (module, name) == ("time", "sleep"):  # before Python 3.13 it has no audit event

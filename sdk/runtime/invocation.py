@@ -68,10 +68,10 @@ if TYPE_CHECKING:
 
 # The server is notified immediately of a sleep longer than this, the default inactivity timeout.
 LONG_TIMER_MS = 60_000
-# A handler that has waited for so long pauses, and frees its thread.
+# A synchronous handler suspends after waiting this long, to free its thread.
 THREAD_WAIT_MS = 1_000
-# Each report of failed attempts is a record in the log. After a burst of this many, an attempt of
-# the invocation sends one per interval.
+# Each report of failed attempts becomes a log record, so these reports are rate-limited: an initial
+# burst, and then one per interval.
 COUNT_REPORTS_BURST = 10
 COUNT_REPORT_INTERVAL_MS = 1_000
 
@@ -79,7 +79,8 @@ COUNT_REPORT_INTERVAL_MS = 1_000
 Read = Callable[[Notification], Any]
 """Returns the result in a notification, or raises the failure."""
 
-# A report reads every running step. With more than a few, each result doesn't get its own.
+# Building a report visits every running step. If more than a few are running, the report is delayed
+# so that it covers several results.
 _FEW_STEPS = 8
 _WIDE_REPORT_DELAY_S = 0.05
 _OUTDATED = StepReport(since_ms=-1)
@@ -94,22 +95,23 @@ class Invocation:
     on_end: Callable[[Any], None] | None = None  # called with the handler's task once all tasks end
     observer: "Observer | None" = None  # set in a replay that is being inspected
     labels: LabelState | None = None
-    logs: "LogTail | None" = None  # from its first log record on, if failures carry them
-    is_draining = False  # this process is stopping, so it retries no step
-    _reported = NO_STEPS  # what the server knows about the steps
+    logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
+    is_draining = False  # the process is shutting down, so failed steps aren't retried here
+    _reported = NO_STEPS  # the last step report that the server received
     _report_timer: asyncio.Handle | None = None
     _report_due_at = inf  # uvloop's handles for delays below 1 ms have no `when`
     _progress_sent_at = -inf
-    _counts_due_at = -inf  # of the latest report of failed attempts, if there were no bursts
+    _counts_due_at = -inf  # rate limiter state for reports of failed attempts
     _is_count_due = False
-    _long_timer = -1  # the completion id of the latest one
+    _long_timer = -1  # the completion id of the latest timer longer than ``LONG_TIMER_MS``
     part_seed: int | None = None  # overrides the random seed in the Start message
     part_id = b""  # overrides the invocation's id in awakeables
-    next_declaration: str | None = None  # of the next run's input, if the handler continues as new
+    # The input declaration for the next run. It is set only if the handler continues as new.
+    next_declaration: str | None = None
     appends: set[int] | None = None  # the completion ids of unfinished `stream` calls
-    undone: tuple[tuple[int, int], ...] = ()  # compensated by sagas: see ``Ending``
+    undone: tuple[tuple[int, int], ...] = ()  # the ranges that sagas compensated; see ``Ending``
     shields = 0  # the number of sagas that are compensating
-    _holds_cancel = False  # a cancellation waits for them
+    _holds_cancel = False  # a cancellation is deferred until those sagas finish
     _cancels_seen = 0  # cancel signals, including any that earlier runs received
     _received: Counter[int | str] | None = None  # signals that were delivered, by name
 
@@ -122,7 +124,11 @@ class Invocation:
         payloads: Payloads = UNCHANGED,
         live_steps: Registry | None = None,
     ) -> None:
-        """``live_steps`` holds all steps running in this process, even from earlier attempts."""
+        """Creates an attempt.
+
+        ``live_steps`` is the process-wide registry of running steps, which includes steps started
+        by earlier attempts.
+        """
         self.clock = clock
         self.payloads = payloads
         self._registry = live_steps if live_steps is not None else {}
@@ -132,10 +138,10 @@ class Invocation:
         self.loop.invocation = self
         self.journal.on_much_unsent = self.loop.hold
         self.on_idle: list[Callable[[], None]] = []  # called when all tasks wait, and at the end
-        self.handler: Any = None  # its declaration
+        self.handler: Any = None  # the handler's declaration
         self.context: Context | None = None  # the context variables of the handler
-        self.traceparent = ""  # of this attempt
-        self.rngs: dict[str, Random] = {}  # random numbers by purpose
+        self.traceparent = ""  # the W3C trace context of this attempt
+        self.rngs: dict[str, Random] = {}  # random number generators, by purpose
         self.completed_promises: list[DurableFuture[None]] = []
         self.history_hash = 0  # a hash of every value that the handler has received, in order
         # Counts calls of ``drive``, so that the endpoint can detect a blocked attempt.
@@ -155,7 +161,7 @@ class Invocation:
         self._completions_before = 0  # the last completion ID from earlier turns
         self._postponed: deque[Callable[[], None]] = deque()
         self._is_driving = self._is_writing_paused = self._has_reported_wait = False
-        self._is_cancelled = False  # from outside, rather than by its own code
+        self._is_cancelled = False  # cancelled externally, rather than by the handler's own code
 
     @property
     def start(self) -> Start:
@@ -178,13 +184,13 @@ class Invocation:
 
     @property
     def keeps_retry_times(self) -> bool:
-        """True if the server stores when steps are due, and clears that on a resume."""
-        # Both that and named hosts need apply version 7.
+        """True if the server stores the retry times of steps, and clears them on resume."""
+        # Retry times and named hosts both require apply version 7, so one implies the other.
         return self.start.attempts_report is not None and self.start.supports_hosts
 
     @property
     def has_attempt_history(self) -> bool:
-        """True if the server accepts reports of attempts, which needs apply version 7 as well."""
+        """True if the server accepts attempt reports, which also require apply version 7."""
         return self.keeps_retry_times
 
     @property
@@ -196,7 +202,7 @@ class Invocation:
 
     @property
     def description(self) -> str:
-        """The id and the labels, for log messages."""
+        """The invocation's ID and labels, for log messages."""
         labels = str(self.labels or "")
         return f"{self.start.name} [{labels}]" if labels else self.start.name
 
@@ -277,7 +283,7 @@ class Invocation:
         if self.steps.live is not None and self.steps.live.unreported:
             self._add_attempts()
         if self.steps.failed_attempts and self.steps.are_running:
-            self._report_counts()  # in a large gather, the report lists many steps
+            self._report_counts()  # rate-limited, because a large gather makes a large report
         elif self._reported is not NO_STEPS:
             if self.steps.running_count > _FEW_STEPS:
                 self._report_later(_WIDE_REPORT_DELAY_S)
@@ -309,7 +315,7 @@ class Invocation:
             self._flush()
 
     def on_step_error(self, error: BaseException) -> None:
-        """Holds back a pool, if the error of a step asks for that."""
+        """Places a hold on a pool, if the step's error requests one."""
         if self.loop.is_paused:
             self._postponed.append(partial(self.on_step_error, error))
         elif hold_pool(self.journal, error):
@@ -338,7 +344,7 @@ class Invocation:
     def note_waiting(self, waited_ms: int) -> bool:
         """Reports what a blocked handler is waiting for. Returns whether to call again later."""
         if self._is_writing_paused or self.steps.are_being_recorded:
-            return False  # it waits for the server, which knows that
+            return False  # the server already knows that the handler is waiting for it
         # The handler has no task until the journal is complete and earlier steps have stopped.
         if self.is_over or self.loop.is_paused or self._task is None:
             return False
@@ -362,12 +368,12 @@ class Invocation:
             self._flush()
 
     def update_report(self) -> None:
-        """Corrects the last report soon, if there was one."""
+        """Schedules an updated step report, if the server already has one."""
         if self._reported is not NO_STEPS:
             self._report_later(0)
 
     def _add_report(self, is_failing: bool = False) -> None:
-        """Tells the server which steps are running here, if it accepts reports and that changed."""
+        """Reports the running steps if they have changed and the server accepts reports."""
         steps, start = self.steps, self.journal.start
         is_open = not self.is_over or steps.are_stopping
         if start is None or not is_open or not self.runs_steps:
@@ -393,7 +399,7 @@ class Invocation:
             self.journal.send(REPORT, encode_report(report))
 
     def _add_attempts(self) -> None:
-        """Sends the attempts that steps have queued for their histories."""
+        """Sends the queued reports for the steps' attempt history."""
         live = self.steps.live
         if live is not None and not (self.loop.is_paused or self.is_over):
             for reports in live.unreported.values():
@@ -408,16 +414,16 @@ class Invocation:
             send_handler_report(self, terminal)
 
     def on_progress(self, step: LiveStep, value: bytes) -> None:
-        """Notes a step's progress, which the next report carries."""
+        """Stores a step's progress and schedules a report, subject to a rate limit."""
         stored = self.payloads.encode(value)
         self.steps.progress[step.completion] = StepProgress(step.completion, step.name, stored)
         now = self.clock.monotonic()
-        if now >= self._progress_sent_at:  # or a report is due already
+        if now >= self._progress_sent_at:  # otherwise a report is already scheduled
             self._progress_sent_at = max(now, self._progress_sent_at + STEP_PROGRESS_MS / 1000)
             self._report_later(self._progress_sent_at - now)
 
     def on_failed_attempts(self, step: LiveStep, command: int) -> None:
-        """Notes how many attempts of a step have failed, which the next report carries."""
+        """Stores a step's count of failed attempts and schedules a report."""
         if self.start.attempts_report is not None and not self.is_over:
             count = FailedAttempts(
                 step.completion, step.name, step.failed_attempts, step.retry_at_ms, command
@@ -430,7 +436,7 @@ class Invocation:
         if self.loop.is_paused:
             self._postponed.append(self.on_steps_stopped)
             return
-        self._reported = _OUTDATED  # an older report may be among what was held back
+        self._reported = _OUTDATED  # the withheld output may include an older report
         self._add_report()
         self.drive()
         self._flush()
@@ -451,7 +457,7 @@ class Invocation:
             if self.journal.is_complete and not self.loop.is_paused:
                 self.drive()
 
-    # --- For what handlers use --------------------------------------------------------------------
+    # --- Operations for the handler API -----------------------------------------------------------
 
     def check_open(self) -> None:
         """Raises ``AttemptOver`` if the attempt has ended. Every durable operation checks this."""
@@ -478,7 +484,7 @@ class Invocation:
             live = self._registry.get(id) or LiveSteps(self._registry, id)
             earlier, live.attempt = live.attempt, self
             self.steps.live = live
-            if earlier is not None:  # its connection is broken, but it hasn't noticed
+            if earlier is not None:  # the earlier attempt hasn't noticed its broken connection
                 earlier.stop()
         return live
 
@@ -534,7 +540,7 @@ class Invocation:
         return made
 
     def record_if_new(self, name: str, make: Callable[[], bytes]) -> bytes | None:
-        """Like ``record_now``, but returns None if the journal comes from code without it."""
+        """Like ``record_now``, but returns None if older code recorded another command here."""
         recorded = self.journal.peek()
         expected = commands.run(self.journal.last_completion + 1, name)
         if recorded is not None and not commands.fits(recorded, expected, is_strict=False):
@@ -584,11 +590,11 @@ class Invocation:
         return False
 
     def raise_shield(self) -> None:
-        """Holds back a first cancellation until ``lower_shield``, so that cleanup can finish."""
+        """Defers the first cancellation until ``lower_shield``, so that cleanup can finish."""
         self.shields += 1
 
     def lower_shield(self) -> None:
-        """Delivers a cancellation that was held back, the next time that the handler waits."""
+        """Allows a deferred cancellation to be delivered the next time the handler waits."""
         self.shields -= 1
         if self._holds_cancel and not self.shields:
             self._holds_cancel = False
@@ -597,7 +603,8 @@ class Invocation:
     def _on_cancel_signal(self) -> None:
         if self._is_obsolete_cancel():
             return
-        # The server sends a second signal only for an explicit request, which may interrupt.
+        # Only the first signal is deferred. The server sends a second one only on an explicit
+        # request, which is allowed to interrupt compensation.
         is_shielded = self.shields and not (self._is_cancelled or self._holds_cancel)
         # Earlier releases interrupted the compensation, so the journal records the decision.
         if is_shielded and self.record_if_new("defer cancellation", lambda: b"true") is not None:
@@ -611,7 +618,7 @@ class Invocation:
         self.cancel()
 
     def _is_obsolete_cancel(self) -> bool:
-        """Counts a cancel signal. It is obsolete in a rerun that kept none of its effects."""
+        """Counts a cancel signal, and returns whether a rerun has discarded all of its effects."""
         limits = self.start.run.earlier_cancels if self.start.run is not None else ()
         number, self._cancels_seen = self._cancels_seen, self._cancels_seen + 1
         if number < len(limits) and self.journal.last_command >= limits[number]:
@@ -641,7 +648,7 @@ class Invocation:
             elif self.observer is not None:
                 self.observer.on_mismatch(mismatch)
             message = str(mismatch)
-            if mismatch is not self.journal.mismatch:  # it is about a value, and may quote it
+            if mismatch is not self.journal.mismatch:  # this message may quote a payload
                 message = self.payloads.encode_text(message, "JournalMismatch")
             self._fail(encode_fault(MISMATCH, message))
         except AttemptOver:  # see `abort`
@@ -755,13 +762,14 @@ class Invocation:
                 return
             if self.fault is not None:
                 raise AttemptOver
+            # The handler may have caught the mismatch, but the attempt must still fail.
             if self.journal.mismatch is not None:
                 raise self.journal.mismatch
             for check in self.on_idle:
                 check()
             if self._task.done() and not self.unsent_cancels:
                 if self._appends_in_flight():
-                    # Nothing is delivered meanwhile, so signals are left for the next run.
+                    # Deliver nothing while waiting, so that signals are left for the next run.
                     self.steps.stop_all()
                 else:
                     self._finish(self._task)
@@ -812,7 +820,7 @@ class Invocation:
             self._received = Counter()
         self._received[signal] += 1
 
-    # --- Endings ----------------------------------------------------------------------------------
+    # --- Ending the attempt -----------------------------------------------------------------------
 
     def _appends_in_flight(self) -> list[int]:
         """Returns the ``stream`` calls that must complete before the handler continues as new.
@@ -827,7 +835,7 @@ class Invocation:
         is_cancelled = task.cancelled()
         failure = None if is_cancelled else task.exception()
         if is_cancelled and not self._is_cancelled:
-            failure = self.loop.refusal  # a library has cancelled its caller instead of raising it
+            failure = self.loop.refusal  # a library may have turned the error into a cancellation
         if is_cancelled and failure is None:
             origin = "" if self._is_cancelled else " by its own code"
             result: bytes | Failure = Failure(409, f"cancelled{origin}", {})
@@ -858,7 +866,7 @@ class Invocation:
             if self.journal.arguments is not None:
                 self._warn_of_changed_arguments()
         if self.next_declaration is not None:
-            self.steps.stop_all()  # the next run couldn't reach them
+            self.steps.stop_all()  # the next run can't adopt or cancel them
         if self.steps.live is not None and self.steps.live.unreported:
             self._add_attempts()
         self.has_ended = True
@@ -909,6 +917,8 @@ class Invocation:
         if (on_end := self.on_end) is not None:
             self.on_end = None
             on_end(self._task)
+        # Break reference cycles, so that payloads are freed without waiting for the garbage
+        # collector.
         self._results.clear()
         self._signals.clear()
         self._timers.clear()

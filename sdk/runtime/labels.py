@@ -27,7 +27,7 @@ class LabelState:
         self._changes.update(changes)
 
     def send(self, journal: Journal) -> None:
-        """Sends the changes that the server doesn't have."""
+        """Sends the labels that differ from the ones stored on the server."""
         stored = self._stored
         changes = [each for each in self._changes.items() if stored.get(each[0], "") != each[1]]
         self._changes.clear()

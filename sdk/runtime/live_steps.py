@@ -1,4 +1,8 @@
-"""The steps that a process is running for an invocation. They can outlive their attempt."""
+"""The registry of steps that are running in this process.
+
+A step can outlive the attempt that started it, for example when the connection is lost. The next
+attempt finds the step here and adopts it instead of running it again.
+"""
 
 import asyncio
 import weakref
@@ -17,7 +21,7 @@ from perdure.proto.step_reports import (
 from perdure.sdk.errors import Failure
 from perdure.sdk.runtime.slots import Limit
 
-# The result of a step that has outlived its attempt is kept so long for the next one.
+# How long the result of a step that outlived its attempt is retained for the next attempt.
 STEP_RESULT_KEPT_MS = 300_000
 
 
@@ -31,9 +35,9 @@ class LiveStep(Protocol):
     awaited_limit: Limit | None
     failure: StepFailure | None
     failed_attempts: int
-    retry_at_ms: int  # when the attempt after the last failed one is due
+    retry_at_ms: int  # when the next retry is due
     is_awaiting_retry: bool
-    history: tuple[int, int]  # what the handler had received when it called the step
+    history: tuple[int, int]  # the run's seed and the history hash when the step was called
     outcome: bytes | Failure | None
 
     @property
@@ -44,12 +48,12 @@ class LiveStep(Protocol):
 
     @property
     def blocked_limits(self) -> list[Limit]:
-        """The limits in which it holds a slot while it waits for another invocation."""
+        """The limits that the step counts against while it waits for another invocation."""
         ...
 
     @property
     def is_queued(self) -> bool:
-        """True while it waits for a slot or a thread, so that its function hasn't started."""
+        """True if the step hasn't started because it is waiting for a slot or a thread."""
         ...
 
     def withdraw(self) -> None:
@@ -81,7 +85,7 @@ Registry = dict[bytes, "LiveSteps"]
 
 
 class LiveSteps:
-    """The live steps of one invocation. It stays in its registry while anything may need them."""
+    """The live steps of one invocation, registered until no attempt or step remains."""
 
     __slots__ = (
         "_id",
@@ -97,7 +101,8 @@ class LiveSteps:
     def __init__(self, registry: Registry, id: bytes) -> None:
         self.steps: dict[int, LiveStep] = {}  # by completion id
         self.stopping: list[LiveStep] = []  # cancelled, but their functions haven't ended
-        # These run on after the handler has ended. A kill can still overtake its result.
+        # Steps that are still running after the handler finished. They are tracked because a kill
+        # can still reach the server before the handler's result does.
         self.unattended: dict[LiveStep, None] = {}
         self.unreported: dict[int, list[AttemptReport]] = {}  # by completion id
         self.attempt: Attempt | None = None
@@ -112,7 +117,7 @@ class LiveSteps:
         return any(step.is_running for step in self.steps.values())
 
     def add_attempt(self, report: AttemptReport) -> None:
-        """Queues an attempt for the server, without those that it would drop from its history."""
+        """Queues an attempt report. Like the server, this retains only the first and the latest."""
         reports = self.unreported.setdefault(report.completion, [])
         reports.append(report)
         del reports[1 : 1 - RECORDED_ATTEMPTS_MAX]
@@ -128,7 +133,7 @@ class LiveSteps:
             self._leave_if_empty()
 
     def detach(self, attempt: Attempt, is_finished: bool) -> None:
-        """Called when an attempt is over. ``is_finished``: no other attempt will follow."""
+        """Detaches an attempt that has ended. Set ``is_finished`` if no other will follow."""
         if self.attempt is attempt:
             self.attempt = None
             while is_finished and self.steps:
@@ -149,7 +154,10 @@ class LiveSteps:
             done()
 
     def stop_gracefully(self, done: Callable[[], None]) -> None:
-        """Like ``stop_all``, but ends the attempt last, because the server retries it at once."""
+        """Like ``stop_all``, but waits for the steps before ending the attempt.
+
+        The order matters because the server retries a stopped attempt immediately.
+        """
         for step in [*self.steps.values(), *self.unattended]:
             step.cancel()
         if self.stopping:
@@ -179,10 +187,11 @@ class LiveSteps:
 
 
 class KeptResult:
-    """Replaces a finished step until a later attempt records its result, for a limited time.
+    """A placeholder that temporarily holds a step's result for a later attempt to record.
 
-    Unlike the step, it refers neither to the arguments nor to the attempt that has ended. Without
-    an outcome, it only holds the count and the retry time, which the server may have missed.
+    Unlike the step, it doesn't keep the arguments or the old attempt alive. If the step has no
+    outcome yet, it holds only the failure count and the retry time, which the server may have
+    missed.
     """
 
     is_running = is_queued = is_awaiting_retry = False
@@ -215,9 +224,10 @@ def make_report(
     now_ms: int,
     is_failing: bool,
 ) -> StepReport:
-    """Returns the report for the server.
+    """Builds the step report for the server.
 
-    ``is_failing``: the attempt is about to fail. Its retry may be far away, or on another leader.
+    Set ``is_failing`` if the attempt is about to fail. The report is then marked as lasting,
+    because the retry may happen much later or under another leader.
     """
     running: list[LiveStep] = []
     if live is not None:
@@ -252,7 +262,7 @@ def make_report(
 
 
 def _rank(step: LiveStep) -> tuple[bool, int, int]:
-    """Orders steps for a report: those that run, the next to be retried, those without a slot."""
+    """Sort key: running steps first, then steps by retry time, then steps waiting for a slot."""
     retry_at_ms = step.retry_at_ms if step.is_awaiting_retry else 0
     return step.awaited_limit is not None, retry_at_ms, step.started_at_ms
 

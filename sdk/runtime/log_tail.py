@@ -1,4 +1,4 @@
-"""The last log lines of an attempt, which its failure carries to the server."""
+"""A bounded buffer of an attempt's latest log lines, which are sent to the server if it fails."""
 
 import threading
 from collections import deque
@@ -9,15 +9,16 @@ from perdure.core.limits import FAILURE_LOG_BYTES_MAX
 
 
 class LogLine(NamedTuple):
-    """A formatted record. ``last_completion``: the journal's latest id when it was logged."""
+    """A formatted log record."""
 
     content: bytes
     is_from_handler: bool
+    # The journal's latest completion ID at the time of logging.
     last_completion: int
 
 
 class LogTail:
-    """Holds up to ``lines_max`` lines and ``FAILURE_LOG_BYTES_MAX`` bytes. It is thread-safe."""
+    """A thread-safe buffer of at most ``lines_max`` lines and ``FAILURE_LOG_BYTES_MAX`` bytes."""
 
     __slots__ = ("_lines", "_lines_max", "_lock", "_size")
 
@@ -25,7 +26,7 @@ class LogTail:
         self._lines_max = lines_max
         self._lines = deque[LogLine]()
         self._size = 0
-        self._lock = threading.RLock()  # a signal handler or a finalizer may log, too
+        self._lock = threading.RLock()  # reentrant, because signal handlers and finalizers may log
 
     def add(self, line: LogLine) -> None:
         with self._lock:
@@ -38,9 +39,9 @@ class LogTail:
         return b"\n".join(line.content for line in self._copy()).decode(errors="ignore")
 
     def for_step(self, completion: int, own: "LogTail | None") -> "LogTail":
-        """Returns what led up to a step, followed by the lines of its attempt.
+        """Returns the lines leading up to a step, followed by the lines of its current attempt.
 
-        This leaves out its earlier attempts, and steps that ran concurrently.
+        Lines from the step's earlier attempts and from concurrent steps are omitted.
         """
         tail = LogTail(self._lines_max)
         for line in self._copy():

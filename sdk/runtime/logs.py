@@ -13,10 +13,10 @@ invocation_id: ContextVar[str] = ContextVar("invocation_id", default="")
 """The ID of the invocation whose handler or step is running."""
 
 FAILURE_LINES_VARIABLE = "PERDURE_FAILURE_LOG_LINES"
-"""Sets how many of its attempt's last log lines a failure carries."""
+"""The environment variable that sets how many log lines are reported with a failure."""
 
 observer: Callable[[logging.LogRecord], None] | None = None
-"""Receives every record after its log handlers have."""
+"""Called with every log record, after the log handlers have processed it."""
 
 
 class ReplayFilter(logging.Filter):

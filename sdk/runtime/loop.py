@@ -39,15 +39,17 @@ from perdure.sdk.source_location import (
     is_users,
 )
 
-# Callbacks of a handler between two waits. That many take ten seconds, in which its process does
-# nothing else: the handler waits for something that only arrives when all its tasks wait.
+# The maximum number of callbacks between two waits, which blocks the process for about ten seconds.
+# A handler that reaches it is busy-waiting for a result that can only be delivered once all of its
+# tasks are waiting.
 HANDLER_CALLBACKS_MAX = 10_000_000
 
 
 T = TypeVar("T")
 _UNWIND_TURNS_MAX = 100
-_IS_TASK_PER_THREAD = sys.version_info >= (3, 14)  # before, each loop had its own current task
-_GROUP_EXITS = ("__aexit__", "_aexit")  # methods of task groups, also those of anyio
+# Earlier versions track the current task per loop.
+_IS_TASK_PER_THREAD = sys.version_info >= (3, 14)
+_GROUP_EXITS = ("__aexit__", "_aexit")  # the exit methods of asyncio and anyio task groups
 _process_numbers = count()
 
 
@@ -121,7 +123,7 @@ class DurableFuture(NumberedFuture[T]):
         try:
             self.set_result(read(notification))
         except Exception as error:  # bulkhead: the handler receives it
-            if isinstance(error, TerminalError):  # it was recorded, and only recreated here
+            if isinstance(error, TerminalError):  # a recorded error has no useful traceback
                 drop_tracebacks(error)
             if not self._callbacks:
                 self.durable_loop.unseen_failures.append(self)
@@ -136,7 +138,7 @@ class DurableFuture(NumberedFuture[T]):
         return True
 
     def close(self) -> None:
-        """Called by a task group that has ended."""
+        """Cancels the future. A finished task group calls this, treating it as a coroutine."""
         self.cancel()
 
 
@@ -171,7 +173,7 @@ class HandlerExecutor(Executor):
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         try:
             future.set_result(work())
-        except Exception as error:  # bulkhead: the caller gets it
+        except Exception as error:  # bulkhead: passed to the caller through the future
             future.set_exception(error)
         return future
 
@@ -186,7 +188,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
     ``with loop:`` makes it the running loop from within a callback or task of another loop.
     """
 
-    watch: Any = None  # a profile function for the code of handlers: see ``guard``
+    watch: Any = None  # the profile function that ``guard`` installs for handler code
     task_kind: type[DurableTask[Any]] = DurableTask  # ``guard`` replaces this too
     is_guarded = False  # side effects are rejected on this loop, even outside strict mode
 
@@ -203,7 +205,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         self.is_held = False  # recorded output must be sent before the handler continues
         self.tasks: dict[int, DurableTask[Any]] = {}
         self.unseen_failures: list[DurableFuture[Any]] = []  # failures that nothing was awaiting
-        self.unawaited: dict[int, Any] = {}  # by number: see ``awaited``
+        self.unawaited: dict[int, Any] = {}  # keyed by future number; see ``awaited``
         self.refusal: OutsideStep | None = None
         self._interrupted: list[DurableTask[Any]] = []
         self._replaced: list[tuple[Any, Any, Any, bool]] = []  # what ``with`` restores
@@ -215,7 +217,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         if outer is not self:
             self.outer = outer
             if _IS_TASK_PER_THREAD and outer and (task := asyncio.current_task(outer)):
-                asyncio._leave_task(outer, task)  # or no task of this loop could run
+                asyncio._leave_task(outer, task)  # otherwise this loop couldn't enter its own tasks
         is_watched = self.watch is not None and sys.getprofile() is None
         self._replaced.append((outer, task, sys.get_asyncgen_hooks(), is_watched))
         events._set_running_loop(self)
@@ -264,7 +266,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
                 except SystemExit:
                     continue  # it is the result of its task, and must not end the process
         line = self._find_busy_line()
-        ready.clear()  # or the clean-up would never end either
+        ready.clear()  # otherwise cleanup would get stuck in the same loop
         raise RuntimeError(
             f"{line} is in a busy loop, so the result that it is polling for can never arrive. "
             "Await the result itself, or use `asyncio.sleep(1)` instead of `asyncio.sleep(0)`"
@@ -319,6 +321,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
             drop_failure(main)
         self.refusal = None
         for future in self.unseen_failures:
+            # Mark the exception as retrieved, so that asyncio doesn't log it.
             future.exception()
         self.unseen_failures.clear()
         self.unawaited.clear()
@@ -377,7 +380,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         timer = asyncio.TimerHandle(when, callback, args, self, context)
         if when <= self._time:
             self._ready.append(timer)
-        elif self._timers is not None and when != inf:  # as in ``anyio.sleep_forever``
+        elif self._timers is not None and when != inf:  # ``anyio.sleep_forever`` passes infinity
             self._timers.start_timer(timer, when - self._time)
         return timer
 
@@ -405,6 +408,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         task = self.task_kind(coro, loop=self, name=name, context=context)
         number = task._number
         self.tasks[number] = task
+        # Bypass ``WatchedTask.add_done_callback``, which would count as awaiting the task.
         asyncio.Task.add_done_callback(task, lambda _: self.tasks.pop(number, None))
         return task
 

@@ -7,7 +7,7 @@ from perdure.sdk.errors import JournalMismatch
 
 
 class Observer(Protocol):
-    """Receives the events of one attempt. Handler middleware doesn't run while there is one."""
+    """Receives the events of one attempt. Handler middleware is skipped in observed attempts."""
 
     def on_step(self, step: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         """Called just before a step is compared with the journal."""

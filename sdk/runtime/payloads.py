@@ -18,8 +18,8 @@ from perdure.sdk.serialization.error_codec import from_failure, recorded_class, 
 from perdure.sdk.serialization.json_text import join_items, split_items
 from perdure.sdk.serialization.payloads import TOKEN, PayloadCodec, make_token
 
-# An error's text is shortened before a codec encodes it, because truncated ciphertext is useless.
-# These leave room for base64 and for the codec's overhead within the two limits above.
+# Error text is truncated before it is encoded, because truncated ciphertext is useless. These sizes
+# leave room for base64 and codec overhead within the size limits for events and errors.
 ENCODED_EVENT_TEXT_BYTES_MAX = 5 * KIB
 ENCODED_ERROR_TEXT_BYTES_MAX = 512 * KIB
 
@@ -29,14 +29,15 @@ _HEAD_CHARACTERS = ENCODED_EVENT_TEXT_BYTES_MAX // 4
 _ITEM = re.compile(rb'"\[encoded item: ([A-Za-z0-9+/=]*)\]"')
 _CONFLICT = 409
 _ENDINGS = ("canceled", "cancelled", "killed", DEADLINE_MESSAGE)
-"""The server recognizes these by their text, even when a caller passes them on."""
+"""Messages that stay unencoded, because the server recognizes them even in propagated errors."""
 
 
 class Payloads:
-    """The payloads of a program without a codec, which are sent as they are.
+    """Encodes and decodes payloads. This base class has no codec and leaves them unchanged.
 
-    Tokens are always decoded if there is a codec, but errors and streams are encoded only if it
-    ``covers_text``. This lets you upgrade readers before writers.
+    Where the server requires text or JSON, encoded bytes are wrapped in a base64 *token*. Any codec
+    decodes tokens, but errors and streams are encoded only if ``covers_text`` is true. This lets
+    you upgrade readers before writers.
     """
 
     codec: PayloadCodec | None = None
@@ -56,9 +57,9 @@ class Payloads:
             refuse(error)
 
     def decode_arguments(self, content: bytes) -> bytes | None:
-        """Decodes a fingerprint or the input of a call, or returns None if the codec can't.
+        """Decodes a fingerprint or the input of a call, or returns None if decoding fails.
 
-        The handler doesn't need these values, so they must not pause it.
+        The handler doesn't need these values, so a failure must not pause the invocation.
         """
         if self.codec is None:
             return content
@@ -76,7 +77,7 @@ class Payloads:
         if not self.covers_text:
             return failure
         label = recorded_class(error).__name__
-        # Hook events truncate a long message. Its beginning is a separate token, which survives.
+        # Hook events truncate long messages, so the start gets a separate token that stays intact.
         parts = failure.message[:_HEAD_CHARACTERS], failure.message[_HEAD_CHARACTERS:]
         message = "".join(
             self.encode_text(part, label, ENCODED_ERROR_TEXT_BYTES_MAX) for part in parts if part
@@ -99,20 +100,20 @@ class Payloads:
     def encode_text(
         self, text: str, label: str, bytes_max: int | None = ENCODED_EVENT_TEXT_BYTES_MAX
     ) -> str:
-        """Returns a token for the beginning of a text. ``label`` stays readable."""
+        """Truncates text to ``bytes_max`` and encodes it as a token with a readable ``label``."""
         if not self.covers_text:
             return text
         content = text.encode(errors="backslashreplace")[:bytes_max]
         return make_token(label, self.encode(content))
 
     def decode_text(self, text: str) -> str:
-        """Replaces the tokens in a text. The server may have added words around them."""
+        """Decodes all tokens in a string, preserving any text that the server has added."""
         if self.codec is None:
             return text
         return TOKEN.sub(lambda token: self._read(token[1]).decode(errors="ignore"), text)
 
     def encode_message(self, content: bytes) -> bytes:
-        """Returns a JSON value for a stream."""
+        """Encodes a stream message. The result is still valid JSON."""
         return self.encode_json(content, "message") if self.covers_text else content
 
     def decode_messages(self, content: bytes) -> bytes:
@@ -182,7 +183,7 @@ def refuse(error: Exception) -> NoReturn:
 
 
 def _call_unwatched(function: Callable[[bytes], bytes], content: bytes) -> bytes:
-    """Calls a codec without the checks for determinism: it may draw a nonce, or fetch a key."""
+    """Calls a codec with determinism checks disabled, so that it can use nonces or fetch keys."""
     loop = asyncio._get_running_loop()
     if not isinstance(loop, DurableLoop) or not (strict_mode.is_enabled or loop.is_guarded):
         return function(content)

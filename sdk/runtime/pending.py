@@ -18,7 +18,7 @@ from perdure.sdk.source_location import find_user_code, is_users
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
-# These packages handle a future as a future, whoever passes it to them.
+# Code in these packages knows that it is handling a future, so it is never reported.
 _EXEMPT_PACKAGES = ("anyio", "asyncio", "logging")
 _OPERATORS = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and or xor".split()  # noqa: SIM905
 _UNSUPPORTED = (
@@ -33,9 +33,10 @@ def is_in_sync_handler() -> bool:
 
 
 class PendingHandle:
-    """A mixin for explicit handles, which only adds the fix to errors that any object would raise.
+    """A mixin for explicit handles that adds advice to Python's usual type and attribute errors.
 
-    A handle is true, comparable and printable, because its owner knows that it isn't the result.
+    A handle remains truthy, comparable and printable, because its owner knows that it isn't the
+    result.
     """
 
     _subject = "a step or call"
@@ -50,7 +51,7 @@ class PendingHandle:
     if not TYPE_CHECKING:  # type checkers must keep reporting these mistakes
 
         def __bool__(self) -> bool:
-            return True  # or Python would call ``__len__``
+            return True  # otherwise Python would fall back on ``__len__``
 
         def __getattr__(self, name: str) -> NoReturn:
             if is_in_sync_handler() and not name.startswith("_"):
@@ -62,9 +63,10 @@ class PendingResult(PendingHandle):
     """A mixin for objects that could be mistaken for a result. It has no effect in async code."""
 
     def _refuse(self) -> None:
-        """Fails the attempt, unless the journal shows that an earlier release has continued here.
+        """Fails the attempt, unless the journal shows that an older release got past this point.
 
-        A replay wouldn't repeat the error, so catching it doesn't save the attempt.
+        The attempt fails even if the handler catches the error, because a replay wouldn't raise it
+        again.
         """
         package = sys._getframe(2).f_globals.get("__name__", "").partition(".")[0]
         if not is_in_sync_handler() or package in _EXEMPT_PACKAGES:

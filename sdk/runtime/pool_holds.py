@@ -1,4 +1,4 @@
-"""Holds back a shared pool after a ``RetryLater`` that asks for it."""
+"""Places a temporary hold on a shared pool when a ``RetryLater`` error requests one."""
 
 from perdure.core.limits import POOL_HOLD_MS_MAX
 from perdure.proto.pool_holds import HOLD, Hold, encode_hold
@@ -9,7 +9,7 @@ from perdure.sdk.runtime.causes import find_fault
 
 
 def hold_pool(journal: Journal, error: BaseException) -> bool:
-    """Adds the request to the journal's output, if the error has one. Returns whether it did."""
+    """Queues a hold request if the error calls for one, and returns whether it was queued."""
     primary, start = find_fault(error), journal.start
     if not isinstance(primary, RetryLater) or not primary.hold or start is None or journal.is_ended:
         return False

@@ -1,4 +1,4 @@
-"""Reads the results that notifications carry."""
+"""Decodes the results in notifications."""
 
 from collections.abc import Callable
 from typing import Any, Protocol

@@ -1,4 +1,4 @@
-"""Leaves the retry delays of an attempt's steps to the server, once all of the steps wait."""
+"""Hands long retry delays over to the server once all of an attempt's steps are backing off."""
 
 import asyncio
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class WaitingStep(Protocol):
-    """A step between two of its attempts."""
+    """A step that is waiting to be retried."""
 
     retry_at_ms: int
     is_awaiting_retry: bool
@@ -29,7 +29,7 @@ class WaitingStep(Protocol):
 class RetryDelays:
     """The steps that are waiting for a retry.
 
-    Delays of up to ``wait_ms_max`` are waited out in place, unless the process is draining.
+    For delays of up to ``wait_ms_max``, the steps wait in this process unless it is draining.
     """
 
     def __init__(self, invocation: "Invocation", wait_ms_max: float) -> None:
@@ -41,7 +41,7 @@ class RetryDelays:
 
     @contextmanager
     def waiting(self, step: WaitingStep, error: BaseException) -> Iterator[None]:
-        """Registers a step while it waits. If the attempt ends meanwhile, the step is stopped."""
+        """Registers a step while it waits, so that it is stopped if the attempt ends."""
         self._errors[step], step.is_awaiting_retry = error, True
         self.update_soon()
         try:
@@ -51,13 +51,13 @@ class RetryDelays:
             step.is_awaiting_retry = False
 
     def update_soon(self) -> None:
-        """Reacts to a change. This is deferred, so that steps which are due can start first."""
+        """Schedules an update, deferring it so that steps that are already due can start first."""
         if self._errors and not self._is_update_due:
             self._is_update_due = True
             self._loop.call_soon_threadsafe(self._update)
 
     def close(self) -> None:
-        """Called when the attempt is over. The server may have missed the steps' last failures."""
+        """Stops all waiting steps, retaining their failure counts in case the server missed any."""
         while self._errors:
             step, _ = self._errors.popitem()
             step.stop_waiting()
@@ -80,12 +80,15 @@ class RetryDelays:
 
     @property
     def _is_idle(self) -> bool:
-        """True if the handler would miss nothing during a backoff, which only a cancel ends."""
+        """True if the handler would miss nothing during a server-side backoff.
+
+        Only a cancellation can cut such a backoff short.
+        """
         invocation = self._invocation
         is_cut_off = invocation.journal.is_input_closed and invocation.start.step_report is None
         if is_cut_off and not invocation.steps.are_being_recorded:
-            return True  # at an address, nothing reaches this attempt any more
-        # The server ends a cancelled invocation that fails as before, even if it is cleaning up.
+            return True  # an HTTP endpoint receives nothing more once its request has ended
+        # If a cancelled invocation repeats a failure, the server ends it, even during cleanup.
         return invocation.awaits_only_running_steps and not invocation.is_cancelling
 
     def _hand_over(self, delay_ms: int) -> None:

@@ -19,11 +19,11 @@ class _Waiter(NamedTuple):
 
 
 class RetryPermits:
-    """The steps that are waiting for a permit, in order. Permits are requested one at a time.
+    """A queue of steps that are waiting for a retry permit. Permits are requested one at a time.
 
-    With a rate limit, the attempt itself has taken a start, which pays for one of the retries that
-    it resumes. If the request has ended, that is the only way to get a permit, so the attempt ends
-    as soon as all of its steps are waiting.
+    Starting the attempt has already counted against any rate limit, so one resumed step may retry
+    without a permit. Once the request has ended, a new attempt is the only way to get past the rate
+    limit, so this attempt ends as soon as all of its steps are waiting.
     """
 
     def __init__(self, invocation: "Invocation") -> None:
@@ -31,7 +31,7 @@ class RetryPermits:
         self._loop = asyncio.get_running_loop()
         self._waiters: list[_Waiter] = []
         self._has_start = invocation.journal.is_rate_limited
-        self._requested = ""  # the step that the pending request names
+        self._requested = ""  # the name of the step in the pending permit request
         invocation.journal.on_permit = self._on_permit
 
     async def wait(
@@ -55,11 +55,11 @@ class RetryPermits:
                 self.update_soon()
 
     def update_soon(self) -> None:
-        """Reacts to a change. This is deferred, so that steps which resume together all compete."""
+        """Schedules an update, deferring it so that steps that resume together compete fairly."""
         self._loop.call_soon_threadsafe(self._update)  # a handler's thread can cancel steps
 
     def close(self) -> None:
-        """Called when the attempt is over."""
+        """Releases all waiting steps without a permit, because the attempt has ended."""
         self._invocation.journal.on_permit = None
         self._release_all(is_permitted=False)
 
@@ -76,7 +76,7 @@ class RetryPermits:
         self._waiters = [each for each in self._waiters if not each.is_permitted.cancelled()]
         if self._has_start and (resumed := [each for each in self._waiters if each.is_resumed]):
             self._has_start = False
-            # Otherwise a step that always fails could take the start of every attempt.
+            # Prefer the fewest failures, so that a step that always fails can't starve the others.
             self._release(min(resumed, key=lambda each: each.failed_attempts), is_permitted=True)
         if not invocation.journal.is_input_closed:
             step = self._waiters[0].step if self._waiters else ""

@@ -28,7 +28,7 @@ def find_continuation(error: BaseException | None) -> ContinueAsNew | None:
 
 
 def enter_part(invocation: "Invocation") -> None:
-    """Adopts the identity of the run to which the next command belongs."""
+    """Switches to the random seed and awakeable IDs of the run that owns the next command."""
     journal, run = invocation.journal, invocation.start.run
     assert run is not None
     ahead = (part for part in run.retained if part.last_command > journal.last_command)
@@ -36,7 +36,7 @@ def enter_part(invocation: "Invocation") -> None:
     identity = part or run
     invocation.part_seed = identity.seed
     invocation.part_id = part.invocation if part is not None else b""
-    for purpose, generator in invocation.rngs.items():  # the handler may hold on to them
+    for purpose, generator in invocation.rngs.items():  # reseed in place: the handler may hold them
         generator.seed(f"{identity.seed} {purpose}")
     journal.last_signal = max(journal.last_signal, identity.last_awakeable)
     if part is not None:
@@ -44,7 +44,10 @@ def enter_part(invocation: "Invocation") -> None:
 
 
 def encode_ending(invocation: "Invocation", received: Counter[int | str]) -> bytes:
-    """Returns what the server needs to know beyond the result. ``received`` counts signals."""
+    """Encodes the ``Ending``, which describes the run's continuation and compensated commands.
+
+    ``received`` counts the signals that the run has consumed, by name.
+    """
     from perdure.proto import runs  # rarely needed
 
     continuation = None

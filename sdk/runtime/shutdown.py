@@ -1,8 +1,8 @@
-"""Tells whether a shutdown has caused a step's failure.
+"""Detects step failures that were caused by a shutdown.
 
-Heroku and systemd send SIGTERM to every process, as a terminal does with Ctrl-C. The worker then
-starts its grace period, but a step's subprocess dies, and the step can report that with any
-exception. A failure is therefore blamed on any stop signal that arrived during the attempt.
+Heroku and systemd send SIGTERM to every process, much as a terminal does on Ctrl-C. The worker
+starts its grace period, but a step's subprocess dies, which the step may report as any exception. A
+failure is therefore attributed to any stop signal that arrived during the attempt.
 """
 
 import asyncio
@@ -18,8 +18,9 @@ from perdure.sdk.errors import PauseForPeople, RetryLater
 from perdure.sdk.runtime.live_steps import LiveStep, LiveSteps
 
 STOP_SIGNALS = [each for each in signal.Signals if each.name in ("SIGTERM", "SIGINT", "SIGHUP")]
-# Processes are signalled one at a time, so a failure waits for the worker's own signal: this long
-# if a subprocess is known to have been signalled, and only briefly if it may have been.
+# Processes are signalled one at a time, so a step can fail before the worker gets its own signal.
+# We wait for that signal: longer if a subprocess is known to have been signalled, and briefly if it
+# only might have been.
 SIGNAL_WAIT_MS = 2_000
 SIGNAL_BRIEF_WAIT_MS = 250
 _POLL_S = 0.05
@@ -33,7 +34,7 @@ _interrupted = set[LiveStep]()
 
 
 def watch_signals() -> None:
-    """Counts the stop signals that the program handles. Its own handlers still run."""
+    """Wraps the program's stop signal handlers in order to count the signals."""
     global _initial_child_usage
     for number in STOP_SIGNALS:
         handler = signal.getsignal(number)
@@ -49,13 +50,16 @@ def watch_signals() -> None:
 
 
 def count_indirect_child() -> None:
-    """Notes the end of a subprocess that another process has reaped for this one."""
+    """Records the exit of a subprocess that another process reaped on our behalf."""
     global _indirect_children
     _indirect_children += 1
 
 
 async def has_caused(error: BaseException, earlier_signals: int) -> bool:
-    """Returns whether to blame an error on a shutdown, given the count when the attempt started."""
+    """Returns whether an error should be attributed to a shutdown.
+
+    ``earlier_signals`` is the value of ``signal_count`` when the step's attempt started.
+    """
     if isinstance(error, RetryLater | PauseForPeople):
         return False
     if _reports_signal(error):
@@ -71,7 +75,7 @@ async def wait_for_signal(earlier_signals: int, timeout_ms: int) -> bool:
 
 
 async def wait_for_other_steps(step: LiveStep, live: LiveSteps) -> None:
-    """Gives the other steps of an interrupted step's invocation their grace period."""
+    """Waits up to the grace period for an interrupted step's sibling steps to finish."""
 
     def are_done() -> bool:
         running = [each for each in [*live.steps.values()] if each.is_running]
@@ -107,7 +111,7 @@ def _read_child_usage() -> object:
 
 
 def _reports_signal(error: BaseException) -> bool:
-    """Returns whether an error, or one behind it, is about a process that a signal has stopped."""
+    """Returns whether an error, or any chained error, reports an exit due to a stop signal."""
     pending, seen = [error], set[int]()
     while pending:
         error = pending.pop()

@@ -29,13 +29,14 @@ def thread_limit() -> int:
 
 
 class Limit:
-    """A number of slots. ``running`` counts those that are in use or reserved."""
+    """A concurrency limit, which is unbounded if ``size`` is None."""
 
     __slots__ = ("owner", "running", "size")
 
     def __init__(self, size: int | None, owner: str) -> None:
         self.size = size
         self.owner = owner
+        # The number of slots that are in use or reserved.
         self.running = 0
 
     def __str__(self) -> str:
@@ -55,15 +56,16 @@ class Limit:
 
 
 class Slots:
-    """The slots of a worker. ``on_release`` is called whenever a step gives one up."""
+    """The concurrency limits of a worker, and the steps that are waiting for a slot."""
 
     def __init__(self) -> None:
         self.total = Limit(configured_concurrency(), "--concurrency")
-        self.threads = Limit(thread_limit(), "the thread pool")  # which enforces it
+        self.threads = Limit(thread_limit(), "the thread pool")  # enforced by the pool itself
         self.services: dict[str, Limit] = {}
-        self.abandoned = Counter[str]()  # by name: steps that still run, but hold no slot
-        # oldest first, with whether the step needs a thread
+        self.abandoned = Counter[str]()  # counts steps that still run without a slot, by name
+        # Waiting steps, oldest first. The flag is true if the step needs a thread.
         self.waiting: dict[asyncio.Future[None], tuple[HandlerSlots, bool]] = {}
+        # Called whenever a step releases a slot or stops waiting for one.
         self.on_release: Callable[[], None] | None = None
 
     def for_handler(self, service: str, concurrency: int | None) -> "HandlerSlots":
@@ -84,12 +86,12 @@ class Slots:
 
 
 class HandlerSlots:
-    """The slots that one handler's steps compete for, and what those steps have needed so far."""
+    """One handler's view of the slots. It learns whether the handler uses steps and threads."""
 
     def __init__(self, slots: Slots, service: Limit) -> None:
         self.attempts = 0
         self.threads, self.abandoned = slots.threads, slots.abandoned
-        self.reserved: dict[bytes, bool] = {}  # by invocation id: whether it includes a thread
+        self.reserved: dict[bytes, bool] = {}  # invocation id -> whether a thread is reserved too
         self._slots = slots
         self._total = slots.total
         self._service = service
@@ -123,7 +125,7 @@ class HandlerSlots:
         return [self._total, self._service, *([self.threads] if in_thread else [])]
 
     def reserve(self, invocation: bytes) -> bool:
-        """Takes a slot for the next step of an invocation. Returns False if none is free."""
+        """Reserves a slot for an invocation's next step. Returns False if none is free."""
         self._has_steps = True
         if self.free <= 0 or not self.take(self._uses_threads):
             return False
@@ -136,7 +138,10 @@ class HandlerSlots:
             self.release(self.reserved.pop(invocation), None)
 
     def request(self, in_thread: bool, invocation: bytes = b"") -> "asyncio.Future[None] | None":
-        """Takes a slot, or returns a future that is done once it has. ``release`` must follow."""
+        """Acquires a slot, or returns a future that resolves once one has been acquired.
+
+        The caller must call ``release`` in either case.
+        """
         self._has_steps = True
         if in_thread:
             self._uses_threads = True
@@ -158,7 +163,7 @@ class HandlerSlots:
         return True
 
     def release(self, in_thread: bool, turn: "asyncio.Future[None] | None") -> None:
-        """Gives up a slot, or the wait for one. ``turn`` is what ``request`` returned."""
+        """Releases a slot or stops waiting for one. ``turn`` is the result of ``request``."""
         slots = self._slots
         if turn is None or slots.waiting.pop(turn, None) is None:
             self._total.running -= 1

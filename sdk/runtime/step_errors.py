@@ -21,8 +21,8 @@ STEP_ERROR_CHARACTERS_MAX = 8_000
 def encode_step_error(error: TerminalError, payloads: Payloads) -> Failure:
     """Returns the failure to record for a step that ends with this error.
 
-    An error that the SDK has created, and never raised, stands for its cause. As for failed
-    attempts, a codec leaves the exception's class and line readable.
+    If the SDK created the error without raising it, the details come from its cause. The
+    exception's class and source location stay readable even with a payload codec.
     """
     failure = payloads.encode_error(error)
     exception = error if error.__traceback__ is not None else error.__cause__
@@ -54,7 +54,7 @@ def restore_step_error(error: TerminalError, payloads: Payloads) -> TerminalErro
 
 
 def shorten(text: str) -> str:
-    """Cuts out the middle of a long text, and escapes what isn't valid Unicode."""
+    """Truncates long text in the middle, and escapes invalid Unicode."""
     if len(text) > STEP_ERROR_CHARACTERS_MAX:
         half = STEP_ERROR_CHARACTERS_MAX // 2
         text = f"{text[:half]} … {text[-half:]}"

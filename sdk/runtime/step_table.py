@@ -48,19 +48,23 @@ class Step(Protocol):
 
 
 class StepTable:
-    """Steps by their completion id."""
+    """The steps of one attempt, keyed by completion ID.
 
-    crash: StepCrash | None = None  # in an earlier attempt
-    # If the server doesn't store failed attempts, its retry count stands in for them. It applies
-    # to the steps among this many recorded commands, because every new command resets it.
+    A step moves from ``_new`` to ``_running`` to ``_unrecorded``, and is removed when the server
+    acknowledges its result. An announced step first waits in ``_held``.
+    """
+
+    crash: StepCrash | None = None  # set if a step crashed the worker in an earlier attempt
+    # If the server doesn't store failed attempts, its retry count is used instead. Every new
+    # command resets that count, so it only applies to steps among the first ``retried_commands``.
     retried_commands = 0
-    permits: "RetryPermits | None" = None  # once a step in a pool needs a retry
-    delays: "RetryDelays | None" = None  # once a step waits for a retry
+    permits: "RetryPermits | None" = None  # created when a pooled step first needs a retry
+    delays: "RetryDelays | None" = None  # created when a step first waits for a retry
 
     def __init__(self, journal: Journal) -> None:
         self.streams = AttemptStreams()
-        self.live: LiveSteps | None = None  # from the first step on, or inherited
-        self.progress: dict[int, StepProgress] = {}  # of unfinished steps
+        self.live: LiveSteps | None = None  # created by the first step, or inherited
+        self.progress: dict[int, StepProgress] = {}  # the latest progress of each unfinished step
         # A count outlasts its step until the result is recorded, because that result can be lost.
         self.failed_attempts: dict[int, FailedAttempts] = {}
         self._journal = journal
@@ -80,7 +84,7 @@ class StepTable:
 
     @property
     def are_stopping(self) -> bool:
-        """True while a cancelled step has yet to end. Nothing may overtake it."""
+        """True while a cancelled step is still running. All output is withheld until it ends."""
         return self.live is not None and bool(self.live.stopping)
 
     @property
@@ -95,7 +99,7 @@ class StepTable:
 
     @property
     def announcements(self) -> Iterable[int]:
-        """The completion ids that steps wait for before they begin."""
+        """The completion IDs of the announcements that held steps are waiting for."""
         return self._held
 
     def add(self, step: Step) -> None:
@@ -152,7 +156,7 @@ class StepTable:
         self._new.pop(completion, None)
         self._held.pop(completion - 1, None)
         self._running.pop(completion, None)
-        # It may be an earlier attempt that started the step.
+        # Use the live steps, because an earlier attempt may have started this one.
         step = self.live.steps.get(completion) if self.live is not None else None
         if step is not None and completion not in self._unrecorded:
             step.cancel()
@@ -165,10 +169,11 @@ class StepTable:
             self.drop(completion)
 
     def end(self, completion: int, result: bytes | Failure) -> bool:
-        """Sends a result to the server. Returns False if the handler doesn't wait for it."""
+        """Sends a step's result. Returns False if the handler is no longer waiting for it."""
         step = self._running.pop(completion, None)
         if step is None or self._journal.is_ended:
             return False
+        # The step's stream messages must reach the server before its result.
         self.streams.push()
         if self.permits is not None:
             self.permits.update_soon()
@@ -185,7 +190,7 @@ class StepTable:
         return True
 
     def fail(self, completion: int) -> bool:
-        """Removes a step without a result. Returns False if the handler doesn't wait for it."""
+        """Removes a failed step. Returns False if the handler is no longer waiting for it."""
         return self._running.pop(completion, None) is not None and not self._journal.is_ended
 
     def complete(self, completion: int, notification: Notification) -> Notification:
@@ -199,7 +204,7 @@ class StepTable:
         return self._proposed.pop(completion, notification)
 
     def end_input(self) -> None:
-        """Notes that the server sends nothing more: no results, and no confirmations."""
+        """Records that the server will send no more results or acknowledgements."""
         self._journal.is_input_closed = True
         if self.permits is not None:
             self.permits.update_soon()
@@ -217,7 +222,8 @@ class StepTable:
         while self._unrecorded:
             _, step = self._unrecorded.popitem()
             step.keep()
-        # The others refer back to the attempt. Those that still run are among the live steps.
+        # The remaining steps form reference cycles with the attempt. Any that are still running
+        # stay reachable through the live steps.
         self._new.clear()
         self._held.clear()
         self._running.clear()

@@ -10,7 +10,7 @@ from perdure.web.in_process import InProcessServer
 HEADER = "x-perdure-streams"
 
 local_servers: dict[str, InProcessServer] = {}
-"""Engines within this process, by the host in their addresses."""
+"""In-process servers, keyed by the host part of their address."""
 
 
 class Writer(Protocol):
@@ -22,15 +22,14 @@ class Writer(Protocol):
 
 
 class StepPieces:
-    """Names the chunks that one call of a step publishes.
+    """Generates names for the chunks that one call of a step publishes.
 
-    Every attempt of the call produces the same names, and no other call does. In a rerun, the
-    server reads the step's number from them to decide which messages to keep. ``streams`` is
-    replaced if the step outlives the invocation's attempt and the next one adopts it.
+    Every attempt of the call produces the same names, and no other call does. They include
+    ``step``, the call's number in the journal, which the server uses to decide which messages a
+    rerun retains. ``streams`` is replaced if a later attempt of the invocation adopts the step.
     """
 
     def __init__(self, step: int, streams: AttemptStreams, payloads: Payloads) -> None:
-        """``step`` is the number of the call in the journal."""
         self.streams = streams
         self.payloads = payloads
         self._step = step

@@ -22,7 +22,7 @@ from perdure.sdk.protocol.journal import Journal
 
 
 class ChannelUser(Protocol):
-    """A writer, as its channel sees it."""
+    """The interface that a writer provides to its channel."""
 
     def push(self) -> None:
         """Sends any buffered messages."""
@@ -42,7 +42,7 @@ class ChannelUser(Protocol):
 
 
 class StreamChannel:
-    """The part of an attempt's connection that belongs to its streams.
+    """Multiplexes stream writers over an attempt's connection.
 
     All writers in the process share ``batcher``, so that their messages can share a write.
     """
@@ -104,7 +104,8 @@ class AttemptStreams:
 
     def __init__(self) -> None:
         self.address = ""
-        self.loop: asyncio.AbstractEventLoop | None = None  # of the connection, if it has a channel
+        # The connection's loop, if it has a channel.
+        self.loop: asyncio.AbstractEventLoop | None = None
         self._offer: tuple[Journal, Callable[[bytes], None], Batcher] | None = None
         self._channel: StreamChannel | None = None
 
@@ -123,7 +124,7 @@ class AttemptStreams:
         return self._channel
 
     def push(self) -> None:
-        """Sends what steps have published, so that it arrives before their results."""
+        """Flushes buffered messages, so that they arrive before the results of their steps."""
         if self._channel is not None:
             self._channel.push()
 

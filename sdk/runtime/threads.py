@@ -62,14 +62,14 @@ class HandlerThread:
                     outcome = _Outcome(await request)
                 except GeneratorExit:  # the event loop is gone
                     raise
-                except BaseException as error:  # bulkhead: the thread gets it
+                except BaseException as error:  # bulkhead: re-raised in the handler's thread
                     outcome = _Outcome(error=error)
                 self._hand_over(self._inbox.put, outcome)
         finally:
             self._invocation.threads -= 1
 
     def _hand_over(self, wake: Callable[[T], object], argument: T) -> None:
-        """Pauses the loop, and lets ``wake`` give the invocation to the thread."""
+        """Pauses the loop, and schedules ``wake`` to pass control to the thread."""
         self._turn = self._invocation.loop.create_future()
         self._invocation.loop.is_paused = True
         _computing.add(self)
@@ -90,7 +90,7 @@ class HandlerThread:
     # --- In the thread ----------------------------------------------------------------------------
 
     def wait(self, awaitable: Awaitable[T]) -> T:
-        """Waits on the durable loop."""
+        """Blocks the thread while the durable loop awaits ``awaitable``."""
         if isinstance(awaitable, asyncio.Future) and awaitable.done():
             found: T = awaitable.result()
             return found
@@ -99,7 +99,7 @@ class HandlerThread:
             outcome = self._take_outcome()
         except AttemptOver:
             if isinstance(awaitable, Coroutine):
-                awaitable.close()  # it would complain that it was never awaited
+                awaitable.close()  # avoids the "never awaited" warning
             raise
         if outcome.error is not None:
             raise outcome.error
@@ -118,12 +118,12 @@ class HandlerThread:
         events._set_running_loop(self._invocation.loop)
         _current.thread = self
         is_watched = self._invocation.loop.watch is not None and sys.getprofile() is None
-        if is_watched:  # each thread has a profile function of its own
+        if is_watched:  # profile functions are per thread
             set_profile(self._invocation.loop.watch)
         try:
             self._invocation.check_open()
             outcome = _Outcome(self._function())
-        except BaseException as error:  # bulkhead: the handler's task gets it
+        except BaseException as error:  # bulkhead: re-raised in the handler's task
             outcome = _Outcome(error=error)
         finally:
             if is_watched:
@@ -178,7 +178,7 @@ def _threads() -> ThreadPoolExecutor:
 
 
 def _forget_threads() -> None:
-    """A fork has none of its parent's threads, so the pool would wait for them forever."""
+    """Resets the pool after a fork, where it would wait forever for the parent's threads."""
     _threads.cache_clear()
     _computing.clear()
 

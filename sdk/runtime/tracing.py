@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 API = "opentelemetry.trace"
-"""The module that each program with OpenTelemetry imports."""
+"""The module whose presence shows that the program uses OpenTelemetry."""
 _NAME = "perdure"
-_EXPORT_MS = 5_000  # how long a step's process asks its exporter to take at most
+_EXPORT_MS = 5_000  # the timeout for flushing spans in a step's process
 
 
 def is_used() -> bool:
@@ -48,14 +48,14 @@ def read_context() -> dict[str, str]:
 
 
 def enter_context(headers: dict[str, str]) -> None:
-    """Continues the trace that ``read_context`` has described."""
+    """Continues a trace from the headers that ``read_context`` returned."""
     from opentelemetry import context, propagate
 
     context.attach(propagate.extract(headers))
 
 
 def export_spans() -> None:
-    """Exports batched spans now, because a step's process has little time after its result."""
+    """Flushes batched spans, because a step's process exits soon after sending its result."""
     if is_used():
         from opentelemetry import trace
 
@@ -73,7 +73,7 @@ async def trace_attempt(invocation: "Invocation", name: str, run: Callable[[], A
     from opentelemetry import context, trace
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-    if not invocation.runs_steps:  # only a check: an unsampled parent suppresses all spans
+    if not invocation.runs_steps:  # in a replay check, an unsampled parent suppresses all spans
         unsampled = trace.SpanContext(1, 1, is_remote=True, trace_flags=trace.TraceFlags(0))
         context.attach(trace.set_span_in_context(trace.NonRecordingSpan(unsampled)))
         return await run()
@@ -85,7 +85,7 @@ async def trace_attempt(invocation: "Invocation", name: str, run: Callable[[], A
         return await run()
     except AttemptOver:
         raise
-    except BaseException as error:  # bulkhead: it is raised again
+    except BaseException as error:  # bulkhead: re-raised below
         span.record_exception(error)
         span.set_status(trace.StatusCode.ERROR, text_of(error))
         raise
@@ -103,7 +103,7 @@ async def trace_step(name: str, run: Callable[[], Awaitable[T]]) -> T:
     token = context.attach(trace.set_span_in_context(span))
     try:
         return await run()
-    except Exception as error:  # bulkhead: it is raised again
+    except Exception as error:  # bulkhead: re-raised below
         span.record_exception(error)
         span.set_status(trace.StatusCode.ERROR, f"{type(error).__name__}: {text_of(error)}")
         raise

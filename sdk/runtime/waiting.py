@@ -5,7 +5,7 @@ attempt, but resuming too late would hang the invocation. Therefore only a ``gat
 futures counts as "all of these", and everything else counts as "any of these".
 
 A handler that waits for several tasks has to be resumed for each result, but still needs them all.
-``mark_needed`` reports that to people, without changing when the condition is true.
+``mark_needed`` makes that visible to operators, without changing when the condition is true.
 """
 
 import asyncio
@@ -22,11 +22,11 @@ _ALL_COMPLETED = 2
 
 _Future = asyncio.Future[Any]
 _TASKS = asyncio.gather.__code__.co_filename
-_GROUP_CALLBACKS = ("_on_task_done", "task_done")  # of task groups, also those of anyio
+_GROUP_CALLBACKS = ("_on_task_done", "task_done")  # used by asyncio and anyio task groups
 
 
 class Condition:
-    """A node of the tree: any or all of some results."""
+    """A node in the condition tree, which requires any or all of its operands."""
 
     def __init__(self, kind: int) -> None:
         self.kind = kind
@@ -51,12 +51,12 @@ class Condition:
             self.absorb(each)
 
     def encode(self) -> bytes:
-        """Returns a ``Future`` of protocol 7."""
+        """Encodes the tree as a ``Future`` message, for protocol version 7."""
         nested = b"".join(wire.data(4, each.encode()) for each in self.nested)
         return self.encode_flat() + nested + wire.number(5, self.kind)
 
     def encode_flat(self) -> bytes:
-        """Returns the fields of a suspension before protocol 7."""
+        """Encodes this node's completions and signals, in the format used before version 7."""
         numbers = sorted(signal for signal in self.signals if isinstance(signal, int))
         names = sorted(signal for signal in self.signals if isinstance(signal, str))
         return (
@@ -83,7 +83,7 @@ def find_condition(
     top = Condition(_ANY)
     top.completions.update(wakers)
     top.signals.add(CANCEL_SIGNAL)
-    waiters = [getattr(task, "_fut_waiter", None) for task in tasks]  # asyncio has no public name
+    waiters = [getattr(task, "_fut_waiter", None) for task in tasks]  # asyncio has no public API
     if not all(_add(top, waiter) for waiter in waiters if waiter is not None):
         top.completions.update(completions)
         top.signals.update(signals)
@@ -135,7 +135,7 @@ def mark_needed(
 
 
 def encode_suspension(condition: Condition, version: int) -> bytes:
-    """Returns the message for a protocol version. Before 7 there was only "any of them"."""
+    """Encodes a suspension message. Versions before 7 only support a flat "any" condition."""
     if version >= 7:
         return wire.data(4, condition.encode())
     flat = Condition(_ANY)
@@ -144,7 +144,7 @@ def encode_suspension(condition: Condition, version: int) -> bytes:
 
 
 def is_awaited(future: "asyncio.Future[Any]") -> bool:
-    """Returns whether anything waits for a future, also through a ``gather`` or ``shield``."""
+    """Returns whether a future is awaited, directly or through ``gather`` or ``shield``."""
     for callback in _waiters(future):
         outer = _outer_of(callback)
         if outer is None or outer.done() or is_awaited(outer):
@@ -175,7 +175,7 @@ def _outer_of(callback: Any) -> "asyncio.Future[Any] | None":
 
 
 def _add(top: Condition, future: "asyncio.Future[Any]") -> bool:
-    """Adds what a future waits for. Returns False if that is unclear."""
+    """Adds a future's dependencies to the condition. Returns False if they are unknown."""
     if future.done() or isinstance(future, asyncio.Task):
         return True  # the other task is examined separately
     if isinstance(future, DurableFuture):
@@ -243,7 +243,7 @@ def _dependent_of(callback: Any) -> object:
     cells = dict(zip(code.co_freevars, getattr(callback, "__closure__", None) or (), strict=False))
     if code.co_name in _GROUP_CALLBACKS:
         group = cells["self"].cell_contents if "self" in cells else owner
-        return getattr(group, "_on_completed_fut", None)  # set once its block has been left
+        return getattr(group, "_on_completed_fut", None)  # set when the group's block exits
     if code.co_filename != _TASKS:
         return None
     if code.co_name == "_release_waiter":  # ``wait_for``, before Python 3.12
@@ -261,6 +261,6 @@ def _future_of(completion: int, receiver: Any) -> object:
 
 
 def _sleeper_of(timer: Any) -> object:
-    """Returns the future of the ``asyncio.sleep`` that a timer ends. Timeouts have none."""
+    """Returns the future of the ``asyncio.sleep`` behind a timer, or None for other timers."""
     is_sleep = getattr(timer._callback, "__name__", "") == "_set_result_unless_cancelled"
     return timer._args[0] if is_sleep else None
