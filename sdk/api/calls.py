@@ -81,6 +81,7 @@ class Call(_Awaited[R]):
         if self._callee is not None:
             _record(self._invocation, commands.cancel(self._callee, is_propagated=True))
         else:
+            # The callee's ID hasn't arrived yet, so ``_learn_id`` will send the cancellation.
             self._invocation.unsent_cancels += 1
         return super().cancel(msg)
 
@@ -123,6 +124,7 @@ class Sent(Generic[R]):
         """Returns the invocation's ID, which starts with ``inv_``."""
         if isinstance(self._target, str):
             return self._target
+        # The future is shared, so cancelling one waiter must not cancel it for the others.
         return await asyncio.shield(self._target)
 
     @guarded
@@ -324,7 +326,7 @@ def target_of(called: Any) -> "tuple[Handler[..., Any], str | None]":
 
 
 def handler_of(called: Any) -> "Handler[..., Any]":
-    """Returns the handler of an existing invocation, whose ID makes a key unnecessary.
+    """Returns the handler for looking up an invocation by ID, which needs no object key.
 
     Raises:
         TypeError: The value is not a handler.

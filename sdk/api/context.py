@@ -266,7 +266,7 @@ def uuid4() -> uuid.UUID:
 
 
 def get_rng(invocation: Invocation, purpose: str) -> Random:
-    """Returns the invocation's generator for one purpose, which no other purpose advances."""
+    """Returns the invocation's random generator for a purpose. Each purpose is independent."""
     found = invocation.rngs.get(purpose)
     if found is None:
         seed = invocation.start.seed if invocation.part_seed is None else invocation.part_seed

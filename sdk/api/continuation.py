@@ -1,4 +1,4 @@
-"""Ends a run of a long loop, and continues with new arguments and an empty journal."""
+"""Continue-as-new, which restarts a long-running handler with an empty journal."""
 
 from typing import Any, NoReturn
 

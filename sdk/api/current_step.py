@@ -1,4 +1,4 @@
-"""``current_step``: lets a step's function notice cancellation and report progress."""
+"""The context of a running step, through which it checks for cancellation and reports progress."""
 
 import asyncio
 import json
@@ -17,7 +17,7 @@ from perdure.sdk.runtime.invocation import is_in_handler
 from perdure.sdk.serialization.untyped import encode_message
 
 lock = threading.Lock()
-"""Orders a cancellation against a step's start, its sleeps and its commit. Held only briefly."""
+"""Serializes cancellation with a step's start, sleeps and commit. It is held only briefly."""
 
 
 class CurrentStep:
@@ -91,7 +91,7 @@ class CurrentStep:
         self.raise_if_cancelled()
 
     def _on_progress(self, content: bytes) -> None:
-        """Does nothing: the function was called directly, not by a handler."""
+        """Discards the progress of a step that was called directly. Subclasses override this."""
 
     def _cancel(self) -> None:
         self.is_cancelled = True
@@ -107,7 +107,7 @@ starters: "WeakKeyDictionary[threading.Thread, ref[CurrentStep]]" = WeakKeyDicti
 executing = set[Any]()
 """The steps whose functions are running in this process."""
 stubbed_in_parent = set[str]()
-"""In a step's process: the steps and resources that a test has stubbed, by ``qualified_name``."""
+"""The qualified names of the steps and resources stubbed by a test. Only set in step processes."""
 
 
 def current_step() -> CurrentStep:
@@ -160,7 +160,7 @@ def qualified_name(target: object) -> str:
 
 
 def check_not_stubbed(target: object) -> None:
-    """Keeps a step's process from using the real step or resource in place of a test's stub."""
+    """Prevents a step's process from using a real step or resource that a test has stubbed."""
     if stubbed_in_parent and (name := qualified_name(target)) in stubbed_in_parent:
         raise PauseForPeople(
             f"{name} is stubbed, but stubs don't reach the process of a step with process=True. "
@@ -169,7 +169,7 @@ def check_not_stubbed(target: object) -> None:
 
 
 class DirectCall:
-    """Provides the stand-in while a step runs without a handler.
+    """Provides a placeholder ``current_step()`` while a step runs outside a handler.
 
     This is a class because ``contextmanager`` fails on frozen exceptions.
     """
@@ -184,7 +184,7 @@ class DirectCall:
 
 @contextmanager
 def awaiting_invocation() -> Iterator[None]:
-    """Notes that the running step, if any, holds its slot while it waits for an invocation."""
+    """Marks the running step, if any, as holding its slot while it waits for an invocation."""
     step = running_step.get()
     if step is None:
         yield

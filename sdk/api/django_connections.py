@@ -33,7 +33,10 @@ def isolate_in_test(attempt: Any) -> None:
 
 
 def close_connections(*, only_old: bool = False) -> None:
-    """Closes this thread's connections, or only those that are broken or past ``CONN_MAX_AGE``."""
+    """Closes this thread's connections.
+
+    With ``only_old``, closes only connections that are broken or older than ``CONN_MAX_AGE``.
+    """
     if not is_django_used():
         return
     from django.db import connections

@@ -28,14 +28,14 @@ WAIT_S = 20.0
 """How long a query waits for another step's transaction before it is treated as a deadlock."""
 _SAVEPOINT = "perdure_step"
 
-_opened = WeakSet[Any]()  # the connections of threads that don't work for a step
+_opened = WeakSet[Any]()  # connections opened outside steps
 _by_attempt = WeakKeyDictionary["StepAttempt", dict[tuple[int, str], Any]]()  # by thread and alias
 _lock = threading.RLock()
 
 
 @cache
 def install() -> None:
-    """Makes ``django.db.connections`` tell steps from other code."""
+    """Patches ``django.db.connections`` so that steps get separate connections."""
     # The test has already connected, and Django can't list the connections of another thread.
     gc.unfreeze()  # frozen objects aren't listed
     _opened.update(each for each in gc.get_objects() if BaseDatabaseWrapper in type(each).__mro__)
@@ -44,7 +44,7 @@ def install() -> None:
 
 
 class _Storage:
-    """Replaces the thread-local object whose attributes are the connections, by alias."""
+    """Replaces Django's thread-local storage, which has one attribute per connection alias."""
 
     def __init__(self, local: Any) -> None:
         vars(self)["_local"] = local
@@ -95,7 +95,7 @@ class _StepConnection:
 
 
 class _BorrowingConnection(_StepConnection):
-    """Runs its statements on the driver connection of ``lender``, which is the test's."""
+    """A connection that borrows the driver connection of the test's connection, ``lender``."""
 
     is_borrowing = True
     lender: Any
@@ -128,7 +128,7 @@ class _BorrowingConnection(_StepConnection):
             return result
 
     def _check_savepoint(self) -> None:
-        """Keeps a step that was left running from committing the rest of its transaction."""
+        """Prevents an abandoned step from committing the rest of its transaction."""
         if _is_left_running():
             self._rollback()
             _check_attempt()
@@ -186,7 +186,10 @@ class _BorrowingConnection(_StepConnection):
 
 
 class _BufferedCursor:
-    """Fetches all rows during ``execute``: SQLite has no savepoints while a write is unread."""
+    """A cursor that fetches all rows during ``execute``.
+
+    SQLite rejects savepoint statements while a write statement still has unread rows.
+    """
 
     def __init__(self, create_cursor: Callable[..., Any], name: str | None = None) -> None:
         self._cursor = create_cursor(name)
@@ -295,7 +298,7 @@ def _prepare_lender(lender: Any) -> None:
 
 
 def _call_in_turn(lender: Any, function: Callable[..., Any], *arguments: Any) -> Any:
-    if getattr(lender, "perdure_has_turn", False):  # another execute wrapper runs a query
+    if getattr(lender, "perdure_has_turn", False):  # re-entered by another execute wrapper
         return function(*arguments)
     _wait_for_turn(lender)
     lender.perdure_has_turn = True

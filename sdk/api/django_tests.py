@@ -1,4 +1,4 @@
-"""Keeps Django's tests away from the project's real servers, databases and data directories.
+"""Isolates Django tests from the project's real servers, databases and data directories.
 
 The SDK's hot paths import this module only if ``django.test.utils`` is loaded.
 """
@@ -51,7 +51,7 @@ def sends_in_tests() -> bool:
 
 
 def is_real_server(url: str) -> bool:
-    """Returns whether a test must avoid a URL, because it is a default or the project's own."""
+    """Returns whether a URL is off limits to tests: a default URL or one in the settings."""
     if not is_django_test() or sends_in_tests():
         return False
     urls = [*_DEFAULT_URLS]
@@ -71,7 +71,7 @@ def check_server(url: str) -> None:
 
 
 def check_data_directory(folder: str | os.PathLike[str]) -> None:
-    """Refuses a directory whose invocations a test could consume, or leave for real workers."""
+    """Rejects a data directory in which test invocations could mix with real ones."""
     if not is_django_test():
         return
     path, temporary = Path(folder).resolve(), Path(tempfile.gettempdir()).resolve()
@@ -98,7 +98,7 @@ def find_real_databases() -> list[list[str]]:
 
 
 async def check_once_database(database: Any) -> None:
-    """Refuses a ``once`` step whose own connection leads to one of the real databases."""
+    """Rejects a ``once`` step that has connected to a real database during a test."""
     query = _FIND_NAME.get(database.dialect)
     names = [name for name, _, _ in find_real_databases()]
     if query and names and is_django_test() and not hasattr(database, "alias"):
@@ -122,7 +122,7 @@ def pack_overrides() -> bytes:
 
 
 def seal_process(overrides: bytes) -> None:
-    """Cuts a step's process off from real data. Call it before ``django.setup``."""
+    """Isolates a step's process from real data. Call this before ``django.setup``."""
     from django.conf import settings
     from django.db.backends.base.base import BaseDatabaseWrapper
     from django.test.utils import setup_test_environment

@@ -1,6 +1,7 @@
-"""Keeps the features that read inputs working with a payload codec.
+"""Applies the payload codec to handler inputs.
 
-These are templates, batches, schedules and the server's built-in services.
+Inputs need special handling because the server reads or creates some of them: for templates,
+batches, schedules and its built-in services.
 """
 
 from collections.abc import Mapping
@@ -55,7 +56,7 @@ def decode_input(invocation: "Invocation") -> bytes:
     if b'"[encoded item: ' in content and (items := split_items(content)) is not None:
         return join_items([payloads.decode_json(each) or payloads.decode(each) for each in items])
     if _SCHEDULE_HEADER in invocation.journal.headers and is_json(content):
-        # A schedule's input is plain JSON, unless someone has encoded it into other JSON.
+        # A schedule's input is usually plain JSON, but may have been encoded by a JSON-based codec.
         assert payloads.codec is not None
         with suppress(Exception):  # bulkhead: codecs have many ways to reject plaintext
             if is_json(decoded := payloads.codec.decode(content)):

@@ -75,7 +75,7 @@ class Handler(Generic[P, R]):
     """
 
     has_middleware = True  # False for the test fixture's own handlers
-    _has_checked_options = False  # against a server that ignores some of them
+    _has_checked_options = False  # true once options have been checked against an older server
 
     def __init__(
         self,
@@ -225,11 +225,12 @@ class Handler(Generic[P, R]):
             found = failure or without_results(error, self.final, is_replayed=True)
             if found is error:
                 raise
-            if found.__cause__ is not error:  # see ``drop_tracebacks``, which won't find this one
+            if found.__cause__ is not error:  # ``drop_tracebacks`` can't reach the original error
                 BaseException.with_traceback(error, None)
         else:
             content = encode_result(self.signature.result, self.function, result)
             return invocation.payloads.encode(content)
+        # Raising outside the ``except`` block keeps the original error out of ``__context__``.
         raise found
 
     async def run_plainly(self, invocation: Invocation, /, *args: Any, **kwargs: Any) -> Any:
@@ -434,7 +435,7 @@ class Method(Generic[S, P, R]):
         self.function = function
         self.name = function.__name__
         self.owner: str | None = None
-        self.declared: Handler[..., Any] | None = None  # without a key
+        self.declared: Handler[..., Any] | None = None  # the handler, not bound to a key
         self.is_shared = is_shared
         self.options = options
         self.__doc__ = function.__doc__
@@ -452,7 +453,7 @@ class Method(Generic[S, P, R]):
             return self
         return BoundHandler(owner.handlers[self.name], instance)
 
-    if not TYPE_CHECKING:  # type checkers find this mistake themselves
+    if not TYPE_CHECKING:  # type checkers report this mistake statically
 
         def __call__(self, *_: Any, **__: Any) -> NoReturn:
             _ = self.target
@@ -610,7 +611,7 @@ class Object:
         self._states = states
         vars(self)["key"] = key
 
-    if not TYPE_CHECKING:  # type checkers find this mistake themselves
+    if not TYPE_CHECKING:  # type checkers report this mistake statically
 
         def __setattr__(self, name: str, value: Any) -> None:
             check_settable(self, name)

@@ -22,9 +22,10 @@ _WITHOUT_MEMBERS = "string", "integer", "number", "boolean", "null", "array"
 
 
 def adapt_template(template: str, signature: Signature) -> str:
-    """Returns a template whose pointers match the JSON that callers send.
+    """Rewrites a template's pointers to match the JSON that callers send.
 
-    If the argument may have a field with its own name, the pointer keeps referring to that field.
+    If the argument could contain a field of the same name, the pointer is left to refer to that
+    field.
     """
     if len(signature.arguments) != 1 or "{input:/" not in template:
         return template
@@ -37,7 +38,7 @@ def adapt_template(template: str, signature: Signature) -> str:
 
 @lru_cache(maxsize=4096)
 def find_pointers(handler: "Handler[..., Any]") -> tuple[str, ...]:
-    """Returns the pointers in all templates among the options of a handler and its service."""
+    """Returns the JSON Pointers used by templates in a handler's or its service's options."""
     options = msgspec.structs.replace(handler.options, schedule=None)
     texts = [adapt_template(text, handler.signature) for text in _texts_in(options)]
     texts += _texts_in(handler.service.service_options)
@@ -46,7 +47,7 @@ def find_pointers(handler: "Handler[..., Any]") -> tuple[str, ...]:
 
 @lru_cache(maxsize=4096)
 def find_defaults(handler: "Handler[..., Any]") -> Defaults:
-    """Returns the defaults that a handler's templates refer to. Others may be secret."""
+    """Returns only the argument defaults that templates use, because the rest may be secret."""
     signature, defaults = handler.signature, list[Default]()
     is_single = len(signature.arguments) == 1
     for pointer in find_pointers(handler):
@@ -71,7 +72,7 @@ def _texts_in(value: object) -> Iterator[str]:
 
 
 def _may_have_field(schema: dict[str, Any], name: str, definitions: dict[str, Any]) -> bool:
-    if "$ref" in schema:  # removing the definition ends the recursion of recursive types
+    if "$ref" in schema:  # remove each definition on use, so that recursive types terminate
         others = dict(definitions)
         return _may_have_field(others.pop(schema["$ref"].rpartition("/")[2], {}), name, others)
     if variants := schema.get("anyOf") or schema.get("oneOf"):

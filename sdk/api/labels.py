@@ -1,4 +1,4 @@
-"""Labels and deadlines: ``label()``, and their form in headers and metadata."""
+"""Labels and deadlines, and their encoding in headers and handler metadata."""
 
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -61,7 +61,7 @@ def option_metadata(labels: Mapping[str, str] | None, deadline: Duration | None)
 
 
 def format_deadline(deadline: Duration | datetime) -> str:
-    """Returns a deadline as text. A negative duration has already passed."""
+    """Formats a deadline. A negative duration becomes zero, meaning that it has already passed."""
     if not isinstance(deadline, datetime):
         return f"{max(0, round(to_seconds('deadline', deadline) * 1000))}ms"
     if deadline.utcoffset() is None:
@@ -70,7 +70,7 @@ def format_deadline(deadline: Duration | datetime) -> str:
 
 
 def to_label_filter(labels: LabelValues) -> dict[str, str]:
-    """Returns the labels to search for. Each needs a value, because empty ones aren't stored."""
+    """Validates a label filter. Empty values are rejected, because they are never stored."""
     found = dict(to_labels(labels))
     for name, value in found.items():
         if not value:

@@ -1,4 +1,4 @@
-"""Collects the log records of handlers and steps, so that a failure can carry its last lines."""
+"""Captures the logs of handlers and steps, so that failure reports can include recent lines."""
 
 import asyncio
 import logging
@@ -22,7 +22,7 @@ def configure(setting: str) -> None:
     """Applies the value of ``PERDURE_FAILURE_LOG_LINES`` to this process.
 
     Raises:
-        ValueError: It isn't a number within the limit.
+        ValueError: The setting isn't an integer in the allowed range.
     """
     global _lines_max
     if not setting.isdecimal() or int(setting) > FAILURE_LOG_LINES_MAX:
@@ -36,7 +36,7 @@ def configure(setting: str) -> None:
 
 def _capture(record: logging.LogRecord) -> None:
     if record.name == own_log.name:
-        return  # it describes the failure itself
+        return  # the SDK's own records would only repeat the failure
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop):
         invocation = loop.invocation
@@ -51,7 +51,7 @@ def _add(record: logging.LogRecord, invocation: Invocation, attempt: StepAttempt
     line = LogLine(_format(record), attempt is None, invocation.journal.last_completion)
     for owner in (invocation, attempt):
         if owner is not None:
-            # This is atomic, so the first lines of two threads end up in the same tail.
+            # ``setdefault`` is atomic, so two threads can't create separate buffers.
             (owner.logs or vars(owner).setdefault("logs", LogTail(_lines_max))).add(line)
 
 

@@ -31,7 +31,7 @@ def check_settable(instance: "Object", name: str) -> None:
     if name.startswith("_") or isinstance(getattr(kind, name, None), StateField):
         return
     if name in kind.handlers and instance._states is None:
-        return  # a test replaces the handler of a reference
+        return  # a test is mocking a handler on an object reference
     member = getattr_static(kind, name, None)
     if isinstance(member, MappingField):
         cure = f"It is a mapping, so use `self.{name}[key] = value`"

@@ -122,7 +122,7 @@ def wrap_step(
 
 
 class _Stack:
-    """The middleware of one attempt that is waiting at its ``yield``."""
+    """The middleware generators of one attempt that are suspended at their ``yield``."""
 
     def __init__(self, attempt: Attempt) -> None:
         self.attempt = attempt
@@ -152,7 +152,9 @@ class _Stack:
                 elif raised is not error:
                     text = "middleware at %s failed, which doesn't change the outcome in %s"
                     _log.exception(text, describe_function(function), self.attempt.invocation_id)
-            if error is not None:  # or the `yield` would be blamed, and this frame be in a cycle
+            # Restore the traceback. Otherwise it would point at the `yield`, and form a reference
+            # cycle with this frame.
+            if error is not None:
                 BaseException.with_traceback(error, trace)
         return error
 
@@ -167,7 +169,10 @@ def _declare(function: Middleware, declared: list[Middleware]) -> None:
 
 
 def _has_started(invocation: Invocation) -> bool:
-    """Signals don't count, because they can arrive before the first attempt."""
+    """Returns whether the invocation has recorded any work, or has continued as new.
+
+    Signals don't count, because they can arrive before the first attempt.
+    """
     if (run := invocation.start.run) is not None and run.continued_lsn:
         return True
     first = invocation.journal.peek()

@@ -50,7 +50,8 @@ def pool_metadata(pools: str | Pool | Sequence[str | Pool]) -> dict[str, str]:
     """Returns the metadata for a handler's pools.
 
     Raises:
-        ValueError: two pools with the same first part aren't nested, or have different limits.
+        ValueError: Two pools with the same first part aren't nested, or one pool is declared with
+            conflicting limits.
     """
     given = [pools] if isinstance(pools, str | Pool) else pools
     names = [name for each in given if isinstance(each, str) for name in each.split()]

@@ -1,4 +1,4 @@
-"""Carries a step's context variables and trace context into its process."""
+"""Propagates context variables and the trace context to a step's process."""
 
 import pickle
 import sys
@@ -33,7 +33,7 @@ def read_context() -> StepContext:
 
 
 def enter_context(step_context: StepContext) -> None:
-    """Sets the variables of the modules that this process has imported, and the parent span."""
+    """Restores the parent span, and the context variables of modules that are imported here."""
     stubbed_in_parent.update(step_context.stubbed)
     for module, name, content in step_context.variables:
         with suppress(Exception):
@@ -43,11 +43,11 @@ def enter_context(step_context: StepContext) -> None:
 
 
 def _find_variables() -> Iterator[tuple[str, str, ContextVar[Any]]]:
-    """Yields the global context variables of the program's modules, and those for log formats."""
+    """Yields the module-level context variables of user code and of the SDK's logging."""
     for module_name, module in sys.modules.copy().items():
         if _libraries.get(module_name) is module:
             continue
-        with suppress(AttributeError):  # `vars` would make a lazy module load itself
+        with suppress(AttributeError):  # avoid `vars`, which would load a lazy module
             members = object.__getattribute__(module, "__dict__")
             if module in (logs, labels) or is_users(members.get("__file__") or "<none>"):
                 for name, value in members.copy().items():

@@ -18,7 +18,7 @@ from perdure.sdk.errors import TerminalError, text_of
 
 
 class PackedValue(NamedTuple):
-    """A pickle, and the texts of a placeholder in case it can't be loaded."""
+    """A pickled value, with its ``str`` and ``repr`` as a fallback if it can't be unpickled."""
 
     content: bytes
     text: str = ""
@@ -29,7 +29,7 @@ class _Class(NamedTuple):
     module: str
     qualname: str
     bases: "tuple[_Class, ...]"
-    rank: int  # among the classes with this name, which a factory may have made
+    rank: int  # distinguishes classes with the same name, such as those made by a factory
 
 
 class _Frame(NamedTuple):
@@ -39,11 +39,11 @@ class _Frame(NamedTuple):
 
 
 class PackedError(NamedTuple):
-    """One exception. It refers to the others in its list by their indexes."""
+    """A serialized exception. Related exceptions are referenced by their index in the list."""
 
     kind: _Class
     text: str
-    content: bytes  # its own pickle, which is the only access to the state of a native class
+    content: bytes  # the pickled exception, which is the only way to get native state
     args: list[PackedValue]
     attributes: dict[str, PackedValue]
     frames: list[_Frame]
@@ -88,7 +88,7 @@ def make_exit_error(code: int | None) -> ChildProcessError:
 
 
 def pack_error(error: BaseException) -> list[PackedError]:
-    """Packs an exception, followed by all the exceptions behind it."""
+    """Serializes an exception, followed by all of its chained and grouped exceptions."""
     errors, indexes = [error], {id(error): 0}
 
     def add(other: BaseException) -> int:
@@ -108,7 +108,7 @@ def pack_error(error: BaseException) -> list[PackedError]:
             None if each.__context__ is None else add(each.__context__),
             [*map(add, each.exceptions)] if isinstance(each, BaseExceptionGroup) else [],
         )
-        for each in errors  # which grows in the meantime
+        for each in errors  # `add` extends the list during iteration
     ]
 
 
@@ -152,7 +152,8 @@ def _read_attributes(error: BaseException) -> dict[str, Any]:
             if isinstance(slot, MemberDescriptorType) and (kind, name) != (AttributeError, "obj"):
                 with suppress(AttributeError):
                     value = slot.__get__(error)
-                    if value is not None or kind.__module__ != "builtins":  # there, None is unset
+                    # Built-in slots return None when they are unset.
+                    if value is not None or kind.__module__ != "builtins":
                         attributes[name] = value
     return attributes | vars(error)
 
@@ -204,7 +205,7 @@ def _find_namesakes(base: type, qualname: str) -> list[type]:
 
 
 def _find_class(described: _Class) -> type:
-    """Returns the same class in this process, because ``final`` and ``Retry.on`` match it."""
+    """Finds the equivalent class in this process, so that ``final`` and ``Retry.on`` match."""
     with suppress(Exception):
         kind: Any = sys.modules.get(described.module) or import_module(described.module)
         for name in described.qualname.split("."):
@@ -227,7 +228,7 @@ def _make_stand_in(described: _Class) -> type:
 
 @cache
 def _with_fixed_text(kind: type) -> type:
-    """Returns a subclass for exceptions whose message depends on something that was lost."""
+    """Returns a subclass with a fixed message, for when the original can't be recomputed."""
     members = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
     return type(kind.__name__, (kind,), {**members, "__str__": lambda self: self._fixed_text})
 
@@ -246,7 +247,10 @@ def _read_frames(trace: TracebackType | None) -> list[_Frame]:
 
 
 def _make_traceback(frames: list[_Frame]) -> TracebackType | None:
-    """Builds a real traceback. Python only creates frames by running code, so each one raises."""
+    """Builds a real traceback from frame positions.
+
+    Python only creates frames by running code, so this runs a ``raise`` at each position.
+    """
     trace = None
     for file, function, position in reversed(frames):
         names = "lineno", "end_lineno", "col_offset", "end_col_offset"

@@ -16,10 +16,12 @@ from perdure.sdk.errors import PauseForPeople
 
 
 class Location(NamedTuple):
-    """A qualified name in a module or, with an index, one of its declarations with that label."""
+    """Identifies a function across processes."""
 
     module: str
+    # The qualified name or, if ``index_in_module`` is set, a label from ``_make_label``.
     name: str
+    # The function's position among the module's step declarations with that label.
     index_in_module: int | None = None
 
 
@@ -95,7 +97,10 @@ def _find_declared(function: object) -> Location | None:
 
 
 def _make_label(function: Any) -> str:
-    """Names a function and those that it wraps, so that an edit doesn't confuse two wrappers."""
+    """Labels a function with its own name and the names of the functions that it wraps.
+
+    This keeps two wrappers distinguishable even if the module is edited.
+    """
     parts = [function, *getattr(function, "__dict__", {}).values()]
     for cell in getattr(function, "__closure__", None) or ():
         with suppress(ValueError):  # the cell is empty
@@ -111,7 +116,7 @@ def _find_importing_module() -> str | None:
     while frame is not None:
         module: str = frame.f_globals.get("__name__", "")
         if frame.f_code.co_name == "<module>" and module in sys.modules:
-            # The whole program runs below the top level of its script.
+            # The script's top-level frame is always on the stack, so it doesn't imply an import.
             return None if module == "__main__" and is_in_function else module
         if frame.f_code.co_flags & inspect.CO_OPTIMIZED and not module.startswith("perdure.sdk."):
             is_in_function = True

@@ -34,15 +34,15 @@ class _LoggerSettings(NamedTuple):
 class LogSettings(NamedTuple):
     disabled_level: int
     loggers: dict[str, _LoggerSettings]
-    is_observed: bool = False  # the worker wants even the records that none of its handlers get
+    is_observed: bool = False  # if true, forward even records that reach no log handler
 
 
 class PackedRecord(NamedTuple):
-    logger: str | None  # whose handlers receive it
-    is_filtered: bool  # by the logger that created it
+    logger: str | None  # the logger whose handlers should receive the record
+    is_filtered: bool  # the originating logger's filters have already run
     attributes: dict[str, PackedValue]
     error: list[PackedError] | None
-    is_repeated: bool = False  # it has been sent before, for another logger
+    is_repeated: bool = False  # the record was already sent for another logger
 
 
 def read_settings() -> LogSettings:
@@ -55,7 +55,10 @@ def read_settings() -> LogSettings:
 
 
 def forward_records(settings: LogSettings, send: Callable[[PackedRecord], None]) -> None:
-    """Gives this process the worker's loggers. Handlers that the step adds later work as usual."""
+    """Mirrors the worker's logging configuration, and forwards records to the worker.
+
+    Log handlers that the step adds later work as usual.
+    """
     logs.filter_all_handlers()
     logging.disable(settings.disabled_level)
     for name, (level, propagate, disabled, has_handlers) in settings.loggers.items():

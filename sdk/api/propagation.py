@@ -91,8 +91,8 @@ def add_handler_context(invocation: "Invocation", headers: Mapping[str, str]) ->
 
 
 def make_context(headers: Mapping[str, str], base: Context | None = None) -> Context:
-    """Returns a copy of a context, in which declared variables have only the headers' values."""
-    context = Context()  # a variable can't be unset in a copy
+    """Copies a context, taking the propagated variables exclusively from the headers."""
+    context = Context()  # start empty, because a variable can't be unset in a copy
     for variable, value in (copy_context() if base is None else base).items():
         if variable not in propagated:
             context.run(variable.set, value)

@@ -32,7 +32,7 @@ class Resource(Generic[T]):
     def __init__(self, function: Callable[[], AsyncIterator[T]]) -> None:
         self.stand_in: Callable[[], T] | None = None  # set by a test's stub
         self._open = asynccontextmanager(function)
-        self._context = copy_context()  # the program's, not the first calling step's
+        self._context = copy_context()  # captured now, so that no step's context leaks in
         self._values: dict[asyncio.AbstractEventLoop, asyncio.Future[T]] = {}
         update_wrapper(self, function)
 
@@ -65,7 +65,7 @@ class Resource(Generic[T]):
                 self._values.pop(loop)
         except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
             raise
-        except BaseException as error:  # bulkhead: the steps that wait for the resource get it
+        except BaseException as error:  # bulkhead: passed to the waiting steps
             if value.done():
                 _log.exception("failed to close %s", _describe(self))
             else:
@@ -162,10 +162,10 @@ async def close_resources() -> None:
 
 
 async def _wait_for_end(loop: asyncio.AbstractEventLoop) -> None:
-    """Waits for cancellation, then for the closing of later resources that may use this one."""
+    """Waits for cancellation, and then for any dependent resources to close."""
     task = asyncio.current_task()
     assert task is not None
-    _keeping.remove(task)  # the resources that this one uses were opened before it
+    _keeping.remove(task)  # move to the end, after any dependencies that it has opened
     _keeping.append(task)
     try:
         await loop.create_future()

@@ -101,7 +101,7 @@ def _shielded(first_command: int) -> Iterator[None]:
         yield
         return
     invocation = running_invocation()
-    # A rerun must not retain what is undone now.
+    # A rerun must not retain the commands that are about to be compensated.
     invocation.undone += ((first_command, invocation.journal.last_command + 1),)
     invocation.raise_shield()
     try:

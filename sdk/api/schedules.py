@@ -19,7 +19,7 @@ METADATA = "perdure.schedule"
 """The server reads the schedule from this field of a handler's metadata."""
 
 DEFAULT_ZONE = b"UTC".decode()
-"""Not the same object as a literal ``"UTC"``, so that the Django app can tell if a zone was set."""
+"""A string distinct from the literal ``"UTC"``, so the Django app can tell if a zone was set."""
 
 Overlap = Literal["skip", "queue-one", "queue-all", "cancel", "kill", "allow"]
 

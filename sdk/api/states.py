@@ -45,7 +45,7 @@ class StateField(Generic[T]):
     """The descriptor for a value that an object stores between invocations."""
 
     owner = ""
-    warned_at = -inf  # when its size was last warned about
+    warned_at = -inf  # the time of the last size warning
 
     def __init__(self, make_default: Callable[[], T], hint: Any, name: str | None) -> None:
         self.name = name or ""
@@ -144,7 +144,7 @@ class States:
         self.invocation = invocation
         self.is_writable = is_writable
         self._values: dict[str, Any] = {}
-        self._encoded: dict[str, bytes] = {}  # of values that can be changed in place
+        self._encoded: dict[str, bytes] = {}  # snapshots of mutable values, to detect changes
         self._fields: dict[str, StateField[Any]] = {}
         self._loaded: dict[str, bytes | None] = {}
         # In development and tests, also detect the changes that a shared handler would lose.
@@ -161,6 +161,7 @@ class States:
             if recorded is None:
                 is_missing = not start.is_state_complete and field.name not in start.state
             else:
+                # A replay must repeat the recorded fetches, whatever state this attempt received.
                 lazy = commands.lazy_get(0, field.name)
                 is_missing = recorded.kind == MessageType.GET_LAZY_STATE_COMMAND and (
                     commands.describe(recorded) == commands.describe(lazy)

@@ -47,7 +47,7 @@ class Execution(Protocol):
     def stop_grace_s(self) -> float: ...
 
     def on_progress(self, content: bytes) -> None:
-        """May be called from any thread."""
+        """Receives the step's progress. This may be called from any thread."""
         ...
 
     def on_abandoned(self) -> None: ...
@@ -60,19 +60,19 @@ class StepAttempt(CurrentStep):
 
     # Class-level defaults, which most attempts never change.
     is_committing = False
-    logs: "LogTail | None" = None  # from its first log record on, if failures carry them
+    logs: "LogTail | None" = None  # created by the first log record, if log capture is enabled
     on_close: "Callable[[StepAttempt], None] | None" = None
     _has_begun = False  # the function has started in its thread
-    _outcome: "asyncio.Future[Any] | None" = None  # of the function, while it runs elsewhere
+    _outcome: "asyncio.Future[Any] | None" = None  # the result from the function's thread or task
     _interrupt: Callable[[], object] | None = None
-    _error: BaseException | None = None  # what the attempt ends with, once it has been stopped
+    _error: BaseException | None = None  # the error to raise once the function has stopped
     _timers: tuple[asyncio.TimerHandle, ...] = ()
     _limits: tuple[Duration | None, Duration | None] | None = None
     _progress_at = 0.0
     _is_over = False
     _is_in_process = False
     _is_abandoned = False
-    _is_interrupted = False  # by a shutdown or a simulated crash, which don't wait for the function
+    _is_interrupted = False  # ended by a shutdown or simulated crash, without waiting
     _loop: asyncio.AbstractEventLoop
 
     def __init__(self, execution: Execution, attempt: int, is_last: bool) -> None:
@@ -122,7 +122,7 @@ class StepAttempt(CurrentStep):
 
     @property
     def stop_error(self) -> BaseException | None:
-        """Why the function was asked to stop: a timeout or a cancellation."""
+        """The timeout or cancellation error, if the function has been asked to stop."""
         return self._error
 
     def describe(self) -> dict[str, Any]:
@@ -148,7 +148,7 @@ class StepAttempt(CurrentStep):
         return await self._wait()
 
     async def run_in_task(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Runs a coroutine in a task of its own, so that it can be abandoned."""
+        """Runs a coroutine in a separate task, so that it can be abandoned."""
         if self._error is not None:  # it was stopped just as its thread returned the coroutine
             work.close()
             raise self._error
@@ -162,7 +162,7 @@ class StepAttempt(CurrentStep):
         return await self._wait()
 
     async def supervise(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Runs a coroutine that manages a process. It calls ``start_clock`` itself."""
+        """Runs a coroutine that manages a process. The coroutine must call ``start_clock``."""
         self._is_in_process = True
         return await self.run_in_task(work)
 
@@ -179,19 +179,20 @@ class StepAttempt(CurrentStep):
         with lock:
             if self.is_committing or self.is_cancelled:
                 return True  # a commit has to finish, because its row is the step's result
-            self._error = error  # first, because the function's thread may wake up and read it
+            self._error = error  # set first, because the thread reads it as soon as it wakes
             self._cancel()
         if self._interrupt is not None:
             self._interrupt()
         elif not self._has_begun:  # it is still queued for a thread, and will never start
             outcome.set_exception(error)
             return True
-        margin_s = STEP_PROCESS_EXIT_MS / 1000 if self._is_in_process else 0  # for SIGKILL
+        # Leave time for SIGKILL to take effect.
+        margin_s = STEP_PROCESS_EXIT_MS / 1000 if self._is_in_process else 0
         self._call_later(self.stop_grace_s + margin_s, self._abandon)
         return True
 
     def withdraw(self) -> None:
-        """Keeps a function that is queued for a thread from starting. The caller holds ``lock``."""
+        """Prevents a function that is queued for a thread from starting. Requires ``lock``."""
         self._cancel()
 
     def begin_commit(self) -> None:
@@ -202,7 +203,7 @@ class StepAttempt(CurrentStep):
 
     def close(self) -> None:
         self._is_over = True
-        self._outcome = None  # the traceback of its error refers to this object
+        self._outcome = None  # breaks a reference cycle through the error's traceback
         for timer in self._timers:
             timer.cancel()
         if self.on_close is not None:
@@ -229,7 +230,7 @@ class StepAttempt(CurrentStep):
         close_connections(only_old=True)
         try:
             return function()
-        except StopIteration as error:  # a future can't carry it
+        except StopIteration as error:  # futures reject StopIteration
             raise RuntimeError("StopIteration") from error
         finally:
             close_connections(only_old=True)

@@ -1,4 +1,4 @@
-"""The process of a ``process=True`` step: calls one function and exits.
+"""The child process of a ``process=True`` step, which calls one function and exits.
 
 The worker sends a ``Job``. The replies are pickled pairs of a ``Reply`` and its value.
 """
@@ -38,33 +38,35 @@ from perdure.sdk.runtime.tracing import export_spans
 from perdure.sdk.source_location import find_raising_line
 
 LENGTH = struct.Struct("!Q")
-"""Precedes every message."""
+"""The length prefix of every message."""
 MAIN_ALIAS = "__step_main__"
 """The name under which a script is imported, so that its ``__main__`` block doesn't run."""
 CANCEL = b"C"
-"""Precedes the worker's SIGTERM, to tell it from one that was sent to all processes."""
+"""Sent before the worker's SIGTERM, to distinguish it from a signal sent to all processes."""
 _PROGRESS_INTERVAL_S = 0.1
 
 
 class Job(NamedTuple):
-    """A call of a function. ``arguments`` is a pickle that may need the function's module."""
+    """A function call for the child to run, and the environment that it needs."""
 
     sys_path: list[str]
     argv: list[str]
     finders: list[Any]  # for sys.meta_path
-    has_django: bool  # its models can't be imported before its setup
+    has_django: bool  # if true, Django must be set up before any models are imported
     module: str
     package: str | None
     file: str | None
     function: str
+    # Pickled separately, because unpickling may require the function's module to be imported.
     arguments: bytes
     step: dict[str, Any]  # the attributes of current_step()
-    context: dict[str, str] | None = None  # as headers. A draining older worker sends none
-    # A draining worker of release 0.6.0 sends none of these, and knows only the first four replies.
+    # Propagated context variables, as headers. An older worker that is draining doesn't send them.
+    context: dict[str, str] | None = None
+    # A draining 0.6.0 worker omits the following fields, and only knows the first four replies.
     index_in_module: int | None = None
     logs: LogSettings | None = None
     step_context: StepContext | None = None
-    test_settings: bytes | None = None  # what a Django test has overridden. None: not a test
+    test_settings: bytes | None = None  # a Django test's overridden settings; None outside tests
 
     @property
     def is_legacy(self) -> bool:
@@ -78,11 +80,11 @@ class Reply(enum.Enum):
     RAISED = enum.auto()  # with the exception, its formatted traceback and the line that raised it
     FAILED = enum.auto()  # with the packed exception
     LOGGED = enum.auto()
-    SIGNALLED = enum.auto()  # by someone other than the worker
+    SIGNALLED = enum.auto()  # a stop signal came from somewhere other than the worker
 
 
 class _Step(CurrentStep):
-    """``current_step()`` in this process. It also sends the other replies."""
+    """The child's ``current_step()``, which also sends all replies to the worker."""
 
     def __init__(self, connection: socket.socket, attributes: dict[str, Any]) -> None:
         vars(self).update(attributes)
@@ -106,7 +108,7 @@ class _Step(CurrentStep):
                 self.send(Reply.PROGRESS, content)
 
     def on_signal(self) -> bool:
-        """Returns whether the worker has cancelled the step. If not, it is told of the signal."""
+        """Returns whether the worker sent the signal, and notifies the worker if it didn't."""
         with suppress(OSError):
             if self._connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == CANCEL:
                 return True
@@ -126,7 +128,7 @@ class _Step(CurrentStep):
 
 
 def main() -> None:
-    """Runs in a new interpreter: outside Linux, and for draining workers of release 0.6.0."""
+    """The entry point for a new interpreter, used outside Linux and by draining 0.6.0 workers."""
     arm_lifeline()
     connection = socket.socket(fileno=int(sys.argv[1]))
     connection.set_inheritable(False)
@@ -134,7 +136,7 @@ def main() -> None:
 
 
 def run_job(connection: socket.socket, module: ModuleType | None = None) -> None:
-    """Receives a job and runs it. ``module`` is its module, if that has been imported already."""
+    """Receives a job and runs it. Pass ``module`` if the job's module is already imported."""
     with connection.makefile("rb") as reader:
         job: Job = pickle.loads(reader.read(*LENGTH.unpack(reader.read(LENGTH.size))))
     step = _Step(connection, job.step)
@@ -159,7 +161,7 @@ def _send_error(job: Job, step: _Step, error: BaseException) -> None:
 
 
 def load_program(job: Job) -> ModuleType:
-    """Imports the module of a job, in the same setting as the worker has."""
+    """Imports a job's module, using the worker's import path, arguments and Django setup."""
     sys.path[:], sys.argv[:] = job.sys_path, job.argv
     sys.meta_path[1:1] = job.finders
     if job.logs is not None:
@@ -195,7 +197,7 @@ def _call(job: Job, step: _Step, module: ModuleType) -> Any:
     try:
         value = function(*args, **kwargs)
         return asyncio.run(_await(value, job, step)) if inspect.iscoroutine(value) else value
-    except StopIteration as error:  # a future can't carry it
+    except StopIteration as error:  # futures reject StopIteration
         raise RuntimeError("StopIteration") from error
     finally:
         export_spans()
@@ -216,7 +218,7 @@ async def _await(work: Coroutine[Any, Any, Any], job: Job, step: _Step) -> Any:
 
 
 def _import(job: Job) -> ModuleType:
-    """Imports the function's module by name or, if only the worker knows that name, by file."""
+    """Imports the function's module by name, or from its file if the name can't be found."""
     if job.module != "__main__":
         try:
             return import_module(job.module)

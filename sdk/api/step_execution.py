@@ -67,7 +67,8 @@ from perdure.sdk.source_location import describe_function
 if TYPE_CHECKING:
     from perdure.sdk.api.steps import Step
 
-# A worker that retries a step by itself reports the failure this often, truncated to this length.
+# While a worker retries a step locally, it reports the failure at most once per interval, with the
+# message truncated to this length.
 STEP_FAILURE_REPORT_MS = 60_000
 STEP_FAILURE_CHARACTERS_MAX = 500
 
@@ -78,17 +79,15 @@ _NOTHING: Any = object()
 
 
 class StepResult(DurableFuture[R]):
-    """The future for a step's result. Cancelling it cancels the step.
+    """The future for a step's result. Cancelling it cancels the step."""
 
-    ``returned`` is the value from this attempt after a serialization round trip. The handler
-    therefore sees the same value as on replay, without decoding it twice.
-    """
-
+    # The value from this attempt after a serialization round trip. The handler therefore sees the
+    # same value as in a replay, without decoding it twice.
     returned: Any = _NOTHING
     read_recorded: "Callable[[StepResult[R], Notification], R] | None" = None
 
     def receive(self, notification: Notification) -> None:
-        """Called when the result is recorded."""
+        """Resolves the future once the result has been recorded."""
         if self.returned is _NOTHING:
             assert self.read_recorded is not None, "the step has set it"
             self.settle(partial(self.read_recorded, self), notification)
@@ -99,7 +98,7 @@ class StepResult(DurableFuture[R]):
         if not super().cancel(msg):
             return False
         invocation = self.durable_loop.invocation
-        if invocation is not None:  # or the attempt is over, which the step outlives
+        if invocation is not None:  # otherwise the attempt is over, and the step keeps running
             assert self.completion is not None
             invocation.steps.drop(self.completion)
         return True
@@ -115,11 +114,11 @@ class StepExecution:
 
     # Class-level defaults, which most executions never change.
     started_at_ms = slot_taken_at_ms = _retried_at_ms = 0
-    failed_attempts = 0  # including those in other processes
+    failed_attempts = 0  # includes attempts in other processes
     retry_at_ms = 0
     is_awaiting_retry = False
-    _not_due: BaseException | None = None  # stands for an error that only the server still has
-    give_up_at_ms = 0  # if its retry has a total time
+    _not_due: BaseException | None = None  # a placeholder for the error of an earlier attempt
+    give_up_at_ms = 0  # the deadline from ``Retry(total=...)``, or 0
     awaited_limit: Limit | None = None
     progress: bytes | None = None
     failure: StepFailure | None = None
@@ -128,8 +127,8 @@ class StepExecution:
     _is_progress_due = False
     _attempt: StepAttempt | None = None
     _live: LiveSteps | None = None
-    _record: Record | None = None  # of the latest attempt of a `once` step
-    _may_have_run = False  # a `once` step, in an earlier attempt of the invocation
+    _record: Record | None = None  # the database record of a `once` step's latest attempt
+    _may_have_run = False  # true if an earlier attempt may have run this `once` step
 
     def __init__(
         self,
@@ -148,26 +147,26 @@ class StepExecution:
         self._number = invocation.journal.last_command
         self._start = start = invocation.start
         self.history = start.seed, invocation.history_hash
-        self._invocation = invocation  # the attempt that waits for it
+        self._invocation = invocation  # the attempt that is waiting for the result
         self._step = step
         self._call = call
         self._given = call  # with copies of the arguments, for one attempt
         self._before: partial[Any] | None = None  # a second copy, to detect mutations
         self._codec = codec
         self._has_copies = has_copies
-        self._context = copy_context()  # of the handler
-        # A stream outlives its run, and a later run must not replace the pieces of an earlier one.
+        self._context = copy_context()  # the handler's context variables
+        # A stream outlives its run, so include the run number to keep chunk names unique.
         number = self.completion if start.run is None else start.run.number << 32 | self.completion
         self._pieces = StepPieces(number, invocation.steps.streams, invocation.payloads)
         self._task: asyncio.Task[None] | None = None
         self.outcome: bytes | Failure | None = None
-        self._early: Callable[[], Any] | None = None  # returns what the function already has
+        self._early: Callable[[], Any] | None = None  # reproduces the outcome of an inline call
         if step.is_once:  # it starts only after its announcement is recorded
             self._may_have_run = invocation.journal.has_completion(self.completion - 1)
         live = invocation.steps.live
         earlier = live.steps.get(self.completion) if live is not None else None
         if earlier is not None and earlier.history != self.history:
-            earlier.cancel()  # it may have had other arguments, and has to end before this starts
+            earlier.cancel()  # its arguments may differ, so it must end before this one starts
 
     @property
     def is_running(self) -> bool:
@@ -207,6 +206,7 @@ class StepExecution:
         steps = invocation.steps
         if earlier or steps.failed_attempts or steps.crash or steps.retried_commands:
             self._inherit_failed_attempts(earlier)
+        # An earlier attempt has already started this step, so reuse its execution or its result.
         if earlier is not None and (earlier.is_running or earlier.outcome is not None):
             if earlier.outcome is None:
                 earlier.failed_attempts = self.failed_attempts
@@ -236,7 +236,7 @@ class StepExecution:
             self._task = asyncio.get_running_loop().create_task(self._run(), context=self._context)
 
     def _inherit_failed_attempts(self, earlier: LiveStep | None) -> None:
-        """Continues the highest count that the server or this process has for the step."""
+        """Restores the failure count, using the highest known to the server or this process."""
         steps, counts = self._invocation.steps, [0]
         stored = steps.failed_attempts.get(self.completion)
         if stored is not None and stored.name == self.name:
@@ -261,7 +261,7 @@ class StepExecution:
         return None
 
     def _count_failure(self, attempt: int) -> None:
-        """Uses up the step's attempts up to this number."""
+        """Records that all attempts up to this number have failed."""
         self.failed_attempts = max(self.failed_attempts, attempt)
         self._invocation.on_failed_attempts(self, self._number)
 
@@ -273,7 +273,7 @@ class StepExecution:
             invocation.on_progress(self, self.progress)
 
     def cancel(self) -> None:
-        """Asks the function to stop. Until it has, the step is among the stopping ones."""
+        """Asks the function to stop, and tracks the step in ``live.stopping`` until it does."""
         live, task = self._live, self._task
         assert live is not None, "only live steps are cancelled"
         if task is not None and not task.done() and not self._is_cancelled:
@@ -365,7 +365,7 @@ class StepExecution:
         if self._invocation.has_ended or loop is None:
             self.forget()
         elif (live := self._live) is not None:
-            # After an adoption, this object stands in for the one that ran.
+            # After an adoption, the live step is the adopted execution rather than ``self``.
             step = live.steps.get(self.completion)
             if isinstance(step, StepExecution) and (step is self or not step.is_running):
                 live.steps[self.completion] = KeptResult(step, live, loop)
@@ -373,7 +373,7 @@ class StepExecution:
     def forget(self) -> None:
         live = self._live
         step = live.steps.get(self.completion) if live is not None else None
-        # After an adoption, this object stands in for the one that ran.
+        # After an adoption, the live step is the adopted execution rather than ``self``.
         if live is not None and step is not None and (step is self or not step.is_running):
             live.remove(step)
 
@@ -430,7 +430,7 @@ class StepExecution:
             outcome = await self._try_until_done()
         finally:
             _running.discard(self)
-            running_step.set(None)  # it refers to this object, which has the context
+            running_step.set(None)  # breaks a reference cycle through this object's context
         if self._is_cancelled:
             return
         self.outcome = outcome
@@ -498,7 +498,10 @@ class StepExecution:
                     drop_tracebacks(raised)
 
     async def _hand_over(self, error: BaseException, earlier_signals: int) -> bool:
-        """Leaves the step to the next worker, uncounted, if a shutdown has caused its error."""
+        """Leaves the step to the next worker if a shutdown caused its error.
+
+        Returns True in that case, and the attempt doesn't count as a failure.
+        """
         if not await shutdown.has_caused(error, earlier_signals):
             return False
         _log.warning(
@@ -514,7 +517,7 @@ class StepExecution:
     def _is_for_server(self, delay_s: float) -> bool:
         """Returns whether the server should schedule the retry that follows this delay."""
         if self._invocation.is_over:
-            return False  # only the next attempt can tell it about the failure
+            return False  # only the next attempt can report the failure
         if self._invocation.journal.is_rate_limited:
             delay_s = inf  # the retry may have to queue for any length of time
         retry = self._step.options.retry
@@ -523,7 +526,7 @@ class StepExecution:
             steps, journal = self._invocation.steps, self._invocation.journal
             if self.failed_attempts > 1 and 0 < steps.retried_commands < journal.last_command:
                 return False  # that count has just been reset
-            # If it will schedule any retry, it has to see all of them.
+            # The count is only accurate if the server schedules either all retries or none.
             delay_s = max(delay_s, retry.delay(retry.tries - 1))
         return delay_s * 1000 > STEP_WAIT_MS
 
@@ -551,7 +554,7 @@ class StepExecution:
                 await self._wait_for_permit(error)
             await self._wait_if_expired(reason)
             if invocation.is_draining:
-                await asyncio.Event().wait()  # the end of the attempt stops the step
+                await asyncio.Event().wait()  # blocks until the attempt ends and cancels this task
         self._retried_at_ms = invocation.clock.now_ms()
         return not invocation.is_over
 
@@ -566,14 +569,14 @@ class StepExecution:
         await steps.permits.wait(self.name, self.failed_attempts, error is None, end_attempt)
 
     async def _wait_if_expired(self, error: BaseException) -> None:
-        """Holds back a retry after the deadline, even if the server is slow to cancel the step."""
+        """Blocks retries after the deadline, even if the server is slow to cancel the step."""
         while self._invocation.expects_cancel:
-            if self._invocation.journal.is_input_closed:  # only the next attempt can receive it
+            if self._invocation.journal.is_input_closed:  # only a new attempt can be cancelled
                 self.fail_attempt(error, 0)
             await asyncio.sleep(STEP_PROGRESS_MS / 1000)
 
     def _plan_retry(self, error: BaseException, tries: int) -> tuple[float, float, bool]:
-        """Returns the next delay without and with jitter, and whether the retries are used up."""
+        """Returns the base delay, the delay with jitter, and whether retries are exhausted."""
         retry, fault = self._step.options.retry, find_fault(error)
         delay_s = wait_s = fault.seconds if isinstance(fault, RetryLater) else retry.delay(tries)
         if retry.jitter:
@@ -587,7 +590,7 @@ class StepExecution:
         return encode_step_error(error, self._invocation.payloads)
 
     def _pause_if_in_doubt(self, error: BaseException, is_last: bool) -> BaseException:
-        """Replaces an error that would fail a ``once`` step, if the step may have committed."""
+        """Turns a ``once`` step's final failure into a pause, if the step may have committed."""
         record = self._record
         if record is None or not (record.is_used and record.may_be_committed):
             return error
@@ -604,7 +607,10 @@ class StepExecution:
 
     @property
     def _fails_by_crashing(self) -> bool:
-        """A ``once`` step never does, because it may have committed just before the crash."""
+        """True if repeated crashes can fail the step permanently.
+
+        This never applies to a ``once`` step, which may have committed just before the crash.
+        """
         return self._step.options.retry.tries is not None and not self._step.is_once
 
     def describe_attempt(self) -> RunningStep:
@@ -620,7 +626,7 @@ class StepExecution:
         )
 
     def _report_attempt(self, error: BaseException | None) -> None:
-        """Queues the attempt that has just ended for the step's history on the server."""
+        """Queues a report of the latest attempt for the server's attempt history."""
         from perdure.sdk.runtime.attempt_reports import complete_report  # rarely needed
 
         invocation, attempt = self._invocation, cast("StepAttempt", running_step.get())
@@ -724,7 +730,7 @@ class StepExecution:
     def _queue_for_thread(
         self, threads: Limit, attempt: StepAttempt, function: Callable[[], Any]
     ) -> Callable[[], Any]:
-        """Returns the step's function, wrapped so that it reports when it has got a thread."""
+        """Wraps the step's function so that it reports when it has been given a thread."""
         loop = asyncio.get_running_loop()
 
         def on_begun() -> None:
@@ -792,8 +798,8 @@ class StepExecution:
         """Returns the payload for a result, and the value that it decodes to.
 
         Raises:
-            ValueError: the result isn't serializable, or the step has modified an argument.
-            NeedsCorrection: the result is too large.
+            ValueError: The result isn't serializable, or the step has modified an argument.
+            NeedsCorrection: The result is too large.
         """
         if self._before is not None and (changed := find_change(self._before, self._given, value)):
             raise ValueError(
@@ -839,7 +845,7 @@ async def pause(seconds: float, step: "Step[Any, Any]", tries: int, error: BaseE
 
 
 async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
-    """Runs a step that was written with ``async``. Tests replace it."""
+    """Runs an async step's coroutine. Tests replace this function."""
     if is_django_used():
         work = run_like_request(work)
     if step_loops and (loop := step_loops.get(asyncio.get_running_loop())) is not None:
@@ -857,7 +863,7 @@ def are_running() -> bool:
 
 
 def reload_functions() -> None:
-    """Makes the later attempts of unfinished steps use functions that a test has replaced."""
+    """Makes future retries of unfinished steps pick up functions that a test has replaced."""
     for work in [*_running]:
         if (function := work._step.function) != work._call.func:
             work._call = partial(function, *work._call.args, **work._call.keywords)

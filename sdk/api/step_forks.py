@@ -1,7 +1,7 @@
-"""The worker's side of prepared processes: starts them, and asks them for forks. Needs Linux.
+"""Starts prepared processes (fork servers) and requests forks from them. This requires Linux.
 
-A fork has to look like a process that the worker has just started. A prepared process is therefore
-replaced whenever something that it inherited has changed, such as the environment.
+A fork must be indistinguishable from a process that the worker has just started. A prepared process
+is therefore replaced whenever something that it inherited has changed, such as the environment.
 """
 
 import asyncio
@@ -32,14 +32,14 @@ _INHERITED_STATUS = re.compile(rb"\n(?:Umask|Uid|Gid|Groups|SigIgn|Cpus_allowed)
 _POLL_S = 0.02
 
 _lock = threading.RLock()  # event loops in several threads share the prepared processes
-_prepared = dict[str | None, "_Prepared"]()  # by the module that each has imported
+_prepared = dict[str | None, "_Prepared"]()  # keyed by the preloaded module, if any
 
 
 class Fork:
     """The process of an attempt. It resembles a ``Child``, but the prepared process reaps it."""
 
     def __init__(self, notices: socket.socket) -> None:
-        self.pid: int | None = None  # while it runs
+        self.pid: int | None = None  # None unless the process is running
         self._notices = notices
         self._received = b""
 
@@ -63,7 +63,7 @@ class Fork:
         return self.pid is not None
 
     async def wait(self) -> int | None:
-        """Returns the exit code, or None if it was lost with the prepared process."""
+        """Waits for the exit code. Returns None if the prepared process died before sending it."""
         notice = await self._receive()
         while notice is None and self._is_running():  # noqa: ASYNC110 - it isn't our child
             await asyncio.sleep(_POLL_S)
@@ -92,7 +92,7 @@ class Fork:
 
 
 class _Prepared:
-    """A prepared process, and a thread that sends it its preparation and reaps it."""
+    """A prepared process, with a thread that sends the ``Preparation`` and later reaps it."""
 
     def __init__(self, inherited: object, program: Job | None) -> None:
         self.inherited = inherited
@@ -101,14 +101,15 @@ class _Prepared:
         self.attempts = 0
         self.exited = threading.Event()
         package = sys.modules["perdure"]
-        names = [name for name in package.__all__ if name in vars(package)]  # those in use
+        # Preload only the lazy exports that the worker has already loaded.
+        names = [name for name in package.__all__ if name in vars(package)]
         content = pickle.dumps(Preparation(names, program))
         with ExitStack() as ours, ExitStack() as theirs:
             pairs = (socket.socketpair() for _ in range(2))
             ends = [(ours.enter_context(a), theirs.enter_context(b)) for a, b in pairs]
             numbers = [end.fileno() for _, end in ends]
             for end in (*ends[0], *ends[1]):
-                end.setblocking(True)  # despite a default timeout that the program has set
+                end.setblocking(True)  # overrides any default timeout that the program has set
             command = [sys.executable, "-P", "-c", _MAIN, *map(str, numbers)]
             self.child = start_child(command, pass_fds=numbers)
             ours.callback(self.child.join)
@@ -139,7 +140,8 @@ class _Prepared:
             if not self.is_retired:
                 self.is_retired = True
                 with self.requests, suppress(OSError):
-                    self.requests.shutdown(socket.SHUT_RDWR)  # a fork of ours may have a copy
+                    # Closing isn't enough, because a fork of the worker may have a copy.
+                    self.requests.shutdown(socket.SHUT_RDWR)
 
     def release(self, *, is_cancelled: bool) -> None:
         with _lock:
@@ -151,7 +153,7 @@ class _Prepared:
 
 @asynccontextmanager
 async def fork(connection: socket.socket, program: Job | None) -> AsyncIterator[Fork]:
-    """Provides a new process that expects a job on a connection, and kills it afterwards.
+    """Yields a new process that expects a job on ``connection``, and kills it afterwards.
 
     If ``program`` is given, the process has already imported the module of that job.
     """
@@ -187,7 +189,7 @@ def _request(descriptors: list[int], program: Job | None) -> Iterator[_Prepared]
             if found is not None:
                 found.retire()
             found = _prepared[module] = _Prepared(inherited, program)
-            found.request(descriptors)  # if it has died already, the attempt gets no notice
+            found.request(descriptors)  # if it has already died, ``Fork.start`` will notice
         found.attempts += 1
     is_cancelled = False
     try:
@@ -201,7 +203,7 @@ def _request(descriptors: list[int], program: Job | None) -> Iterator[_Prepared]
 
 def _describe_inherited(program: Job | None) -> object:
     """Returns a value that changes if a new prepared process would differ from the last one."""
-    environment = dict(getattr(os.environ, "_data", os.environ))  # without decoding it
+    environment = dict(getattr(os.environ, "_data", os.environ))  # raw data, to skip decoding
     state: list[object] = [sys.executable, environment, os.getpriority(os.PRIO_PROCESS, 0)]
     for file in (".", 1, 2):
         with suppress(OSError):

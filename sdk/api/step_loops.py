@@ -1,7 +1,7 @@
 """Runs async steps on another event loop, where they can't block an embedded server.
 
 Django's ``enqueue`` blocks until the server responds, even in a coroutine. On the server's own loop
-it would wait for itself.
+it would deadlock.
 """
 
 import asyncio
@@ -10,11 +10,11 @@ from concurrent.futures import Future
 from typing import Any
 
 step_loops = dict[asyncio.AbstractEventLoop, asyncio.AbstractEventLoop]()
-"""The loop for async steps, by the loop of the server."""
+"""Maps a server's event loop to the loop that runs its async steps."""
 
 
 async def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
-    """Runs a coroutine on a loop in another thread. A cancellation waits for it to end."""
+    """Runs a coroutine on another thread's loop. If cancelled, waits for it to finish."""
     outcome = Future[tuple[Any, BaseException | None]]()
     tasks = list[asyncio.Task[None]]()
 

@@ -1,4 +1,4 @@
-"""The prepared process, which forks the processes of steps so that they start quickly.
+"""The prepared process: a fork server that lets the processes of steps start quickly.
 
 It has no threads and no event loop, and never runs a step. Each request carries three file
 descriptors: the attempt's connection, a socket for ``Notice`` messages, and a lifeline to the
@@ -32,9 +32,10 @@ from perdure.sdk.errors import PauseForPeople
 from perdure.sdk.runtime.shutdown import STOP_SIGNALS
 
 _BUFFERED_FILES = (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
-# Global generators that, unlike the one in `random`, would repeat their numbers in every fork.
+# Unlike `random`, these modules don't reseed after a fork, so every fork would get the same
+# numbers.
 _SEEDED_MODULES = ("numpy.random", "torch.random")
-_FORK_SAFE_THREADS = ("jemalloc_bg_thd",)  # pandas starts it, by importing Arrow
+_FORK_SAFE_THREADS = ("jemalloc_bg_thd",)  # started by Arrow, which pandas imports
 _THREAD_CHECKS, _THREAD_CHECK_S = 50, 0.01
 
 
@@ -109,7 +110,7 @@ def _prepare(preparation: Preparation) -> ModuleType | None:
 
 
 def _find_lasting_threads() -> list[str]:
-    """Returns the names of the other threads, including native ones, unless they end soon."""
+    """Returns the names of other threads, including native ones, that outlast a short wait."""
     names, has_forked = list[str](), False
     for _ in range(_THREAD_CHECKS):
         names = [each.name for each in threading.enumerate() if each is not threading.main_thread()]
@@ -149,7 +150,10 @@ class _Server:
         }
 
     def fork_on_request(self) -> socket.socket | None:
-        """Returns its connection in each fork, and finally None in this process."""
+        """Serves fork requests until shut down.
+
+        Each child returns from this method with its connection. The parent finally returns None.
+        """
         poller, is_open = select.poll(), True
         poller.register(self._requests, select.POLLIN)
         poller.register(self._signals, select.POLLIN)
@@ -173,7 +177,7 @@ class _Server:
                 _notify(notices, Notice.EXITED, child.exit_code)
 
     def _fork(self, request: _Request) -> bool:
-        """Returns True in the fork."""
+        """Forks, and returns True in the child and False in the parent."""
         try:
             child = fork_with_lifeline(request.lifeline)
         except OSError as error:
@@ -182,7 +186,9 @@ class _Server:
             return False
         if child is None:
             self._close()
-            with request.notices:  # only now does its group exist, for the worker to signal
+            # The child sends this notice, so that its process group exists before the worker can
+            # signal it.
+            with request.notices:
                 _notify(request.notices, Notice.FORKED, os.getpid())
             return True
         request.connection.close()
@@ -206,7 +212,7 @@ def _receive(requests: socket.socket) -> _Request | None:
         os.set_inheritable(descriptor, False)
     connection, notices = (socket.socket(fileno=each) for each in descriptors[:2])
     for each in (connection, notices):
-        each.setblocking(True)  # despite a default timeout that the program has set
+        each.setblocking(True)  # overrides any default timeout that the program has set
     return _Request(connection, notices, descriptors[2])
 
 
@@ -217,7 +223,7 @@ def _notify(notices: socket.socket, notice: Notice, value: object) -> None:
 
 
 def _detach_from_import() -> None:
-    """Gives this fork its own random numbers, and keeps it from cleaning up for all of them."""
+    """Reseeds random generators, and disables exit finalizers for objects that all forks share."""
     for name in _SEEDED_MODULES:
         if name in sys.modules:
             sys.modules[name].seed()
@@ -226,7 +232,10 @@ def _detach_from_import() -> None:
 
 
 def _flush_files(frozen: list["weakref.ref[Any]"]) -> list["weakref.ref[Any]"]:
-    """Flushes and returns the open files. The garbage collector doesn't list ``frozen`` ones."""
+    """Flushes all open files, and returns the ones that the garbage collector lists.
+
+    Files opened before ``gc.freeze`` aren't listed, so pass them as ``frozen``.
+    """
     found = [weakref.ref(each) for each in gc.get_objects() if type(each) in _BUFFERED_FILES]
     files: list[Any] = [sys.stdout, sys.stderr, *(each() for each in (*found, *frozen))]
     for file in files:

@@ -1,6 +1,7 @@
 """Runs an attempt of a ``process=True`` step in a new process, and stops it with signals.
 
-It is never a fork of the worker, which has threads and open connections, but of a prepared process.
+The worker itself is never forked, because it has threads and open connections. On Linux the new
+process is forked from a prepared process, and elsewhere it is a new interpreter.
 """
 
 import asyncio
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 _RunAsync = Callable[[Coroutine[Any, Any, Any]], Coroutine[Any, Any, Any]]
 _MAIN = "from perdure.sdk.api.step_child import main; main()"
 _CAN_FORK = sys.platform == "linux"  # the system libraries of macOS don't survive a fork
-_LAST_RECORDS_S = 1.0  # for reading what a cancelled step has logged before it exited
+_LAST_RECORDS_S = 1.0  # how long to wait for a cancelled step's remaining log records
 _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 
 
@@ -44,7 +45,7 @@ async def run_in_process(
     attempt: StepAttempt, step: "Step[..., Any]", call: partial[Any], run_async: _RunAsync
 ) -> Any:
     """Returns the result of the call, once its process and all its descendants have ended."""
-    function = step.function  # `call` may only have a copy
+    function = step.function  # `call.func` may be a copy
     test_settings = None
     if django_tests.is_django_test():
         if not django_tests.real_process_blocks:
@@ -60,9 +61,9 @@ async def run_in_process(
 async def _run_in_test(
     attempt: StepAttempt, function: Callable[..., Any], call: partial[Any], run_async: _RunAsync
 ) -> Any:
-    """Runs the call in this process, which alone has the test's databases, settings and mocks.
+    """Runs the call in this process, so that it sees the test's databases, settings and mocks.
 
-    Arguments and the result are still pickled, so what fails in production fails in the test.
+    Arguments and the result are still pickled, so that tests catch pickling errors.
     """
     args, kwargs = pickle.loads(_make_job(attempt, function, call).arguments)
     value = await attempt.run_in_thread(partial(function, *args, **kwargs))
@@ -170,7 +171,7 @@ async def _wait_for_both(
 ) -> None:
     try:
         await asyncio.wait([exited, outcome], return_when=asyncio.FIRST_COMPLETED)
-        # A leftover thread can delay the exit, and a detached descendant the end of the socket.
+        # A leftover thread can delay the exit, and a detached descendant can keep the socket open.
         await asyncio.wait([exited, outcome], timeout=STEP_PROCESS_EXIT_MS / 1000)
     except asyncio.CancelledError:
         stop()

@@ -1,7 +1,8 @@
-"""Tracks which step a thread works for, because threads don't inherit context variables.
+"""Associates threads with steps, because threads don't inherit context variables.
 
-A job in a ``ThreadPoolExecutor`` belongs to whoever submitted it, so it receives the step. Any
-other thread may serve several steps through a queue, so only its starter is noted.
+A ``ThreadPoolExecutor`` job belongs to the step that submitted it, so it inherits that step's
+context. Any other thread may serve several steps through a queue, so we only record which step
+started it.
 """
 
 from collections.abc import Callable
@@ -31,7 +32,7 @@ _POOL_PACKAGES = ("anyio.", "concurrent.futures.")
 
 @cache
 def track_threads() -> None:
-    """Wraps ``ThreadPoolExecutor.submit`` and ``Thread.start``. Only steps see a difference."""
+    """Wraps ``ThreadPoolExecutor.submit`` and ``Thread.start``, without affecting other code."""
     submit: Callable[..., Any] = ThreadPoolExecutor.submit
 
     @wraps(submit)

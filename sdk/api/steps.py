@@ -129,7 +129,8 @@ class Step(Generic[P, R]):
     """
 
     is_awaited = True
-    # A step that is derived from another follows its function, which a test may replace.
+    # Bound methods and ``using`` variants read their function from the original step, because a
+    # test may replace it.
     _original: "Step[Any, Any] | None" = None
     _followed: Callable[..., Any] | None = None  # the original's function when it was last read
     _binding: tuple[Any, type[Any]] | None = None  # the instance and class of a bound method
@@ -141,7 +142,7 @@ class Step(Generic[P, R]):
         self.name = options.name or getattr(function, "__name__", "step")
         self.scope = find_scope(function) if is_in_handler() else None
         self._origin = find_origin(function, self.scope)
-        # The function that holds further arguments, such as captured variables, if there is one.
+        # Set if the function has implicit arguments to fingerprint, such as captured variables.
         self._carrier = function if self._origin or find_bound_values(function, None) else None
         if options.once is not None:
             function = in_transaction(function, options.once)
@@ -153,7 +154,7 @@ class Step(Generic[P, R]):
         self.function = function
         self._codec = _find_codec(function)
         update_wrapper(self, function)
-        if isinstance(function, Step):  # its attributes have just replaced this step's own
+        if isinstance(function, Step):  # ``update_wrapper`` has just copied that step's attributes
             self._original = function._original or function
         if self.is_awaited:
             mark_as_coroutine_function(self, function)
@@ -250,8 +251,8 @@ class Step(Generic[P, R]):
         if has_copies:
             args = read_iterators(args, kwargs)
             if invocation.loop.is_paused:
-                copy_value((args, kwargs))  # a pending result refuses to be copied
-        if self._codec is None:  # its type was declared after it
+                copy_value((args, kwargs))  # raises if an argument is a pending result
+        if self._codec is None:  # the return type was a forward reference
             self._codec = _find_codec(self.function) or codec_for(Any, Use.STEP_RESULT)
         journal = invocation.journal
         values = args
@@ -270,6 +271,7 @@ class Step(Generic[P, R]):
             now_ms = invocation.clock.now_ms()
             command = commands.timed_run(completion, self.name, now_ms)
             recorded = journal.add(command, "", fingerprint, self._origin)
+            # Count from the recorded call time, so that a replay doesn't restart the time limit.
             called_at_ms = commands.called_at_ms(recorded) or now_ms
             give_up_at_ms = called_at_ms + round(to_seconds("total", total) * 1000)
         result: StepResult[R] = StepResult(invocation.loop, completion)

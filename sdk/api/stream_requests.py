@@ -20,7 +20,7 @@ from perdure.web.request_stream import Origin, StreamFailure
 # indefinitely at the longest delays.
 _PAUSES_S = (0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 1.0, 2.0, 2.0, 4.0, 4.0, 8.0, 8.0, 16.0, 32.0, 0.0)
 _WAITING = (b"x-perdure-status", b"waiting")
-_LOOK_S = 0.25  # how often a pause looks for a new attempt
+_LOOK_S = 0.25  # how often to check for a new attempt during a retry delay
 _CONFLICT = 409
 _BUSY = (429, 500, 502, 503, 504)
 
@@ -33,13 +33,15 @@ class StreamClosed(Exception):
 
 
 class StreamRequests:
-    """Sends one writer's messages, one request at a time."""
+    """Sends one writer's messages, one request at a time.
+
+    ``find_address`` returns the current attempt's stream URL.
+    """
 
     def __init__(self, writer: Writer, find_address: Callable[[], str]) -> None:
-        """``find_address`` returns the current attempt's address."""
         self._find_address = find_address
         self._further = f"/{quote(writer.stream)}" if writer.stream else ""
-        # The ID lets the piece continue if the next attempt adopts a step that is still running.
+        # The ID lets the chunk continue if the next attempt adopts a step that is still running.
         tries = f"; try={writer.tries}" if writer.tries else ""
         self._headers: Headers = [
             (b"content-type", b"application/json"),

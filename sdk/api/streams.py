@@ -40,7 +40,7 @@ class _Request(Protocol):
 
 
 class Context(Protocol):
-    """A context of Restate's SDK."""
+    """A handler context from Restate's Python SDK."""
 
     def request(self) -> _Request: ...
 
@@ -107,10 +107,9 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
 
 
 def _claim(attempt: str, piece: str) -> str:
-    """Reserves a piece name for the attempt, and returns it.
+    """Reserves a ``piece`` name for the attempt, and returns it.
 
-    Raises:
-        ValueError: The name is taken. Retrying the later step would retract both steps' output.
+    Names must be unique, or retrying one step would retract another step's output too.
     """
     if piece:
         known = _pieces.setdefault(attempt, set())
@@ -146,23 +145,23 @@ class StreamWriter:
         find_address: Callable[[], str],
         find_channel: Callable[[], StreamChannel | None],
     ) -> None:
-        """``find_address`` and ``find_channel`` return the current attempt's URL and channel."""
         self._writer = writer
+        # These are callbacks because the URL and channel change if a later attempt adopts the step.
         self._find_address = find_address
         self._find_channel = find_channel
         self._payloads = UNCHANGED
         self._new: list[bytes] = []
         self._unsent: deque[_Batch] = deque()
-        self._sent: deque[_Batch] = deque()  # through the channel, and not confirmed
-        self._unstored_bytes = 0  # of all three
-        self._unconfirmed_bytes = 0  # since the last request for a confirmation
+        self._sent: deque[_Batch] = deque()  # sent over the channel, but not yet confirmed
+        self._unstored_bytes = 0  # the total size of the three queues above
+        self._unconfirmed_bytes = 0  # bytes sent since a confirmation was last requested
         self._sequence = 0
         self._channel: StreamChannel | None = None
-        self._number = 0  # in the channel
-        self._is_refused = False  # by the channel
+        self._number = 0  # this writer's number in the channel
+        self._is_refused = False  # true once the channel has rejected this writer
         self._is_push_due = False
         self._requests: StreamRequests | None = None
-        self._sending: asyncio.Task[None] | None = None  # by HTTP
+        self._sending: asyncio.Task[None] | None = None  # the task that sends over HTTP
         self._has_progress = asyncio.Event()
         self._is_closed = False
 
@@ -325,7 +324,7 @@ class StreamWriter:
         if self._channel is not None:
             self._channel.leave(self._number)
         if self._sending is not None and not self._sending.cancel():
-            self._sending.exception()  # it was raised, or the step has failed with another one
+            self._sending.exception()  # marks it as retrieved, so that asyncio doesn't log it
         if self._requests is not None:
             self._requests.close()
 

@@ -31,6 +31,6 @@ class Unique(msgspec.Struct, frozen=True):
 
 
 def unique_text(unique: Unique | str) -> str:
-    """Returns the value of the metadata field. A plain string is a key that calls join."""
+    """Encodes a ``unique`` option for the server. A string is short for ``Unique(key)``."""
     found = unique if isinstance(unique, Unique) else Unique(unique)
     return f"{'replace' if found.replace else 'join'}:{found.key}"

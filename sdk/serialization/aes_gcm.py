@@ -1,9 +1,9 @@
-"""The payload codec that perdure ships: AES-256-GCM with key ids.
+"""The built-in encryption codec: AES-256-GCM, with key IDs for key rotation.
 
-A payload consists of ``ENCRYPTED``, the length of the key id (1 byte), the key id, a salt (12
-bytes), a nonce (12 bytes), and the ciphertext with its tag. Each payload has its own key, which is
-the HMAC-SHA256 of everything before the nonce. With one key for all, random nonces would be safe
-for only 2**32 payloads, which a busy cluster writes in days.
+A payload consists of ``ENCRYPTED``, the length of the key ID (1 byte), the key ID, a salt (12
+bytes), a nonce (12 bytes), and the ciphertext with its tag. Each payload is encrypted with a
+derived key: the HMAC-SHA256 of everything before the nonce. With a single key, random nonces would
+be safe for only 2**32 payloads, which a busy cluster writes in days.
 """
 
 import hmac
@@ -22,13 +22,13 @@ _ENTROPY = SystemEntropy()
 
 
 class AesGcmCodec:
-    """Encrypts payloads, errors and streams with AES-256-GCM. Needs the ``encryption`` extra.
+    """Encrypts payloads, errors and streams with AES-256-GCM. Requires the ``encryption`` extra.
 
         codec = AesGcmCodec({"2026-12": os.environ["PAYLOAD_KEY"]})
         app = App(shop, codec=codec)
         client = Client(url, codec=codec)
 
-    An invocation that needs a key which its worker lacks is paused.
+    If a worker doesn't have the key for one of an invocation's payloads, the invocation is paused.
     """
 
     def __init__(
@@ -42,18 +42,18 @@ class AesGcmCodec:
         """Creates a codec.
 
         Args:
-            keys: Keys by id, each 32 random bytes or their base64. The first key encrypts, and all
-                of them decrypt.
-            previous: The codec that was used before. It decodes all payloads that this class
+            keys: The keys by ID, each given as 32 random bytes or as a base64 string. The first key
+                is used for encryption, and all of them for decryption.
+            previous: The codec that you are migrating from. It decodes all payloads that this class
                 didn't encrypt.
-            accept_plaintext: Whether to accept unencrypted payloads, such as old data and
-                webhooks. It doesn't apply if there is a ``previous`` codec.
+            accept_plaintext: Whether to accept unencrypted payloads, such as old data and webhooks.
+                This is ignored if there is a ``previous`` codec.
             encrypt: If False, data is still written as before. Deploy this first, so that every
-                process can decrypt by the time that one of them encrypts.
+                process can decrypt before any of them starts to encrypt.
 
         Raises:
             ImportError: ``cryptography`` isn't installed.
-            ValueError: there is no key, or a key or its id is invalid.
+            ValueError: No key was given, or a key or its ID is invalid.
         """
         try:
             from cryptography.exceptions import InvalidTag
@@ -134,7 +134,7 @@ def _read_key(id: str, key: bytes | str) -> bytes:
         found = b64decode(key.strip(), validate=True) if isinstance(key, str) else key
     except ValueError:
         found = b""
-    if not found or len(found) != _KEY_BYTES:  # None: an environment variable isn't set
+    if not found or len(found) != _KEY_BYTES:  # an unset environment variable gives None
         raise ValueError(
             f"the key {id!r} must be {_KEY_BYTES} random bytes, or their base64. Generate one with "
             "`openssl rand -base64 32`"

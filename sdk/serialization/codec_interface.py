@@ -9,27 +9,23 @@ ONE_TYPE = "Declare only one of these types"
 
 
 class Codec(NamedTuple):
-    """Encodes and decodes the values of one type.
+    """Encodes and decodes the values of one type."""
 
-    Attributes:
-        record: Returns the payload for a value, and the value that the payload decodes to. Raises
-            ``ValueError`` or ``TypeError`` if the value doesn't survive the round trip.
-        decode: Raises ``ValueError``, with the location of the part that doesn't match the type.
-        content_type: The media type of the payloads.
-        schema: Returns the JSON schema, if the type has one.
-        write: Encodes without the round-trip check. Used to detect changes.
-        is_frozen: Whether values are immutable.
-        plain: A type whose instances always round-trip, so that ``write`` is enough.
-        has_secret: Whether the type contains a secret, such as a ``SecretStr``.
-    """
-
+    # Returns the payload for a value, and the value that the payload decodes to. Raises
+    # ``ValueError`` or ``TypeError`` if the value doesn't round-trip.
     record: Callable[[Any], tuple[bytes, Any]]
+    # Decodes a payload. Raises ``ValueError``, with the location, if it doesn't match the type.
     decode: Callable[[bytes], Any]
     content_type: str
+    # Returns the JSON schema, if the type has one.
     schema: Callable[[], dict[str, Any] | None]
+    # Encodes without the round-trip check, for example to detect changes.
     write: Callable[[Any], bytes]
+    # True if values are immutable.
     is_frozen: bool = False
+    # A type whose instances always round-trip, so that ``write`` is enough.
     plain: type[Any] | None = None
+    # True if the type contains a secret, such as a ``SecretStr``.
     has_secret: bool = False
 
     def encode(self, value: Any) -> bytes:

@@ -55,7 +55,7 @@ class _Editor:
     """Marks and removes the members of JSON objects that have one of the given names and values."""
 
     def __init__(self, constants: Collection[tuple[str, bytes]]) -> None:
-        # Without their opening quote, which gives the patterns a literal prefix to scan for.
+        # Opening quotes are factored out, so that the patterns have a literal prefix to scan for.
         self._marked = {
             name.encode() + b'":' + value: name.encode() + UNSET_FIELD + value
             for name, value in constants
@@ -68,7 +68,7 @@ class _Editor:
         self._first_member = re.compile(b'{"(?:%s)(?:,|(?=}))' % marked)
 
     def mark_difference(self, content: bytes, given: bytes) -> bytes | None:
-        """Marks the members that ``given`` lacks, or returns None if they aren't the constants."""
+        """Marks the members missing from ``given``. Returns None if the fast path can't apply."""
         parts = self._plain_member.split(content)
         parts[1::2] = map(self._marked.__getitem__, parts[1::2])
         marked = b'"'.join([parts[0], *map(bytes.__add__, parts[1::2], parts[2::2])])
@@ -107,7 +107,7 @@ def _find_constants(schema: Any) -> set[tuple[str, bytes]]:
 
 
 def _constant_json(field: dict[str, Any], config: Any) -> bytes | None:
-    """Returns a default as JSON, provided that reading this JSON gives the very same value."""
+    """Returns a default as JSON, or None unless it round-trips to an identical value."""
     factory = field.get("default_factory")
     default = factory() if factory in (list, dict) else field.get("default", ...)
     if default is None:
@@ -117,7 +117,7 @@ def _constant_json(field: dict[str, Any], config: Any) -> bytes | None:
         is_plain = field["schema"]["type"] == kind.__name__ and "min_length" not in field["schema"]
         return to_json(default) if is_plain and not default else None
     if kind in (bool, int, str):
-        # pydantic doesn't validate defaults, so "red" may stand where an enum is declared.
+        # pydantic doesn't validate defaults, so an enum field may have a plain string default.
         with suppress(SchemaError, ValueError):
             content = to_json(default)
             read = SchemaValidator(field["schema"], config).validate_json(content)

@@ -129,7 +129,7 @@ def find_change(before: Call, after: Call, result: Any) -> str | None:
 
 
 def _compare(was: Any, now: Any) -> Difference | None:
-    if (states := getattr(now, "_states", None)) is not None:  # of an ``Object``
+    if (states := getattr(now, "_states", None)) is not None:  # an ``Object``: compare its state
         was, now = states.before, states.given
     return next(find_differences(was, now), None)
 
@@ -148,7 +148,7 @@ def _values(call: Call) -> list[Any]:
 
 
 def _contains(result: Any, value: Any) -> bool:
-    """Returns whether a result is, or contains, this very object."""
+    """Returns whether a result is or contains ``value``, comparing by identity."""
     if result is value:
         return True
     if isinstance(result, dict):
@@ -199,7 +199,7 @@ def _copy_callee(function: Any, scope: CodeType | None, known: Known) -> Any:
         return partial(_copy_callee(function.func, scope, known), *args, **keywords)
     if isinstance(function, FunctionType):
         return copy_function(function, scope, lambda value: _copy(value, known), known)
-    owner = getattr(function, "__self__", None)  # of a method
+    owner = getattr(function, "__self__", None)  # set for bound methods
     if owner is None or (copied := _copy(owner, known)) is owner:
         return function
     if isinstance(function, MethodType):

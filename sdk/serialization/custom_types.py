@@ -25,7 +25,7 @@ class CustomType(NamedTuple):
     decode: Callable[[Any], Any]
 
     def to_json(self, value: Any) -> Any:
-        """Returns a value as plain JSON types, so that msgspec and pydantic write the same."""
+        """Converts a value to plain JSON types, so msgspec and pydantic write identical bytes."""
         try:
             return msgspec.to_builtins(self.encode(value), str_keys=True, enc_hook=_encode_custom)
         except Exception as error:  # bulkhead: the program's function may raise anything
@@ -134,7 +134,7 @@ def _describe_custom(hint: Any) -> dict[str, Any]:
 
 
 def _inlined(schema: dict[str, Any]) -> dict[str, Any]:
-    """Returns the schema without a reference at the top, which some tools don't follow."""
+    """Inlines a schema's top-level ``$ref``, because some tools don't follow it."""
     reference = schema.get("$ref", "")
     definitions = schema.get("$defs", {})
     name = reference.rpartition("/")[2]
@@ -143,5 +143,5 @@ def _inlined(schema: dict[str, Any]) -> dict[str, Any]:
     rest = {key: value for key, value in definitions.items() if key != name}
     found = dict(definitions[name])
     if f'"#/$defs/{name}"' in msgspec.json.encode(found).decode():
-        return schema  # it refers to itself
+        return schema  # a recursive type can't be inlined
     return {**found, "$defs": rest} if rest else found

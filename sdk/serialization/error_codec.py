@@ -90,7 +90,7 @@ def _implied_class(code: int, message: str) -> type[TerminalError] | None:
 
 
 def _find_class(name: str, module: str) -> type[TerminalError] | None:
-    """Returns the class in the recorded module, or else another of the program's with that name."""
+    """Finds an error class by module and name, falling back on a user class of the same name."""
     kinds = TerminalError._classes.get(name, {})
     namesakes = (kind for kind in kinds.values() if kind not in _IMPLIED_CLASSES.values())
     return kinds.get(module) or next(namesakes, None)

@@ -201,7 +201,7 @@ def _is_ambiguous(root: Converter, lost: Difference) -> bool:
 
 
 def _describe(root: Converter) -> dict[str, Any]:
-    """Returns the JSON schema, without a reference at the top unless the type is recursive."""
+    """Returns the JSON schema, inlining the top-level ``$ref`` unless the type is recursive."""
     definitions: converters.Definitions = {}
     schema = root.schema(definitions)
     if root in definitions and json.dumps(schema["$ref"]) not in json.dumps(

@@ -19,19 +19,20 @@ from perdure.sdk.serialization.fallback_scalars import (
     to_object,
 )
 
-_REASON_LENGTH_MAX = 1000  # the reasons of nested unions multiply
+_REASON_LENGTH_MAX = 1000  # error messages grow exponentially with nested unions
 Schema = dict[str, Any]
 Definitions = dict["Converter", tuple[str, Schema]]
 """The name and schema of each type that a JSON schema refers to."""
 
 
 class Score:
-    """How well a document matches a type. ``field_count`` is None if it contains no records."""
+    """Measures how well a document matches a type, in order to choose a union member."""
 
     __slots__ = ("exactness", "field_count")
 
     def __init__(self) -> None:
         self.exactness = Exactness.EXACT
+        # The number of record fields that were read, or None if there were no records.
         self.field_count: int | None = None
 
     def add(self, exactness: Exactness, field_count: int | None = None) -> None:
@@ -66,11 +67,11 @@ class Converter:
         return document
 
     def schema(self, definitions: Definitions) -> Schema:
-        """Returns the JSON schema, and adds the types that it refers to to ``definitions``."""
+        """Returns the JSON schema, and adds any referenced types to ``definitions``."""
         return {}
 
     def members(self) -> list["Converter"]:
-        """Returns the members of a union, or else only this converter."""
+        """Returns the members of a union. Any other converter returns just itself."""
         return [self]
 
     def parts(self, segment: str) -> list["Converter"]:
@@ -252,12 +253,13 @@ class Dictionary(Converter):
 
 
 class Field(NamedTuple):
-    """A field of a record. One that isn't ``is_read`` gets its default, whatever was stored."""
+    """A field of a dataclass or ``TypedDict``."""
 
     converter: Converter
     is_required: bool
     default: Any = MISSING
     make_default: Any = MISSING
+    # If false, the stored value is ignored and the field gets its default.
     is_read: bool = True
 
 

@@ -1,4 +1,4 @@
-"""Writes values as pydantic does, and reads scalars with its coercions, without importing it."""
+"""Reimplements pydantic's JSON output and scalar coercions, for programs without pydantic."""
 
 import re
 from base64 import b64decode, urlsafe_b64encode
@@ -35,9 +35,9 @@ class Exactness(IntEnum):
     """How closely a JSON value matches a type. A union prefers the closest member."""
 
     LAX = 0
-    """It had to be coerced, like ``"1"`` for an ``int``."""
+    """The value had to be coerced, like ``"1"`` for an ``int``."""
     STRICT = 1
-    """It is a usual JSON form of the type, like a string for a ``date``."""
+    """The value is the type's standard JSON form, like a string for a ``date``."""
     EXACT = 2
 
 
@@ -167,7 +167,7 @@ def _years_as_days(years: re.Match[str]) -> str:
 
 
 def _format_duration(duration: timedelta) -> str:
-    """Returns ISO 8601 with years, hours and minutes, where msgspec uses only days and seconds."""
+    """Formats an ISO 8601 duration as pydantic does. msgspec uses only days and seconds."""
     length = abs(duration)
     years, days = divmod(length.days, _YEAR_DAYS)
     hours, minutes = divmod(length.seconds // 60, 60)

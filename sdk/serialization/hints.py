@@ -16,7 +16,7 @@ if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
 
 UNKNOWN = (TypeError, NotImplementedError, RecursionError)
-"""What msgspec raises for an unsupported type, an enum of huge numbers, and a recursive alias."""
+"""The errors that msgspec raises for unsupported types, huge enum values and recursive aliases."""
 _COMPOSED = (list, dict, set, frozenset)
 _TUPLE: Any = tuple  # subscripted at runtime with arbitrary types
 _DEPTH_MAX = 8  # limits the search, because a library's models can nest thousands of types

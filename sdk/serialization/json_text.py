@@ -1,4 +1,4 @@
-"""JSON beyond what msgspec handles: subclasses of built-in types, NaN, infinity, raw fragments.
+"""Handles the JSON that msgspec can't: subclasses of built-ins, NaN, infinity and raw fragments.
 
 NaN and infinity are written the way Python's ``json`` module writes them.
 """
@@ -25,13 +25,13 @@ _DECODER = json.JSONDecoder()
 
 
 def to_builtin(value: Any) -> Any:
-    """Converts a value that msgspec doesn't know: a registered type, or a built-in type's subclass.
+    """Converts a registered type, or a subclass of a built-in type, to a type msgspec supports.
 
-    Examples of subclasses are the strings of template engines, numpy's numbers, pendulum's times,
+    Examples of subclasses are template engines' strings, numpy's numbers, pendulum's times,
     asyncpg's UUIDs and SQLAlchemy's mappings.
 
     Raises:
-        TypeError: no built-in value is equal to it.
+        TypeError: The value has no equal built-in value.
     """
     if (custom := find_custom_type(type(value))) is not None:
         return custom.to_json(value)
@@ -66,6 +66,7 @@ def to_builtin(value: Any) -> Any:
             return dict(value)
         case _ if getattr(value, "dtype", None) == "bool" and not value.shape:
             return bool(value)
+    # The conversion must be lossless. The second comparison exempts NaN, which equals nothing.
     if found is None or (found != value and value == value):
         raise TypeError(f"objects of type {type(value).__name__} are not JSON-serializable")
     return found
@@ -131,12 +132,12 @@ def split_parts(content: bytes) -> list[bytes]:
 
 
 def join_items(items: list[bytes]) -> bytes:
-    """Returns a JSON array."""
+    """Joins serialized items into a JSON array."""
     return b"[%b]" % b",".join(items)
 
 
 def split_items(content: bytes) -> list[bytes] | None:
-    """Splits a JSON array into items that keep its marker. Returns None if it isn't an array."""
+    """Splits a JSON array, copying its marker to each item. Returns None for a non-array."""
     marker = marker_of(content)
     try:
         items = list(map(bytes, msgspec.json.decode(content, type=list[msgspec.Raw])))
@@ -146,7 +147,7 @@ def split_items(content: bytes) -> list[bytes] | None:
                 return None
         except ValueError:
             return None
-        items = split_parts(content)  # with NaN
+        items = split_parts(content)  # unlike msgspec, this accepts NaN
     return items if marker is None else [add_marker(each, marker) for each in items]
 
 

@@ -73,7 +73,8 @@ def with_marker(
     def decode(data: bytes) -> Any:
         if data.startswith(own):  # the common case
             return codec.decode(data)
-        found = marker_of(data) or marker_of(data[:PREFIX_BYTES].lstrip(b"["))  # of the first item
+        # A list may have no marker of its own, in which case its first item's marker applies.
+        found = marker_of(data) or marker_of(data[:PREFIX_BYTES].lstrip(b"["))
         return codec.decode(data) if found in (marker, None) else read_other(data)
 
     return codec._replace(record=record, decode=decode, write=write)

@@ -1,7 +1,7 @@
-"""Payload codecs, such as encryption, and the form of encoded values where only text is allowed.
+"""The interface for payload codecs, such as encryption, and the text form of encoded values.
 
-Errors and stream messages must be text. There, an encoded value is stored as a token such as
-``[encoded ValueError at shop.py:12: BASE64]``. The label before the colon is for people.
+Errors and stream messages must be text, so they store an encoded value as a token such as
+``[encoded ValueError at shop.py:12: BASE64]``. The label before the colon is only informational.
 """
 
 import re
@@ -9,7 +9,7 @@ from base64 import b64decode, b64encode
 from typing import Protocol
 
 ENCRYPTED = b"\xffPE1"
-"""Begins every payload of ``AesGcmCodec``. No UTF-8 text begins like this."""
+"""The prefix of every ``AesGcmCodec`` payload. It isn't valid UTF-8, so it can't start a string."""
 
 TOKEN = re.compile(r"\[encoded [^\[\]]{1,200}: ([A-Za-z0-9+/=]*)\]")
 _NOT_IN_LABEL = re.compile(r"[^\w ./:<>-]", re.ASCII)
@@ -67,5 +67,5 @@ def decode_text(text: str, codec: PayloadCodec | None) -> str:
 
 
 def make_token(label: str, encoded: bytes) -> str:
-    """Returns an encoded value as text. It needs no escaping in JSON."""
+    """Wraps encoded bytes in a text token that needs no escaping in JSON."""
     return f"[encoded {_NOT_IN_LABEL.sub('_', label)[:200]}: {b64encode(encoded).decode()}]"

@@ -46,9 +46,9 @@ _ANY: Any = pydantic.TypeAdapter(Any, config=pydantic.ConfigDict(ser_json_inf_na
 
 
 def model_codec(hint: Any) -> Codec:
-    """Returns the codec of a type.
+    """Returns the pydantic codec for a type.
 
-    Models are written with the names of their fields, and read with those or their aliases.
+    Models are written using field names, and can be read using either names or aliases.
 
     Raises:
         TypeError: pydantic can't encode the type.
@@ -113,7 +113,7 @@ def _with_bytes(hint: Any, codec: Codec) -> Codec:
     """Returns a codec that writes ``bytes`` as text, or as base64 if they aren't valid UTF-8."""
     config = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
     binary = _codec_of(read_all(new_adapter(tuple[hint], config), config))
-    settings = getattr(hint, "model_config", config)  # a model keeps its own
+    settings = getattr(hint, "model_config", config)  # a model's own config takes precedence
 
     def reject_base64(_: bytes) -> Any:
         raise ValueError(

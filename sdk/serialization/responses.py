@@ -23,27 +23,26 @@ _RECORDED = "_is_recorded_by_perdure"
 
 
 class _Head(msgspec.Struct, omit_defaults=True):
-    """Everything in a response except its body. Responses built by tests lack most of these fields.
-
-    ``headers`` are decoded as Latin-1. Each cookie is a name, value, domain and path. ``history``
-    holds the serialized redirects.
-    """
+    """Everything in a response except its body. Responses built by tests lack most fields."""
 
     library: _Library
     status: int | None
     reason: str | None
+    # Names and values are decoded as Latin-1.
     headers: list[tuple[str, str]]
     encoding: str | None
     version: str = ""
     method: str | None = None
     url: str | None = None
     elapsed: timedelta = timedelta()
+    # Each cookie's name, value, domain and path.
     cookies: list[tuple[str, str | None, str, str]] = []
+    # The serialized redirect responses.
     history: list[bytes] = []
 
 
 def is_response(kind: Any) -> bool:
-    """Returns whether a type is the ``Response`` of one of the libraries."""
+    """Returns whether a type is the ``Response`` class of a supported HTTP library."""
     return _find_library(kind) is not None
 
 

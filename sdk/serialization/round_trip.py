@@ -25,11 +25,9 @@ _DECODE = msgspec.json.Decoder().decode
 
 
 class Difference(NamedTuple):
-    """A location at which two values differ.
+    """A location at which two values differ."""
 
-    ``path`` leads to it through segments such as ``.items`` and ``[0]``.
-    """
-
+    # The segments that lead to the location, such as ``.items`` and ``[0]``.
     path: tuple[str, ...]
     was: Any
     now: Any
@@ -162,7 +160,7 @@ def check_names(content: bytes) -> bytes:
         if _ENCODE(_DECODE(content)) == content:
             return content
     except msgspec.DecodeError:
-        pass  # it has NaN
+        pass  # msgspec rejects NaN, so use the slow path
     json.loads(content, object_pairs_hook=_check_pairs)
     return content
 

@@ -32,7 +32,7 @@ from perdure.sdk.serialization.hints import LostField, inherited_types, variable
 from perdure.sdk.serialization.round_trip import field_names
 
 RELEASE = tuple(map(int, VERSION.split(".")[:2]))
-"""The release of pydantic."""
+"""The major and minor version of pydantic."""
 _REBUILD: dict[str, Any] = {"_use_prebuilt": False} if RELEASE >= (2, 13) else {}
 """Applies patches to nested models too. Earlier releases always reuse their prebuilt validators."""
 _ANY: Any = TypeAdapter(Any)
@@ -44,7 +44,7 @@ _VALUES = ("default", "metadata", "serialization")
 
 
 def new_adapter(hint: Any, config: Any = None) -> Any:
-    """Returns pydantic's adapter for a type, in which registered types may occur."""
+    """Returns a pydantic ``TypeAdapter`` that also supports registered types."""
     if not has_custom_type(hint):
         return TypeAdapter(hint, config=config)
     config = {**(config or {}), "arbitrary_types_allowed": True}
@@ -110,7 +110,7 @@ def change_parts(schema: Any, change: Callable[[dict[str, Any]], Any]) -> Any:
 def has_part(schema: Any, is_sought: Callable[[dict[str, Any]], object]) -> bool:
     """Returns whether ``is_sought`` is true for a schema or any part of it."""
     parts = [schema]
-    for each in parts:  # a loop, as schemas can be large
+    for each in parts:  # iterative, because schemas can be large
         if type(each) is dict:
             if "type" in each and is_sought(each):
                 return True
@@ -186,7 +186,7 @@ def _may_read_null(schema: dict[str, Any]) -> bool:
 
 
 def _with_forms(schema: dict[str, Any]) -> Any:
-    """Returns a schema that reads back the values that ``_is_unread`` is about."""
+    """Patches a schema that ``_is_unread`` has flagged, so that its values round-trip."""
     if not _is_unread(schema):
         return schema
     if is_iterable(schema):
@@ -223,9 +223,8 @@ def _with_custom_type(schema: dict[str, Any]) -> Any:
 def _missing_types(schema: dict[str, Any]) -> dict[str, Any]:
     """Returns the field types that pydantic loses from a generic base such as ``Page[date]``.
 
-    Raises:
-        LostField: They depend on the class's own type arguments, and pydantic keeps only the names
-            of those.
+    They can't be recovered if they depend on the class's own type arguments, because pydantic
+    retains only the arguments' names.
     """
     kind: Any = schema.get("cls") if schema["type"] in _CLASSES else None
     found = {} if kind is None else inherited_types(kind)

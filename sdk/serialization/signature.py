@@ -36,9 +36,9 @@ from perdure.sdk.source_location import describe_function, is_users
 
 _BAD_REQUEST = 400
 PLAIN_RULES = {"required": False, "contentType": "*/*"}
-"""The input rules for ``bytes``: whatever a client sends, also nothing."""
+"""The input rules for ``bytes``, which accept any content type and an empty body."""
 _NO_LOCALS: dict[str, Any] = {}
-"""Without separate locals, ``Optional["Order"]`` keeps the class of the first module to use it."""
+"""Passed as ``localns``, so that ``Optional["Order"]`` isn't cached across modules."""
 
 
 class Signature(NamedTuple):
@@ -49,11 +49,11 @@ class Signature(NamedTuple):
     result: Codec
     signature: inspect.Signature
     is_positional: bool  # all parameters can be given by position
-    defaults: dict[str, Any]  # the mutable ones, which are copied for each run
+    defaults: dict[str, Any]  # only mutable defaults, which are copied for each run
 
     @property
     def content_type(self) -> str | None:
-        """The content type of the payload; None if there is none."""
+        """The content type of the payload, or None if the handler takes no arguments."""
         if not self.arguments:
             return None
         return self._only.content_type if len(self.arguments) == 1 else JSON
@@ -75,7 +75,7 @@ class Signature(NamedTuple):
             TypeError: The arguments don't match the signature.
         """
         if self.is_positional and not options and len(args) == len(self.arguments):
-            if len(args) == 1:  # the usual case, and fast
+            if len(args) == 1:  # fast path for the most common case
                 ((name, codec),) = self.arguments.items()
                 (value,) = args
                 return (
@@ -136,7 +136,7 @@ class Signature(NamedTuple):
         return self.decode_each(found)
 
     def decode_each(self, found: Mapping[str, bytes]) -> dict[str, Any]:
-        """Returns the arguments, each from its own JSON.
+        """Decodes arguments that were serialized separately.
 
         Raises:
             TerminalError: An argument is missing or invalid.
@@ -156,7 +156,7 @@ class Signature(NamedTuple):
         return {**copy_value(self.defaults), **given} if self.defaults else given
 
     def input_rules(self) -> dict[str, Any] | None:
-        """Returns the input as the discovery document declares it; None if there is none."""
+        """Returns the input rules for the discovery document, or None if there is no input."""
         if self.content_type is None:
             return None
         if self.content_type == BINARY:
@@ -210,7 +210,7 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
     for each in found:
         hint = hints.get(each.name, Any)
         if each.default is None and hint is not Any and (hint is not bytes or len(found) > 1):
-            hints[each.name] = Optional[hint]  # noqa: UP045  # as Python itself takes it
+            hints[each.name] = Optional[hint]  # noqa: UP045  # a default of None implies Optional
     arguments, use = dict[str, Codec](), Use.VALUE if len(found) == 1 else Use.FIELD
     for each in found:
         with explaining_type(function, each.name):
@@ -313,7 +313,7 @@ def _innermost(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def advise(function: Callable[..., Any], advice: str) -> str:
-    """Returns ``advice`` about an unsupported type, or other advice for a library's function."""
+    """Returns ``advice`` for user code. For a library function, suggests wrapping it instead."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     if code is not None and is_users(code.co_filename):
         return advice

@@ -41,7 +41,7 @@ from perdure.sdk.serialization.round_trip import (
 _MISSING: Any = inspect.Parameter.empty
 _PLAIN = (int, str, bool, float, type(None))
 _YEARS = re.compile(rb'"-?P\d+Y')
-"""Starts a ``timedelta`` in years, which msgspec can't read."""
+"""Matches a ``timedelta`` that was written with years, which msgspec can't read."""
 _OLD_TYPED_DICT = "typing_extensions.TypedDict"
 """Occurs in the error with which pydantic rejects ``typing.TypedDict`` on Python 3.11."""
 _CONTAINERS = (list, tuple, set, frozenset, deque)
@@ -128,12 +128,12 @@ def _json_codec(hint: Any) -> Codec:
             found = decode_all_numbers(hint, data, failure)
         return with_defaults(found) if has_defaults else found
 
-    def has_both(lost: Difference) -> bool:  # such as numbers and text as keys
+    def has_both(lost: Difference) -> bool:  # for example, a dict with ``int | str`` keys
         return has_unions and isinstance(lost.was, dict) and lost.is_json_form
 
     schema = partial(json_schema, hint)
     record = make_record(write, decoder.decode, lambda value: [write(value)], decode, has_both)
-    if hint in (int, str, bool):  # and not float, which has NaN
+    if hint in (int, str, bool):  # float is excluded because of NaN
         return Codec(record, decode, JSON, schema, as_json, is_frozen=True, plain=hint)
     return Codec(record, decode, JSON, schema, write, is_frozen=hint is float)
 
@@ -187,7 +187,7 @@ def _read_bytes(data: bytes) -> bytes:
 
 
 def _read_plain(data: bytes) -> bytes:
-    """Returns plain ``bytes``. Earlier code may have declared ``bytes | None``, which are JSON."""
+    """Decodes raw ``bytes``, including values that older code stored as ``bytes | None``."""
     if not data.startswith(_OPTIONAL):
         return data
     try:
@@ -221,7 +221,7 @@ def _extended_codec(hint: Any) -> Codec:
 
 
 def _decode_extended(hint: Any, data: bytes) -> Any:
-    """Decodes a value that was stored when its type still had a part that msgspec lacks."""
+    """Decodes a value in pydantic's format, stored before its type switched to msgspec."""
     try:
         codec = _pydantic_codec(hint)
     except (ImportError, TypeError):

@@ -53,7 +53,7 @@ def _members(schema: Schema, known: Mapping[str, Schema]) -> Iterator[Schema]:
 
 
 def _parts(schema: Schema, step: str, known: Mapping[str, Schema]) -> Iterator[Schema]:
-    """Yields the types of a field, an item or a value of a ``dict``."""
+    """Yields the schemas of the field, item or ``dict`` value at a path segment."""
     match schema:
         case {"type": "model", "root_model": True, "schema": inner}:
             yield inner

@@ -14,7 +14,9 @@ from perdure.sdk.serialization.codec_interface import Codec
 from perdure.sdk.serialization.markers import UNSET_FIELD
 from perdure.sdk.serialization.round_trip import field_names
 
-_UNSET = "\ud800"  # ends such a name in a parsed document; pydantic never writes a lone surrogate
+# The marker for unset fields in parsed JSON. It is unambiguous because pydantic never writes a lone
+# surrogate.
+_UNSET = "\ud800"
 _ENCODE = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 
 
@@ -37,11 +39,11 @@ def mark_unset(codec: Codec, write_given: Callable[[Any], bytes]) -> Codec:
 
 
 def add_marks(value: Any, content: bytes) -> bytes:
-    """Returns the JSON of a value with marks for the unset fields of all models in it."""
+    """Marks the unset fields of all models in a value's JSON."""
     document = json.loads(content.decode())
     for model, written, names in [*_find_models(value, document)]:
         given = model.model_fields_set
-        for key in [*written]:  # in their order
+        for key in [*written]:  # reinsert every key, to preserve the order
             is_unset = key in names and names[key] not in given
             written[key + _UNSET if is_unset else key] = written.pop(key)
     return _ENCODE(document).replace(f'{_UNSET}":', UNSET_FIELD.decode()).encode()
@@ -63,7 +65,7 @@ def _unset(value: Any, content: bytes) -> Any:
 
 
 def _find_models(value: Any, document: Any) -> Iterator[tuple[Any, dict[str, Any], dict[str, str]]]:
-    """Yields the models in a value, each with its JSON object and its fields by their keys."""
+    """Yields each model in a value, with its JSON object and a map from keys to field names."""
     pairs = [(value, document)]
     for part, written in pairs:
         if not isinstance(written, list | dict):
@@ -75,7 +77,7 @@ def _find_models(value: Any, document: Any) -> Iterator[tuple[Any, dict[str, Any
             if isinstance(part, list | tuple | deque):
                 pairs += zip(part, written, strict=False)
         elif isinstance(part, Mapping):
-            is_text = part.keys() == written.keys()  # a TypedDict is read in another order
+            is_text = part.keys() == written.keys()  # a decoded TypedDict may reorder its keys
             values = map(written.get, part) if is_text else written.values()
             pairs += zip(part.values(), values, strict=False)
         else:

@@ -41,7 +41,7 @@ def encode_untyped(value: Any) -> bytes:
             return add_marker(check_names(_ANY.write(value)), BASE64)
         except TypeError:  # it contains something like a model or a path
             content = check_names(_ENCODE_ALL(value))
-            if b"null" in content:  # maybe for NaN
+            if b"null" in content:  # msgspec may have written NaN as null
                 builtins = msgspec.to_builtins(value, str_keys=True, enc_hook=_to_plain_json)
                 content = _ANY.write(builtins)
             return add_marker(add_marks(value, content), URL_SAFE)
@@ -73,7 +73,7 @@ def _to_plain_json(value: Any) -> Any:
             codec = type_codec(type(value))
         except TypeError:
             raise error from None
-        return json.loads(codec.encode(value))  # which may have NaN
+        return json.loads(codec.encode(value))  # unlike msgspec, ``json`` accepts NaN
 
 
 _ENCODE_ALL = msgspec.json.Encoder(enc_hook=_to_plain_json).encode

@@ -42,7 +42,7 @@ def find_passed(function: Callable[..., Any]) -> set[str]:
     """Returns the names of the parameters that a function's decorators supply."""
     wrappers = list[Callable[..., Any]]()
     while hasattr(function, "__wrapped__") and not hasattr(function, "__signature__"):
-        if isinstance(function, FunctionType):  # unlike the wrapper of functools.cache
+        if isinstance(function, FunctionType):  # skips native wrappers such as functools.cache
             wrappers.append(function)
         function = function.__wrapped__
     if not wrappers:

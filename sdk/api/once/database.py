@@ -1,4 +1,4 @@
-"""The interface of the adapters for database libraries, and the errors that refuse a step."""
+"""The base class for database adapters, and the error that rejects a ``once`` step."""
 
 import inspect
 from collections.abc import Callable
@@ -32,25 +32,25 @@ class Refused(NeedsCorrection):
 
 
 class Result(NamedTuple):
-    """The rows that a statement has returned, and the number of rows that it has changed."""
+    """The rows that a statement returned, and the number of rows that it changed."""
 
     rows: list[Any]
     changed: int
 
 
 class Database:
-    """One transaction on a connection of the user.
+    """An adapter that manages one transaction on a user-supplied connection.
 
     Methods that use the connection may return an awaitable, so call them through ``run``.
 
     Attributes:
         name: The name of the step.
-        is_step: Whether a handler has called the step, which must then commit by itself. Otherwise
-            the transaction may be nested in a block of its caller, as in a test or a migration.
-        arguments: What the function receives before its own arguments.
-        connection: The library's object that the step's statements run on.
-        dialect: ``postgresql``, ``mysql`` or ``sqlite``. It is known after ``begin``.
-        can_nest: Whether a step that is called inside another one joins its transaction.
+        is_step: True if a handler called the step, which must then really commit. Otherwise the
+            transaction may be nested in the caller's, as in a test or a migration.
+        arguments: The leading arguments to pass to the step's function.
+        connection: The library's connection object, on which the step's statements run.
+        dialect: ``postgresql``, ``mysql`` or ``sqlite``. Only valid after ``begin``.
+        can_nest: Whether a nested step joins the outer step's transaction.
     """
 
     arguments: tuple[Any, ...] = ()
@@ -67,19 +67,22 @@ class Database:
         return await resolve(method(*arguments))
 
     def begin(self) -> Any:
-        """Begins a transaction, or takes over the one that the opener has begun.
+        """Begins a transaction, or takes over one that the opener has already begun.
 
         Raises:
-            Refused: the connection can't have a transaction that the step controls.
+            Refused: The step can't control transactions on this connection.
         """
         raise NotImplementedError
 
     def execute(self, statement: str, *values: Any) -> Any:
-        """Runs a statement with a ``{}`` for each value, and returns a ``Result``."""
+        """Runs a statement with ``{}`` placeholders for the values, and returns a ``Result``."""
         raise NotImplementedError
 
     def watch(self, guard: "Guard") -> AbstractContextManager[object]:
-        """Returns a context that shows statements to the guard, unless global hooks do that."""
+        """Returns a context manager that passes statements to the guard.
+
+        Adapters that use global hooks don't need to override this.
+        """
         return nullcontext()
 
     def is_open(self) -> bool:
@@ -87,21 +90,21 @@ class Database:
         raise NotImplementedError
 
     def flush(self, id: str) -> Any:
-        """Writes what the library has buffered. ``id`` identifies the step's row."""
+        """Flushes the library's buffered writes. ``id`` identifies the step's row."""
 
     def commit(self) -> Any:
         raise NotImplementedError
 
     def end(self) -> Any:
-        """Rolls back what isn't committed. It is also called if ``begin`` has failed."""
+        """Rolls back any uncommitted work. This is called even if ``begin`` failed."""
         raise NotImplementedError
 
     def complete(self, id: str) -> list[str]:
-        """Does the work that follows a commit. Returns a description of each unsent task."""
+        """Runs post-commit work, and returns a description of each task that couldn't be sent."""
         return []
 
     def claim(self, connection: Any) -> None:
-        """Reserves the driver's connection, so that no step commits a part of another one."""
+        """Reserves the driver connection, so that one step can't commit another's partial work."""
         if self.is_step:
             with _users_lock:
                 user = _users.get(id(connection))

@@ -1,7 +1,8 @@
-"""The adapter for Django. The option is ``transaction.atomic``, and the step uses models as usual.
+"""The Django adapter, for steps that pass ``once=transaction.atomic`` and use models as usual.
 
-Tasks that a step enqueues are stored in a second row of its transaction. If the process dies before
-it has sent them, the next attempt finds them there, and reports other callbacks as possibly lost.
+Tasks that a step enqueues are stored in a second row in the same transaction, which acts as an
+outbox. If the process dies before sending them, the next attempt sends them from that row, and
+reports any other ``on_commit`` callbacks as possibly lost.
 """
 
 import logging
@@ -23,12 +24,12 @@ from perdure.sdk.api.once.statements import to_text
 from perdure.sdk.errors import text_of
 
 MESSAGE_PREFIX = "message_"
-"""Starts the id of a ``PendingTask`` that is a client's send or signal. These stay in order."""
+"""The ``PendingTask`` ID prefix for a client's sends and signals, which must be sent in order."""
 _STORE_TASKS = f"insert into {TABLE} (id, name, result) values ({{}}, {{}}, {{}})"
 _FIND_TASKS = f"select result from {TABLE} where id = {{}}"
 _UPDATE_TASKS = f"update {TABLE} set result = {{}} where id = {{}}"
 _DELETE_TASKS = f"delete from {TABLE} where id = {{}}"
-_SEND_STORED = "perdure.django.backend.send_stored"  # that module is in a higher layer
+_SEND_STORED = "perdure.django.backend.send_stored"  # named as a string: it is in a higher layer
 _NESTED = (
     "it runs inside another `atomic` block, which would commit later or never. Make `once` return "
     "`transaction.atomic()` without entering it"
@@ -46,9 +47,10 @@ _log = logging.getLogger("perdure.handlers")
 
 
 class PendingTask(msgspec.Struct, frozen=True):
-    """An ``on_commit`` callback that sends a task. ``entry`` is enough to send it again."""
+    """An ``on_commit`` callback that sends a task."""
 
     id: str
+    # The serialized task, from which a later attempt can resend it.
     entry: str
     send: Callable[[], object]
 
@@ -57,14 +59,14 @@ class PendingTask(msgspec.Struct, frozen=True):
 
 
 class _Pending(msgspec.Struct):
-    """The work that follows a commit: task entries by id, and the names of other callbacks."""
+    """Pending post-commit work: serialized tasks by ID, and the names of other callbacks."""
 
     tasks: dict[str, str]
     callbacks: list[str] = []
 
 
 class DjangoDatabase(Database):
-    """This thread's connection to one of the databases."""
+    """The adapter for the current thread's connection to a Django database."""
 
     can_nest = True
 
@@ -76,7 +78,7 @@ class DjangoDatabase(Database):
         self._block = ExitStack()
         self._is_outermost = self._is_manual = self._has_pending_row = False
         self._depth: int | None = None  # the number of `atomic` blocks, including the step's own
-        self._callbacks: list[Callable[[], object]] | None = None  # None: no commit in this attempt
+        self._callbacks: list[Callable[[], object]] | None = None  # None until this attempt commits
 
     def begin(self) -> None:
         connection = self.connection
@@ -123,7 +125,8 @@ class DjangoDatabase(Database):
 
     def commit(self) -> None:
         connection, callbacks = self.connection, []
-        if self._is_outermost:  # Django would skip the callbacks that follow a failing one
+        # Take over the callbacks, because Django would skip the rest as soon as one of them fails.
+        if self._is_outermost:
             callbacks = [each[1] for each in connection.run_on_commit]
             if self.is_step or self._is_manual:
                 connection.run_on_commit = []
@@ -141,7 +144,7 @@ class DjangoDatabase(Database):
             blocks[-1].__exit__(Error, Error(), None)
         self._block.__exit__(Error, Error(), None)
         if self._is_manual:
-            self.connection.in_atomic_block = False  # Django leaves it set if it was closed
+            self.connection.in_atomic_block = False  # Django leaves this set on a closed connection
             self.connection.rollback()
 
     def complete(self, id: str) -> list[str]:
@@ -167,7 +170,7 @@ class DjangoDatabase(Database):
         return reasons
 
     def _find_tasks(self, row: str) -> list[Callable[[], object]]:
-        """Returns the tasks that an earlier attempt has left, and logs its other callbacks."""
+        """Returns an earlier attempt's unsent tasks, and logs callbacks that may have been lost."""
         rows = self._execute_alone(_FIND_TASKS, row).rows
         if not rows:
             return []
@@ -198,7 +201,7 @@ def find_class(opened: Any, is_async: bool) -> type[Database] | None:
 
 @contextmanager
 def enter(atomic: Any) -> Iterator[Any]:
-    """Closes broken connections afterwards, so that the lookup of the row can reconnect."""
+    """Closes broken connections on exit, so that looking up the step's row can reconnect."""
     try:
         yield atomic
     finally:
@@ -206,7 +209,7 @@ def enter(atomic: Any) -> Iterator[Any]:
 
 
 def check_enqueue(path: str) -> None:
-    """Refuses a running ``once`` step of another library, whose transaction can't hold a task."""
+    """Rejects an enqueue in a non-Django ``once`` step, whose transaction can't store a task."""
     _refuse_other_library(_ENQUEUES.format(path))
 
 
@@ -216,7 +219,7 @@ def check_message(description: str) -> None:
 
 
 def find_step_connection() -> Any:
-    """Returns the connection of the running ``once`` step, or None if it isn't one of Django's."""
+    """Returns the Django connection of the running ``once`` step, or None if there is none."""
     guard = current_guard()
     if guard is None or not isinstance(guard.database, DjangoDatabase):
         return None
@@ -224,7 +227,7 @@ def find_step_connection() -> Any:
 
 
 def install_hooks() -> None:
-    """Shows the statements of this thread's connections, and of all new ones, to guards."""
+    """Installs the guard's hook on this thread's connections. New ones get it automatically."""
     for each in connections.all(initialized_only=True) if settings.configured else ():
         _watch(each)
 
@@ -242,7 +245,8 @@ def _must_wait(id: str, unsent: dict[str, str]) -> bool:
 
 def _watch(connection: Any, **_: Any) -> None:
     if _check not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _check)  # `execute_wrapper` removes the last one
+        # Insert first, because Django's `execute_wrapper` pops the last entry.
+        connection.execute_wrappers.insert(0, _check)
 
 
 def _check(execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any:
@@ -273,7 +277,7 @@ def _describe(callback: Any) -> str:
 
 def _close_old_connections() -> None:
     for each in connections.all(initialized_only=True):
-        if not each.in_atomic_block:  # of a migration or test
+        if not each.in_atomic_block:  # leave the transaction of a migration or test alone
             each.close_if_unusable_or_obsolete()
 
 

@@ -1,4 +1,8 @@
-"""Checks what a step's function does to its transaction, before the database executes it."""
+"""Protects a ``once`` step's transaction by checking each statement before it runs.
+
+A check at the end would be too late for a ``COMMIT`` or a write to another database. The guard
+catches mistakes, and is not a sandbox.
+"""
 
 import sys
 from collections.abc import Iterator
@@ -46,7 +50,7 @@ _ENDED_MESSAGES = (
     "Cannot operate on a closed database",
     "Cannot open a new connection in an atomic block",
 )
-_ABORTED = "25P02"  # PostgreSQL may translate the message
+_ABORTED = "25P02"  # matched by SQLSTATE, because PostgreSQL may translate the message
 # Log handlers and Django's cache often use a second database, and may safely repeat a write.
 _REPEATABLE_MODULES = ("logging", "django.core.cache.backends.db")
 
@@ -54,13 +58,13 @@ _current: ContextVar["Guard | None"] = ContextVar("once_guard", default=None)
 
 
 class TransactionLost(Refused):
-    """The transaction ended before the function did. A deadlock can cause this, so retry first."""
+    """The transaction ended early. A deadlock can cause this, so it is retried before pausing."""
 
 
 class Guard:
-    """Refuses statements that would end a step's transaction, or write outside it.
+    """Rejects statements that would end a step's transaction or write outside it.
 
-    It remembers its refusal, so the step is rolled back even if the function catches the exception.
+    The guard remembers the error, so the step is rolled back even if the function catches it.
     """
 
     def __init__(self, database: Database) -> None:
@@ -78,13 +82,13 @@ class Guard:
             with self.database.watch(self):
                 yield
                 self.check_open()
-        except Exception as error:  # bulkhead: it is raised again, or replaced with its reason
+        except Exception as error:  # bulkhead: re-raised, or replaced with a clearer error
             refusal = self._refusal or self._explain(error)
             if refusal is None or refusal is error:
                 raise
             raise refusal from error
         finally:
-            self.is_active = False  # tasks that the function has started keep its context
+            self.is_active = False  # tasks started by the function still see this guard
             _current.reset(token)
         if self._refusal is not None:
             raise self._refusal
@@ -131,7 +135,7 @@ class Guard:
             )
 
     def _explain(self, error: Exception) -> Refused | None:
-        """Returns a refusal if the error is a library's complaint about the transaction."""
+        """Translates a library's transaction misuse error to ``Refused``, or returns None."""
         original = getattr(error, "orig", None) or error.__cause__ or error
         text = " ".join(str(each) for each in error.args[:1] if isinstance(each, str))
         if any(each in text for each in _CONTROL_MESSAGES):
@@ -158,7 +162,7 @@ def is_repeatable() -> bool:
 
 
 def _install_hooks() -> None:
-    """Watches the libraries that the program has loaded, whichever one the step has opened."""
+    """Hooks every loaded ORM, in order to catch writes outside the step's own library."""
     if "sqlalchemy.engine" in sys.modules:
         import_module("perdure.sdk.api.once.sqlalchemy")
     if "django.db" in sys.modules:

@@ -1,7 +1,7 @@
-"""Calls the option ``once`` of a step, and finds the adapter for what it returns.
+"""Opens the connection for a ``once`` step, and selects the adapter for it.
 
-One implementation serves both kinds of libraries. It is written with ``await``, and never suspends
-if the library is synchronous, so ``run_blocking`` can run it without an event loop.
+Synchronous and async libraries share one implementation. It is written with ``await``, but never
+suspends if the library is synchronous, so ``run_blocking`` can run it without an event loop.
 """
 
 import inspect
@@ -17,7 +17,7 @@ from perdure.sdk.api.once.guard import ELSEWHERE, current_guard
 
 T = TypeVar("T")
 Connect = Callable[[], Any]
-"""Opens a session or connection: the option ``once`` of a step."""
+"""The type of a step's ``once`` option: a function that opens a session or connection."""
 
 _ADAPTERS = {
     "sqlalchemy": "perdure.sdk.api.once.sqlalchemy",
@@ -35,22 +35,24 @@ _log = logging.getLogger("perdure.handlers")
 
 
 class WrongConnection(Refused, TypeError):
-    """The option ``once`` has returned something that the step can't use."""
+    """The ``once`` function returned something that the step can't use."""
 
 
 class Opener(NamedTuple):
-    """The option ``once`` of the step with this name. ``is_step``: see ``Database``."""
+    """Opens connections with a step's ``once`` function."""
 
     connect: Connect
+    # The name of the step.
     name: str
     is_async: bool
+    # True if a handler called the step. See ``Database``.
     is_step: bool = False
 
     async def use(self, work: Callable[[Database], Awaitable[T]]) -> T:
-        """Opens a connection, and returns what ``work`` returns for it.
+        """Opens a connection, calls ``work`` with its adapter, and returns the result.
 
-        The user's context manager can't suppress an error of ``work``, or replace a refusal. Nor
-        can it fail a step whose work is done.
+        The user's context manager can't suppress an error from ``work`` or replace a ``Refused``
+        error. Nor can it fail a step whose work is done.
         """
         results, errors = list[T](), list[BaseException]()
         try:
@@ -58,14 +60,14 @@ class Opener(NamedTuple):
                 database = await self._open(stack)
                 try:
                     results.append(await work(database))
-                except BaseException as error:  # bulkhead: it is raised again
+                except BaseException as error:  # bulkhead: re-raised below
                     errors.append(error)
                     raise
         except Exception as error:  # bulkhead: closing runs the user's code
             if results and self.is_step:
                 _log.error("step %s couldn't close its connection", self.name, exc_info=error)
             elif not (errors and isinstance(errors[0], Refused)):
-                errors.clear()  # its traceback refers to this frame
+                errors.clear()  # breaks a reference cycle through the traceback
                 raise
         if errors:
             raise errors.pop()
@@ -112,8 +114,8 @@ async def transact(database: Database, work: Callable[[], Awaitable[T]], *, comm
         result = await work()
         if commit:
             await database.run(database.commit)
-    except BaseException:  # bulkhead: it is raised again
-        with suppress(Exception):  # a broken connection rolls back by itself
+    except BaseException:  # bulkhead: re-raised after the rollback
+        with suppress(Exception):  # a broken connection rolls back automatically
             await database.run(database.end)
         raise
     else:
@@ -145,7 +147,7 @@ def run_like(connect: Connect, name: str, work: Callable[[Opener], Coroutine[Any
 
 
 def _find_adapter(made: Any) -> Any:
-    """Returns the module for the library of an object, or None."""
+    """Returns the adapter module for an object's library, or None if it is unsupported."""
     libraries = (kind.__module__.partition(".")[0] for kind in type(made).__mro__)
     place = next((_ADAPTERS[each] for each in libraries if each in _ADAPTERS), None)
     return import_module(place) if place is not None else None

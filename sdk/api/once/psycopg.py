@@ -1,4 +1,4 @@
-"""The adapter for connections of psycopg 3."""
+"""The adapter for psycopg 3 connections."""
 
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
@@ -18,7 +18,7 @@ _guards: dict[Any, Guard] = {}  # by connection
 
 
 class PsycopgDatabase(Database):
-    """A ``Connection`` or an ``AsyncConnection``."""
+    """The adapter for a ``Connection`` or an ``AsyncConnection``."""
 
     dialect = "postgresql"
 
@@ -30,17 +30,17 @@ class PsycopgDatabase(Database):
 
     async def begin(self) -> None:
         self.claim(self.connection)
-        # This is only a savepoint if the opener has run a statement.
+        # If the opener has already run a statement, this creates just a savepoint.
         await _enter(self._block, self.connection.transaction())
 
     async def execute(self, statement: str, *values: Any) -> Result:
         connection = self.connection
         is_async = isinstance(connection, psycopg.AsyncConnection)
-        # The user's kind of cursor may have other placeholders.
+        # Use the default cursor class, because the user's may have a different placeholder style.
         kind = psycopg.AsyncCursor if is_async else psycopg.Cursor
         cursor = kind(connection, row_factory=tuple_row)
         async with AsyncExitStack() as stack:
-            if connection.pgconn.pipeline_status:  # the end of a nested pipeline waits for results
+            if connection.pgconn.pipeline_status:  # exiting a nested pipeline waits for results
                 await _enter(stack, connection.pipeline())
             # PgBouncer may not support prepared statements.
             query = fill(statement, "%s", values)
@@ -103,7 +103,7 @@ async def _enter(stack: AsyncExitStack, context: Any) -> None:
 
 @cache
 def _guarded(factory: Any) -> Any:
-    """Returns a kind of cursor that shows its statements to the guard."""
+    """Returns a cursor subclass that passes its statements to the guard."""
 
     class GuardedCursor(factory):  # type: ignore[misc]
         def execute(self, query: Any, *args: Any, **kwargs: Any) -> Any:

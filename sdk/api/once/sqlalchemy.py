@@ -1,4 +1,4 @@
-"""The adapter for sessions and connections of SQLAlchemy."""
+"""The adapter for SQLAlchemy sessions and connections."""
 
 import sys
 from collections.abc import Callable
@@ -20,12 +20,12 @@ _SEVERAL_BINDS = (
     "its session has no database, or several and no default. Pass the engine that the step writes "
     "to as the session's `bind`"
 )
-# A session that routes statements chooses its primary database for this one.
+# A dummy write, which makes a session with read/write routing choose its primary database.
 _WRITE = sa.update(sa.table(TABLE))
 
 
 class SqlAlchemyDatabase(Database):
-    """A ``Session`` or a ``Connection``."""
+    """The adapter for a ``Session`` or a ``Connection``."""
 
     def __init__(self, opened: Any, name: str, is_step: bool) -> None:
         super().__init__(opened, name, is_step)
@@ -89,7 +89,10 @@ class SqlAlchemyDatabase(Database):
                 self.connection.rollback()
 
     def _has_outer_transaction(self) -> bool:
-        """A session that has joined the transaction of a connection doesn't end it."""
+        """Returns whether the connection's own transaction is still open.
+
+        A session that has joined an existing transaction doesn't end it.
+        """
         return self.is_step and bool(self._transaction.is_active)
 
     def _find_bind(self) -> Any:
@@ -104,7 +107,7 @@ class SqlAlchemyDatabase(Database):
 
     def _is_autocommit(self, connection: Any) -> bool:
         if self.dialect == "sqlite":
-            # An explicit BEGIN works in every mode, but some modes disable the method to end it.
+            # An explicit BEGIN works in every mode, so test whether the driver's rollback ends it.
             if self._driver.in_transaction:
                 return False
             self.execute("begin")
@@ -119,7 +122,7 @@ class SqlAlchemyDatabase(Database):
 
 
 class AsyncSqlAlchemyDatabase(SqlAlchemyDatabase):
-    """An ``AsyncSession`` or an ``AsyncConnection``."""
+    """The adapter for an ``AsyncSession`` or an ``AsyncConnection``."""
 
     def __init__(self, opened: Any, name: str, is_step: bool) -> None:
         super().__init__(opened, name, is_step)
@@ -141,7 +144,7 @@ def enter(session: Any) -> Any:
 
 
 def define_table(metadata: Any, index: str, schema: str | None) -> Any:
-    """Returns the table that ``create_step_table`` creates, as a part of this metadata."""
+    """Adds the table that ``create_step_table`` would create to the metadata, and returns it."""
     from sqlalchemy.dialects.mysql import LONGBLOB  # importing a dialect is slow
 
     schema = schema or metadata.schema

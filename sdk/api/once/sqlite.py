@@ -1,4 +1,4 @@
-"""The adapter for connections of the module ``sqlite3``."""
+"""The adapter for ``sqlite3`` connections."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ _LEGACY_CONTROL = -1  # sqlite3.LEGACY_TRANSACTION_CONTROL, from Python 3.12 on
 
 
 class SqliteDatabase(Database):
-    """A ``sqlite3.Connection``, in any transaction mode."""
+    """The adapter for a ``sqlite3.Connection`` in any transaction mode."""
 
     dialect = "sqlite"
 

@@ -1,4 +1,7 @@
-"""Classifies SQL statements by their effect on a transaction. It reads keywords, and no grammar."""
+"""Classifies SQL statements by their effect on a transaction.
+
+This matches keywords rather than parsing the statements, which is enough to catch mistakes.
+"""
 
 import re
 from collections.abc import Iterator
@@ -49,7 +52,7 @@ def split(sql: str, dialect: str) -> Iterator[str]:
     """Yields the statements in a string, without their comments and string literals."""
     literals = _MYSQL_LITERALS if dialect == "mysql" else _LITERALS
     bare = literals.sub(lambda found: (found["name"] or " ").replace(";", ""), sql)
-    is_in_body = False  # of a trigger, function or block, whose END doesn't end the transaction
+    is_in_body = False  # END in a trigger, function or block doesn't end the transaction
     for part in bare.split(";"):
         statement = part.strip()
         if is_in_body:
@@ -74,6 +77,6 @@ def is_write(statement: str) -> bool:
 
 
 def find_target(statement: str) -> tuple[str | None, str] | None:
-    """Returns the schema, if it is given, and the first table that a MySQL statement writes to."""
+    """Returns the schema (or None) and name of the first table that a MySQL statement writes to."""
     found = _TARGET.match(statement)
     return (found[1], found[2]) if found else None

@@ -1,4 +1,4 @@
-"""Defines and creates the table ``perdure_steps``."""
+"""Defines and creates the ``perdure_steps`` table."""
 
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager

@@ -1,7 +1,8 @@
-"""Runs a step in a transaction of the user's database, which also records the result.
+"""Runs a step in a transaction on the user's database, and stores its result in that transaction.
 
-The step's row is inserted first, so a second attempt waits for the first one's transaction, even in
-another process. After any error, the row decides the outcome, rather than the kind of the error.
+The step's row is inserted first, so a second attempt blocks until the first one's transaction ends,
+even in another process. After an error, the outcome is read from the row, because drivers use
+different exception classes and an error can follow a successful commit.
 """
 
 import inspect
@@ -31,21 +32,18 @@ Call = Callable[[Database], Awaitable[Any]]
 
 
 class Record(msgspec.Struct):
-    """The row of a step, during one attempt.
-
-    Attributes:
-        encode: Returns a result as the server records it.
-        begin_commit: Raises if the step has been cancelled. After that, a timeout can't fail it.
-        may_be_committed: Whether this or an earlier attempt may have committed. While this is true,
-            the handler must not be told that the step has failed.
-        is_used: Whether the step's function has taken the record. A test's stub doesn't.
-    """
+    """The state of a step's ``perdure_steps`` row during one attempt."""
 
     id: str
     name: str
+    # Serializes a result in the form that the server records.
     encode: Callable[[Any], bytes]
+    # Raises if the step has been cancelled. Once it returns, a timeout can't fail the step.
     begin_commit: Callable[[], None]
+    # Whether this or an earlier attempt may have committed. While this is true, the handler must
+    # not be told that the step has failed.
     may_be_committed: bool = True
+    # True once the step's function has used this record. A test's stub never does.
     is_used: bool = False
 
 
@@ -56,15 +54,15 @@ class Recorded(NamedTuple):
 
 
 class TasksUnsent(RetryLater):
-    """A step has committed, and runs again only to send its tasks. This is not a failure."""
+    """Retries a committed step only to send its remaining tasks. This is not a failure."""
 
 
 current_record: ContextVar[Record | None] = ContextVar("current_record", default=None)
-"""The row for the function of a step. None: it was called outside of handlers."""
+"""The record of the running ``once`` step, or None if it was called outside a handler."""
 
 
 def in_transaction(function: Callable[..., Any], connect: Connect) -> Callable[..., Any]:
-    """Returns a function that gets its session or connection, and commits when it returns."""
+    """Wraps a function so that it receives a session or connection, and commits on return."""
     name, is_async = getattr(function, "__name__", ""), inspect.iscoroutinefunction(function)
     at = 1 if _is_method(function) else 0  # the connection follows `self`
 
@@ -78,7 +76,7 @@ def in_transaction(function: Callable[..., Any], connect: Connect) -> Callable[.
         if record is None:
             opener = Opener(connect, name, is_async)
             return await opener.use(lambda db: transact(db, partial(call, db), commit=True))
-        current_record.set(None)  # steps that the function calls have no row
+        current_record.set(None)  # nested steps don't get a row
         record.is_used = True
         return await _Attempt(Opener(connect, record.name, is_async, True), record, call).run()
 
@@ -136,20 +134,21 @@ class _Attempt:
         record, guard = self._record, Guard(database)
         with guard.watching():
             await database.run(database.execute, _INSERT, record.id, record.name)
+            # The insert succeeded, so no earlier attempt has committed.
             self._has_inserted, record.may_be_committed = True, False
             result = await self._call(database)
             guard.check_open()
             content = record.encode(result)
             await database.run(database.flush, record.id)
             finished = await database.run(database.execute, _FINISH, content, record.id)
-            if finished.changed != 1:  # the row is gone, so this is another transaction
+            if finished.changed != 1:  # the row is gone, so the original transaction has ended
                 guard.refuse_lost()
         record.begin_commit()
         self._has_begun_commit = record.may_be_committed = True
         return content
 
     async def _recover(self) -> bytes | None:
-        """Returns the committed result. None: there is none, or the database can't be asked."""
+        """Returns the committed result, or None if there is none or the lookup fails."""
         try:
             rows = await self._opener.use(self._look_up)
         except Exception:  # bulkhead: the caller raises the first, more useful error
@@ -171,7 +170,8 @@ class _Attempt:
             rows: list[Any] = (await database.run(database.execute, query, record.id)).rows
             if rows:
                 record.may_be_committed = True
-            elif self._has_begun_commit:  # an insert waits for a commit that is still under way
+            # The insert blocks on any commit that is still in progress.
+            elif self._has_begun_commit:
                 await database.run(database.execute, _INSERT, record.id, record.name)
                 record.may_be_committed = False
             return rows
@@ -182,7 +182,7 @@ class _Attempt:
         return rows
 
     def _explain(self, error: Exception) -> None:
-        """Raises a more useful error, if there is one."""
+        """Raises a clearer error if the transaction was lost or the table is missing."""
         step = running_step.get()
         can_retry = step and step.attempt < TRIES_OF_MISTAKES and not step.is_last_attempt
         if isinstance(error, TransactionLost) and can_retry:
