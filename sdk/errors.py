@@ -116,7 +116,7 @@ class TerminalError(Exception):
 class OriginalError(NamedTuple):
     """The recorded description of the exception that made a step fail."""
 
-    classes: tuple[str, ...] = ()  # its class and the bases: see ``identify_class``
+    classes: tuple[str, ...] = ()  # its class and base classes; see ``identify_class``
     message: str = ""
     location: str = ""
     traceback: str = ""
@@ -200,7 +200,7 @@ class DeadlineExceeded(Cancelled):
 
 
 results: tuple[type[Exception], ...] = ()
-"""Exceptions of libraries that are treated as terminal errors.
+"""Library exceptions that are treated as terminal errors.
 
 They are determined by the journal, so a retry would only raise them again.
 """

@@ -28,10 +28,11 @@ def to_seconds(name: str, duration: object) -> float:
 
 
 def check_delay(delay: Duration | datetime) -> float | datetime:
-    """Returns the delay of a send in seconds, or the time at which it ends.
+    """Validates a send's delay, and returns it as seconds or as a ``datetime``.
 
     Raises:
-        TypeError, ValueError: It is neither a duration nor a ``datetime`` with a time zone.
+        TypeError: The delay is neither a duration nor a ``datetime``.
+        ValueError: The ``datetime`` has no time zone.
     """
     if not isinstance(delay, datetime):
         return to_seconds("delay", delay)
@@ -80,7 +81,8 @@ def _classes(kind: type[msgspec.Struct]) -> dict[str, tuple[type[Any], ...]]:
     for name, hint in get_type_hints(kind).items():
         parts = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
         classes = [get_origin(part) or part for part in parts]
-        classes = [str if each is Literal else each for each in classes]  # the struct checks it
+        # For a ``Literal``, the struct validates the value itself.
+        classes = [str if each is Literal else each for each in classes]
         found[name] = (*classes, int) if float in classes else tuple(classes)
     return found
 

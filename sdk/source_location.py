@@ -9,15 +9,15 @@ from pathlib import Path
 from types import CodeType, FrameType, TracebackType
 from typing import Any, cast
 
-_OURS = str(Path(sys._getframe().f_code.co_filename).parent.parent)  # as in tracebacks
+_OURS = str(Path(sys._getframe().f_code.co_filename).parent.parent)  # matches paths in tracebacks
 _STANDARD = str(Path(asyncio.__file__).parent.parent)
-_TURNS = ("run_until_idle", "_run")  # of the durable loop, and of an invocation
+_TURNS = ("run_until_idle", "_run")  # the SDK functions that drive a handler
 _INSTALLED = ("/site-packages/", "/dist-packages/")
 
 
 def find_user_code() -> str:
     """Returns a location such as ``shop.py:41 in buy``, or ``?`` if no user code is running."""
-    frame = sys._getframe(1).f_back  # the caller is ours
+    frame = sys._getframe(1).f_back  # skip the caller, which is always SDK code
     while frame is not None:
         code = frame.f_code
         if is_users(code.co_filename):
@@ -29,7 +29,7 @@ def find_user_code() -> str:
 
 
 def describe_line(frame: FrameType) -> str:
-    """Returns ``shop.py:41 in buy`` for the line that a frame is at."""
+    """Formats a frame's current line, such as ``shop.py:41 in buy``."""
     return _describe(frame.f_code.co_filename, frame.f_lineno, frame.f_code.co_name)
 
 
@@ -63,9 +63,9 @@ def skip_to_users(trace: TracebackType | None) -> TracebackType | None:
 
 
 def describe_function(function: object) -> str:
-    """Returns ``shop.py:38``, or the name of a function that isn't written in Python.
+    """Returns a function's location, such as ``shop.py:38``, or its name if it is native code.
 
-    A wrapper, such as ours for transactions, counts as what it wraps.
+    Partials and decorators are unwrapped first.
     """
     while isinstance(function, partial):
         function = function.func
@@ -89,7 +89,7 @@ def _describe(path: str, line: int, function: str) -> str:
 
 
 def find_waiting_line(tasks: Iterable[object]) -> str:
-    """Returns the line of user code at which the first such task is waiting."""
+    """Returns the source location of the first task that is waiting in user code."""
     for task in tasks:
         place: Any = task.get_coro() if isinstance(task, asyncio.Task) else None
         found = ""

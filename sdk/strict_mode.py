@@ -1,6 +1,6 @@
-"""Whether the SDK runs the extra checks of ``perdure dev`` and the pytest fixture.
+"""Strict mode, which enables extra checks under ``perdure dev`` and the pytest fixture.
 
-They are too slow for production, or reject values that production has to accept.
+These checks are either too slow for production, or reject values that production has to accept.
 """
 
 is_enabled = False

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from perdure.sdk.client.selection import Filters, Selection
     from perdure.sdk.client.tls import TlsFiles
 
-# A request gets an extra second for this many bytes of its body, so slow uploads can finish.
+# The slowest expected upload rate. Timeouts are extended accordingly, so large uploads can finish.
 CLIENT_UPLOAD_BYTES_PER_SECOND_MIN = 128 * KIB
 
 
@@ -146,7 +146,8 @@ class Client:
         self._admin_client: Client | None = None
         self._response_count = 0
         self._keys = KeyMaker(_ENTROPY.bits)
-        self._unfinished_signals: dict[object, str] = {}  # their idempotency keys
+        # Idempotency keys of incomplete bulk signals.
+        self._unfinished_signals: dict[object, str] = {}
         self.payloads = payloads_for(codec)
 
     async def __aenter__(self) -> Self:
@@ -579,7 +580,7 @@ class Client:
         return self._keys.make(service, SystemClock().now_ms())
 
     def _observe(self, service: str, key: str | None, response: WholeResponse) -> None:
-        """Learns which keys to generate from the response to a call with this idempotency key."""
+        """Records whether the server accepts timestamped idempotency keys, based on a response."""
         if key and is_automatic(key):
             self._keys.observe(service, response.headers, SystemClock().now_ms())
 
@@ -675,7 +676,7 @@ class ClientCall:
     ) -> tuple[Codec, bytes]:
         handler, key = target_of(target)
         body, headers = self._encode(handler, args, kwargs)
-        idempotency_key = None  # the key of a workflow that runs once already deduplicates
+        idempotency_key = None  # a single-use workflow is already deduplicated by its key
         if handler.kind != "WORKFLOW" or handler.service.service_options.reusable:
             # An automatic key belongs to one call, and this object may be used for many.
             idempotency_key = self._idempotency_key or self._client._make_key(handler.service_name)
@@ -737,7 +738,7 @@ class ClientCall:
 
 
 def _is_unused(response: WholeResponse | StreamFailure) -> bool:
-    """Returns whether the server has certainly not accepted a request that failed."""
+    """Returns whether a failed request is known not to have been accepted by the server."""
     if isinstance(response, StreamFailure):
         return response.kind in ("connect", "refused")
     headers = dict(response.headers)

@@ -1,4 +1,4 @@
-"""``send_many``: splits inputs into requests, and keeps track of what the server has accepted."""
+"""Implements ``send_many``, which batches inputs and tracks which ones the server has accepted."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import count, repeat
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 KeyedArguments = tuple[str | None, tuple[Any, ...]]
 """The idempotency key of a send, or None for an automatic one, and its positional arguments."""
 
-_PAUSES_S = (0.2, 0.4)  # as for a single send
+_PAUSES_S = (0.2, 0.4)  # the same retry delays as for a single send
 _BYTES_MAX = BULK_SEND_BYTES_MAX // 2  # leaves room for base64 and JSON
-_NEEDS_SINGLE_SENDS = (400, 413)  # an older server, or one with a low limit for requests
+_NEEDS_SINGLE_SENDS = (400, 413)  # an older server, or one with a low request size limit
 _FATAL = (401, 403, 404)  # the other inputs would fail in the same way
 _UNAVAILABLE = 503
 
@@ -62,22 +62,19 @@ def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[
 
 
 class BulkSend:
-    """Sends many inputs to one handler, with the same options.
-
-    Attributes:
-        ids: The invocation of each input so far, or None if it isn't known to be accepted.
-        errors: Why inputs were refused, by index.
-    """
+    """Sends many inputs to one handler, with the same options."""
 
     def __init__(self, call: "ClientCall", target: Any) -> None:
         self._call, self._client = call, call._client
         self._handler, self._key = target_of(target)
         self._has_warned = False
+        # The invocation ID of each input so far, or None if it isn't known to have been accepted.
         self.ids: list[str | None] = []
+        # The error for each rejected input, by index.
         self.errors: dict[int, TerminalError] = {}
 
     async def run(self, sends: Iterable[KeyedArguments]) -> None:
-        """Sends the inputs. Those that the server refuses are listed in ``errors``."""
+        """Sends the inputs, and records any rejections in ``errors``."""
         batch, size = dict[int, Input](), 0
         try:
             for index, (key, args) in enumerate(sends):
@@ -117,12 +114,14 @@ class BulkSend:
 
     async def _send_batch(self, batch: dict[int, Input]) -> None:
         self.ids += [None] * len(batch)
-        for input in batch.values():  # now, so that the previous response has had its effect
+        # Keys are generated as late as possible, because their format depends on the last response.
+        for input in batch.values():
             if input.idempotency_key is None:
                 input.idempotency_key = self._client._make_key(self._handler.service_name)
         remaining, pauses_s = batch, iter(_PAUSES_S)
         while unavailable := await self._send_together(remaining):
             if len(unavailable) < len(remaining):
+                # Some inputs got through, so reset the retry budget.
                 pauses_s = iter(_PAUSES_S)
             if (pause_s := next(pauses_s, None)) is None:
                 raise Unreachable(unavailable[min(unavailable)])
@@ -159,7 +158,7 @@ class BulkSend:
         return unavailable
 
     async def _send_singly(self, batch: dict[int, Input], cause: Exception | None = None) -> None:
-        """Uses the same idempotency keys as a bulk send would, so the IDs are the same."""
+        """Sends inputs one by one, with the same idempotency keys and IDs as a bulk send."""
         for index, input in batch.items():
             key = input.idempotency_key or ""
             headers = {"idempotency-key": key}

@@ -1,4 +1,4 @@
-"""Erases a label value or an object through the admin API."""
+"""Erases invocations and objects through the admin API."""
 
 from collections.abc import Iterable
 from datetime import datetime
@@ -53,7 +53,7 @@ async def erase(
     scope: str,
     **options: bool,
 ) -> Erasure:
-    """Does what ``Client.erase`` describes."""
+    """Implements ``Client.erase``."""
     label = None
     if labels is not None:
         if len(labels) != 1:
@@ -67,7 +67,7 @@ async def erase(
 
 
 async def read_pending(admin: "Client") -> dict[str, datetime | None]:
-    """Does what ``Client.pending_erasure`` describes."""
+    """Implements ``Client.pending_erasure``."""
     return msgspec.json.decode(await admin.request("GET", _PATH, b"", {}), type=_Files).pending
 
 

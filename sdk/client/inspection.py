@@ -1,4 +1,4 @@
-"""Fetches the report of an inspection by replay, and formats it as text."""
+"""Fetches inspection reports from the admin API, and formats them as text."""
 
 from base64 import b64decode
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from perdure.sdk.client.async_client import Client
 
 NO_ROUTE = "there is nothing at"
-"""How the error of a server without inspection begins."""
+"""The start of the error message from a server that doesn't support inspection."""
 NEEDS_UPGRADE = "inspection requires a server of perdure 0.7 or later"
 
 
@@ -100,7 +100,7 @@ class InspectionResponse(msgspec.Struct):
 
 
 async def fetch_inspection(client: "Client", invocation: str, first: int, limit: int) -> Inspection:
-    """Does what ``Started.inspect`` describes."""
+    """Implements ``Started.inspect``."""
     path = f"/perdure/invocations/{quote(invocation, safe='')}/inspect?from={first}&limit={limit}"
     try:
         reply = await client._admin().fetch("POST", path, b"", {}, wait_s=INSPECTION_WAIT_MS / 1000)

@@ -1,6 +1,6 @@
-"""Lets the pytest fixture receive the requests of the clients that ``perdure.django`` provides.
+"""Redirects the clients that ``perdure.django`` provides to the pytest fixture's engine.
 
-Neither package may import the other.
+This hook lives in the SDK because neither of those packages may import the other.
 """
 
 from datetime import datetime

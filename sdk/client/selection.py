@@ -1,4 +1,4 @@
-"""Selections of invocations: lists them and changes them in bulk, through the admin API."""
+"""Lists invocations and changes them in bulk, through the admin API."""
 
 from collections.abc import AsyncIterator, Generator, Iterable
 from datetime import UTC, datetime, timedelta
@@ -140,6 +140,7 @@ class Selection:
             path = f"/perdure/invocations?{urlencode(query)}"
             content = await self._client._admin().request("GET", path, b"", {})
             found = msgspec.json.decode(content, type=_Rows)
+            # Older servers ignore unknown filters, so check that the rows really match.
             if any(not self._labels.items() <= row.labels.items() for row in found.invocations):
                 raise TerminalError("label filters require perdure 0.6 or later", code=501)
             if not all(map(self._has_completed_in_range, found.invocations)):
@@ -202,7 +203,7 @@ class Selection:
                 unfinished[request] = key
 
     def _has_completed_in_range(self, row: "_Row") -> bool:
-        """Checks a filter that older servers ignore."""
+        """Returns whether a row matches the completion time filter, which older servers ignore."""
         after, before = self._query.get("completed_after"), self._query.get("completed_before")
         at = row.completed_at
         return at is None or (
@@ -238,7 +239,7 @@ class Selection:
 
 
 def read_listed(content: bytes, client: "Client", codec: Codec) -> Listed:
-    """Returns the invocation in a response of the admin API."""
+    """Parses an invocation from an admin API response."""
     return _to_listed(msgspec.json.decode(content, type=_Row), client, codec)
 
 

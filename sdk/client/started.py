@@ -64,9 +64,10 @@ class _Progress(msgspec.Struct):
 
 
 class _Part(NamedTuple):
-    """The messages after an offset of a stream. ``rewound``: see ``Rewind``, or None."""
+    """The result of one long poll of a stream."""
 
     content: bytes
+    # The ``Rewind.count`` if messages were retracted, and otherwise None.
     rewound: int | None
     next: str
     is_last: bool
@@ -167,7 +168,7 @@ class Handle(Generic[R]):
             TerminalError: The invocation is unfinished and ``interrupt`` is False (``code`` 409),
                 or it hasn't started yet (``code`` 425).
         """
-        await self._origin[0]._check_release("rerun()")  # or every step might be repeated
+        await self._origin[0]._check_release("rerun()")  # older servers could rerun every step
         query = "from_entry=0" if from_step is None else f"from_step={quote(from_step, safe='')}"
         if interrupt:
             query += "&interrupt=true"
@@ -255,7 +256,8 @@ class Handle(Generic[R]):
     async def _post(self, what: str, body: bytes, headers: Mapping[str, str]) -> None:
         client, _ = self._origin
         path = f"/perdure/invocations/{quote(self.id, safe='')}/{what}"
-        # Each signal counts, and a second cancellation would interrupt the cleanup after the first.
+        # These requests aren't idempotent: a duplicate signal would be delivered twice, and a
+        # second cancellation would interrupt the cleanup after the first.
         await client.fetch("POST", path, body, headers, may_repeat=False)
 
     async def _change(self, what: str) -> bytes:
@@ -352,10 +354,10 @@ class Events(AsyncIterator[bytes]):
         self._events = events
 
     def __await__(self) -> Generator[Any, None, Self]:
-        """Returns the events, once the server knows the invocation.
+        """Checks that the invocation exists, and returns this iterator.
 
         Raises:
-            TerminalError: there is no such invocation (``code`` 404).
+            TerminalError: The invocation doesn't exist (``code`` 404).
         """
         yield from self._started._read_status().__await__()
         return self
@@ -376,7 +378,8 @@ def _to_events(part: _Part, offset: str) -> bytes:
     control: dict[str, Any] = {"streamNextOffset": part.next}
     if part.is_last:
         control |= {"streamClosed": True, "status": part.status}
-    text = part.content.replace(b"\r", b" ").replace(b"\n", b" ")  # only between values of JSON
+    # A line break would end the event's data. In JSON, it can only be insignificant whitespace.
+    text = part.content.replace(b"\r", b" ").replace(b"\n", b" ")
     events = [("data", text)] if text else []
     events.append(("control", msgspec.json.encode(control)))
     found = b"".join(b"event: %b\ndata:%b\n\n" % (name.encode(), data) for name, data in events)

@@ -1,4 +1,8 @@
-"""Deletes the rows of ``perdure_steps`` that no invocation can need again."""
+"""Prunes rows of ``perdure_steps`` that are no longer needed.
+
+Age alone isn't enough, because an invocation can stay paused indefinitely, so each row is also
+checked with the server.
+"""
 
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -82,7 +86,7 @@ def prune_step_table(
 
 
 async def _prune(opener: Opener, admin: Client | SyncClient, seconds: int) -> int:
-    """Works in short transactions, so that steps never wait long for it."""
+    """Deletes old rows in short transactions, so that steps are never blocked for long."""
     deleted = kept = 0
     while ids := await opener.use(partial(_find_old, seconds=seconds, offset=kept)):
         await _check_token(admin)
@@ -113,7 +117,7 @@ async def _delete(database: Database, ids: list[str]) -> int:
 
 
 async def _check_token(admin: Client | SyncClient) -> None:
-    """Invocations that a token can't see would look as if they had been purged."""
+    """Rejects a restricted token, because invocations hidden from it would appear purged."""
     response = await resolve(admin.request("GET", "/perdure/me", b"", {}))
     grants = msgspec.json.decode(response)["grants"]
     if any(grant.get(limit) for grant in grants for limit in ("services", "handlers", "keys")):
@@ -123,7 +127,7 @@ async def _check_token(admin: Client | SyncClient) -> None:
 
 
 async def _find_unfinished(admin: Client | SyncClient, ids: set[str]) -> set[str]:
-    """Returns the invocations that haven't completed. The server omits those it has purged."""
+    """Returns the IDs of unfinished invocations. Purged invocations count as finished."""
     body = msgspec.json.encode({"ids": [*ids]})
     response = await resolve(admin.request("POST", "/perdure/invocations/lookup", body, _JSON))
     found = msgspec.json.decode(response)

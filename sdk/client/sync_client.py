@@ -1,4 +1,8 @@
-"""``SyncClient``: calls handlers from programs without an event loop."""
+"""The blocking client, for calling handlers from programs without an event loop.
+
+It reuses the async client's code with blocking I/O, so its coroutines never suspend. A private
+event loop would fail under gevent, inside a running loop, and after a fork.
+"""
 
 import asyncio
 import sys
@@ -241,7 +245,7 @@ class SyncClient:
         host: str | None = None,
     ) -> "SyncCall":
         """Applies options to a call. See ``Client.using``."""
-        if tracing.API in sys.modules:  # the event loop has other context variables
+        if tracing.API in sys.modules:  # the runner's loop may not see the caller's trace context
             headers = tracing.add_current(headers or {})
         options = self._client.using(
             idempotency_key=idempotency_key,
@@ -332,7 +336,7 @@ class SyncClient:
         self._runner.run(self._client.reject(awakeable_id, message))
 
     def request(self, method: str, path: str, body: bytes, headers: Mapping[str, str]) -> bytes:
-        """Sends a request, and returns the body of the response: see ``Client.fetch``."""
+        """Sends a request, and returns the response body. See ``Client.fetch``."""
         return self._runner.run(self._client.request(method, path, body, headers))
 
 
@@ -347,7 +351,7 @@ class SyncCall:
         self, handler: Handler[P, R] | BoundHandler[P, R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Calls a handler and returns its result. See ``Client.call``."""
-        with awaiting_invocation():  # the runner's context may be that of an earlier step
+        with awaiting_invocation():  # the runner's context may belong to an earlier step
             found: R = self._runner.run(self._options.call(handler, *args, **kwargs))
         return found
 
@@ -401,7 +405,7 @@ class _BlockingClient(Client):
 
 
 class InlineRunner:
-    """Runs the coroutines of a client that blocks as ordinary function calls."""
+    """Runs a blocking client's coroutines directly, without an event loop."""
 
     def run(self, coro: Coroutine[Any, Any, T], /) -> T:
         try:
@@ -412,7 +416,7 @@ class InlineRunner:
         raise AssertionError("a blocking client never suspends")
 
     def close(self) -> None:
-        """There is no event loop to close."""
+        """Does nothing, because there is no event loop to close."""
 
 
 async def _close(client: Client) -> None:

@@ -1,4 +1,4 @@
-"""The selections of ``SyncClient``."""
+"""The blocking counterpart of ``Selection``, for ``SyncClient``."""
 
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any

@@ -1,4 +1,4 @@
-"""A client's TLS files, and advice for the failures that they cause."""
+"""TLS configuration for clients, and troubleshooting advice for certificate errors."""
 
 import os
 import ssl
@@ -36,7 +36,7 @@ class TlsFiles:
         except InvalidConfiguration as error:
             raise ValueError(error.message) from error
         self.context = CurrentContext(self.version, self.make_context)
-        """For blocking connections. An async pool makes a context for each HTTP version."""
+        """The context for blocking connections. An async pool creates one per HTTP version."""
 
     def make_context(self) -> ssl.SSLContext:
         """Returns a context with these files, which also trusts the system's CAs."""

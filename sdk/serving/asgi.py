@@ -45,7 +45,7 @@ class AsgiAdapter:
 
 
 class _Request:
-    """One request; implements ``web.exchange.Responder``."""
+    """Adapts one ASGI request to the ``web.exchange.Responder`` interface."""
 
     def __init__(self, endpoint: Endpoint, scope: Message) -> None:
         self.is_http2 = scope["http_version"].startswith("2")
@@ -56,7 +56,7 @@ class _Request:
         self._exchange = Exchange(self, head)
         self._body = bytearray()
         self._unsent_bytes, self._is_blocked = 0, False
-        self._response: asyncio.Queue[Message | None] = asyncio.Queue()  # None: aborted
+        self._response: asyncio.Queue[Message | None] = asyncio.Queue()  # None aborts it
 
     async def run(self, receive: Receive, send: Send) -> None:
         self._call_soon(self._endpoint.on_head, self._exchange)

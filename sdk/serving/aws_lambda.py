@@ -1,4 +1,4 @@
-"""An ``App`` as an AWS Lambda function."""
+"""Serves an ``App`` as an AWS Lambda function."""
 
 import asyncio
 import base64

@@ -40,8 +40,8 @@ from perdure.sdk.serving.recycling import RecyclingEndpoint
 from perdure.web.exchange import Exchange
 from perdure.web.upgrade import CA_FILE_VARIABLE
 
-# Of a service with several workers: how many requests a server may send over one connection at the
-# same time. It opens more connections then, and they are distributed more evenly.
+# The maximum number of concurrent requests per connection when workers share a port. A low limit
+# makes the server open more connections, which can be balanced more evenly across the workers.
 SERVICE_WORKER_STREAMS_MAX = 16
 
 
@@ -93,7 +93,7 @@ def run(arguments: Sequence[str]) -> int:
     arm_lifeline()
     group = _make_group(options) if _needs_supervisor(options) else None
     if group is not None and not _needs_hash_seed(options):  # a fork keeps this process's seed
-        gc.freeze()  # or a collection would copy the memory that both processes share
+        gc.freeze()  # otherwise a collection would touch the copy-on-write pages
         options.worker = group.fork_first()
     if options.worker is not None:
         serving = _serve_supervised(options)
@@ -321,7 +321,7 @@ def _make_group(options: argparse.Namespace) -> WorkerGroup:
 
 
 async def _supervise(options: argparse.Namespace, group: WorkerGroup) -> None:
-    from perdure.sdk.serving.reloading import accept_reloads  # workers need neither
+    from perdure.sdk.serving.reloading import accept_reloads  # workers don't need these imports
     from perdure.sdk.serving.seed_fetcher import SeedFetcher, check_program_while_waiting
 
     queue_stderr()
@@ -506,7 +506,7 @@ def _watch_signals() -> asyncio.Event:
 
 
 def _unclaimed_stop_signals() -> list[signal.Signals]:
-    """Omits signals that are ignored, as under ``nohup``, or that the program handles itself."""
+    """Returns the optional stop signals, unless ignored (as by ``nohup``) or already handled."""
     return [each for each in _OPTIONAL_STOP_SIGNALS if signal.getsignal(each) is signal.SIG_DFL]
 
 

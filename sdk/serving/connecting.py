@@ -37,10 +37,11 @@ from perdure.web.ping_timeout import watch_silence
 from perdure.web.upgrade import Answer, socket_path
 
 if TYPE_CHECKING:
-    from perdure.web.server_connection import ServerConnection  # needs Unix; clients load this too
+    # Unix only, and clients import this module too
+    from perdure.web.server_connection import ServerConnection
 
-# A worker replaces a connection on which nothing has arrived for this long, despite a ping. The
-# node may have noticed the break at once, so this must leave time within CONNECTED_RETURN_MS.
+# A worker reconnects if a connection is silent for this long, despite a ping. The node may have
+# noticed the failure immediately, so this must leave time to reconnect within CONNECTED_RETURN_MS.
 CONNECTED_SILENCE_MS = 15_000
 
 
@@ -56,15 +57,13 @@ _NOT_FOUND, _SERVER_ERROR = 404, 500
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """The identity under which a worker registers its program.
-
-    If ``replaces`` is set, the program takes over services that other programs have registered. If
-    ``only`` isn't empty, the worker serves just those services.
-    """
+    """The identity under which a worker registers its program."""
 
     name: str
     version: str
+    # If true, the program takes over services that other programs have registered.
     replaces: bool = False
+    # If not empty, the worker serves only these services.
     only: tuple[str, ...] = ()
 
 
@@ -176,7 +175,7 @@ class Connector:
                 text = str(error) if is_expected else describe_error(error)
                 reason = text or f"no response from {self._route}"
                 is_connected = any(each.is_connected for each in self._connections)
-                is_known = self._is_beside and is_connected  # the nodes report it
+                is_known = self._is_beside and is_connected  # the nodes log this themselves
                 is_reported = not (is_known or self._is_draining)
                 if is_reported and reason != problem and backoff > _REPORTED_DELAY_S:
                     where = " to all nodes" if is_connected else ""
@@ -212,7 +211,7 @@ class Connector:
         """Handles the server's periodic request for credentials, which also lists its nodes."""
         if (nodes := exchange.header(NODES_HEADER)) is not None:
             self._set_nodes(nodes.decode().split())
-        self._wake_tasks()  # resets can use up a connection without a further request on it
+        self._wake_tasks()  # stream resets can exhaust a connection without any new request
         return credentials()
 
     async def _connect(self, node: str) -> None:

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from perdure.web.server import HttpServer
     from perdure.web.server_connection import ServerConnection
 
-# The server learns what a handler waits for if that takes longer.
+# If a handler waits for longer than this, the server is told what it is waiting for.
 AWAITING_ON_DELAY_MS = 100
 
 
@@ -52,8 +52,8 @@ SERVER = f"perdure-sdk-python/{perdure.__version__}"
 _DISCOVER, _INVOKE, _HEALTH, _INSPECT = "/discover", "/invoke/", "/health", "/inspect"
 CREDENTIALS = "/credentials"
 """The path at which the server periodically checks the credentials of a connected worker."""
-_CLEAN_UP_S = 2.0  # for steps that are cancelled by a shutdown
-_CLOSE_S = 1.0  # for connections without requests
+_CLEAN_UP_S = 2.0  # how long cancelled steps may take to clean up at shutdown
+_CLOSE_S = 1.0  # how long to wait for idle connections to close
 _CLOSE_POLL_S = 0.005  # a connection usually closes after one round trip
 _STREAMS = HEADER.encode()
 _FRAMES, _FRAMES_VERSION = stream_frames.HEADER.encode(), stream_frames.VERSION.encode()
@@ -83,15 +83,17 @@ class Services(Protocol):
 
 
 class Endpoint:
-    """An HTTP server for one ``App``."""
+    """An HTTP server for one ``App``.
+
+    ``streams_max`` limits the number of concurrent requests on each connection.
+    """
 
     body_bytes_max = FRAME_BYTES_MAX
 
     def __init__(
         self, app: Services, clock: Clock | None = None, streams_max: int | None = None
     ) -> None:
-        """``streams_max`` limits the number of concurrent requests on each connection."""
-        watch_signals()  # whoever runs the endpoint has installed its handlers by now
+        watch_signals()  # the host program has installed its signal handlers by now
         self._app = app
         self._attempts: set[_Attempt] = set()
         self._watched: dict[_Attempt, None] = {}  # an ordered set
@@ -105,7 +107,7 @@ class Endpoint:
         self._publishing = Batcher(STREAM_EVENT_PAUSE_MS)
         self.credentials: Callable[[Exchange], Headers] | None = None
         self.is_worker = False
-        """True if all requests come from a server that this process has chosen, not from a port."""
+        """True if requests arrive only over outbound connections, rather than on a port."""
         self.on_drain: Callable[[bool], None] | None = None
         """Called with True when the endpoint starts to drain, and with False when it is done."""
         self.routes: dict[str, Callable[[Exchange], None]] = {}
@@ -197,7 +199,7 @@ class Endpoint:
             if self._attempts:
                 self._is_idle.clear()
                 await self._is_idle.wait()
-            else:  # steps that have lost their connection, which may come back
+            else:  # only disconnected steps remain, and a new attempt may still adopt them
                 await asyncio.sleep(AWAITING_ON_DELAY_MS / 1000)
 
     async def _cancel_steps(self) -> None:
@@ -290,7 +292,7 @@ class Endpoint:
             exchange.respond(200, [], b"")
 
     def _move_steps(self, exchange: Exchange, path: str) -> None:
-        """Reserves or releases a slot, or gives up an invocation whose steps wait for one."""
+        """Reserves or releases a slot, or recalls an invocation whose steps are all queued."""
         from perdure.sdk.serving.step_moves import Reservations, recall  # rarely needed
 
         if self._reservations is None:
@@ -392,7 +394,7 @@ class _Attempt:
         self._endpoint = endpoint
         self._is_input_ended = self._is_closed = False
         self._is_watched = True
-        self._turns = self._idle_checks = 0  # the invocation's turns; checks since they changed
+        self._turns = self._idle_checks = 0  # the last turn seen, and the checks since then
         exchange.on_disconnect = self._on_disconnect
         exchange.on_writable = self._on_writable
         exchange.begin(200, _RESPONSE_HEADERS[version])
@@ -426,7 +428,7 @@ class _Attempt:
         """Checks whether the attempt is blocked. Repeated every 100 ms while it returns True."""
         if self._is_closed:
             return False
-        # Most steps finish before the second check.
+        # Wait for the second check, so that the many short steps are never reported.
         if self._turns and self.invocation.steps.are_running:
             self.invocation.report_steps()
         if self.invocation.turns != self._turns:

@@ -1,8 +1,8 @@
-"""Lets a server tell a remote worker whose event loop is blocked from one whose machine is dead.
+"""Heartbeats, which let a server distinguish a blocked remote worker from a dead one.
 
-Neither answers pings, and TCP can't tell them apart, because a proxy acknowledges data on behalf
-of both. A small child process (``heartbeat_child``) therefore sends heartbeats while the loop is
-blocked. A thread wouldn't run while a step holds the GIL.
+Neither responds to pings, and TCP can't tell them apart, because a proxy acknowledges data on
+behalf of both. A small child process (``heartbeat_child``) therefore sends heartbeats while the
+event loop is blocked. A thread wouldn't run while a step holds the GIL.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ _MAIN = f"from {heartbeat_child.__name__} import main; main()"
 
 
 class Heartbeat:
-    """Runs the child process, and shows it that the event loop is running.
+    """Runs the child process, and sends it regular ticks while the event loop is responsive.
 
     Args:
         url: The server's address.
@@ -56,11 +56,7 @@ class Heartbeat:
             self._has_started.set()
 
     async def _run_child(self) -> None:
-        """Starts a child, and returns if it is killed.
-
-        Raises:
-            OSError: It can't be started.
-        """
+        """Starts the child process, and sends it ticks until it exits."""
         if not sys.executable or getattr(sys, "frozen", False):
             raise OSError("this program has no separate Python interpreter")
         ours, theirs = socket.socketpair()
@@ -83,7 +79,7 @@ class Heartbeat:
 
 
 def _spawn(url: str, link: socket.socket) -> "subprocess.Popen[bytes]":
-    # In its own session, it keeps running if the terminal suspends the worker.
+    # A separate session keeps the child running if the terminal suspends the worker.
     return subprocess.Popen(
         [sys.executable, "-P", "-c", _MAIN, str(heartbeat_child.BLOCKED_S)],
         stdin=link.fileno(),

@@ -12,7 +12,7 @@ import sys
 BLOCKED_S = 4.0
 """A heartbeat is sent each time that the worker has written nothing for this long."""
 URL_VARIABLE = "_PERDURE_HEARTBEAT_URL"
-"""Holds the server's address. An argument would show a password in the URL to other users."""
+"""Passes the server's URL. A command-line argument would expose its password to other users."""
 
 
 def main() -> None:
@@ -38,5 +38,5 @@ def _send(target: str) -> None:
 
     from perdure.sdk.serving.server_route import ServerRoute
 
-    with suppress(OSError):  # the server then takes the worker for dead, as it should
+    with suppress(OSError):  # the server will rightly treat an unreachable worker as dead
         asyncio.run(ServerRoute(os.environ[URL_VARIABLE]).post(target, b""))

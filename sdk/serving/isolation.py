@@ -22,7 +22,7 @@ from perdure.web.exchange import Exchange
 
 # An isolated worker exits after it has been idle for this long.
 ISOLATED_IDLE_MS = 5_000
-# An isolated worker has died alone if its parent is still alive this much later.
+# A crash is only blamed on the isolated worker if its parent survives it by this long.
 ISOLATED_ALONE_MS = 500
 
 
@@ -78,7 +78,7 @@ class IsolatedWorkers:
                 startup.cancel()
             elif report is Report.REPLACE:
                 worker.drain()
-            elif report is Report.STOPPED:  # a thread that never ends would keep it alive
+            elif report is Report.STOPPED:  # a stuck thread could keep the process alive
                 loop.call_later(limits.HANDLER_EXIT_MS / 1000, worker.child.kill)
 
         worker.on_report = on_report

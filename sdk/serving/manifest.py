@@ -78,7 +78,10 @@ def _service(service: ServiceLike, version: int) -> dict[str, Any]:
 
 
 def _eager_state_keys(service: Any) -> list[str] | None:
-    """Returns the keys of an object's plain fields if it has a mapping, whose entries are lazy."""
+    """Returns the state keys to send eagerly, or None to leave the default behaviour.
+
+    An object with a mapping asks only for its plain fields, because entries are loaded on demand.
+    """
     is_object = isinstance(service, type) and issubclass(service, Object)
     if not is_object or service.service_options.lazy_state is not None:
         return None

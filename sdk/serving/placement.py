@@ -21,10 +21,10 @@ _DIGITS = 12
 
 
 def select_services(app: App, options: Iterable[str]) -> tuple[str, ...]:
-    """Returns the sorted names in the values of ``--only``, or nothing if they cover the program.
+    """Returns the sorted service names that ``--only`` selects. An empty tuple means all.
 
     Raises:
-        UnusableProgram: the program has no service with one of these names.
+        UnusableProgram: One of the names isn't a service of the program.
     """
     given = {name.strip() for option in options for name in option.split(",")}
     names = {name for each in given for name in app.service_groups.get(each, [each])}

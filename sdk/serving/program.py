@@ -14,7 +14,7 @@ _OURS = str(Path(__file__).parents[2])
 _IMPORT = str(Path(importlib.__file__).parent)
 _BLOCKING_MODULES = ("threading", "queue", "select", "selectors", "socket")
 PROGRAM_VARIABLE = "_PERDURE_PROGRAM"
-"""The program whose codec commands may use. ``manage.py perdure`` sets it."""
+"""Tells CLI commands which program to load a codec from. ``manage.py perdure`` sets it."""
 
 
 class UnusableProgram(ValueError):
@@ -85,7 +85,7 @@ def describe_failure(error: BaseException) -> str:
 
 
 def _check_not_patched(path: str) -> None:
-    """Rejects gevent's patches of the modules that threads and event loops wait in."""
+    """Rejects a program in which gevent has patched the modules that workers block on."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is not None and any(map(monkey.is_module_patched, _BLOCKING_MODULES)):
         raise UnusableProgram(

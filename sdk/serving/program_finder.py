@@ -30,12 +30,12 @@ class ProgramFinder:
     def __init__(self) -> None:
         self._folders = set[str]()
         self._renamed = dict[str, Path]()  # modules and packages whose names clash with a library
-        self._names = dict[str, str]()  # by file
+        self._names = dict[str, str]()  # the name under which each file was first imported
         self._library_names = {*sys.stdlib_module_names, "perdure"}
 
     def install(self) -> None:
         """Registers this finder ahead of the one that searches ``sys.path``."""
-        sys.meta_path.insert(1, self)  # the first may be one that watches all imports
+        sys.meta_path.insert(1, self)  # the first finder may be one that watches all imports
 
     def add_folder(self, folder: Path) -> None:
         """Makes a folder's modules importable."""
@@ -62,7 +62,7 @@ class ProgramFinder:
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Called by the import system."""
+        """Finds a module, resolving name clashes and reusing files that are already loaded."""
         if name in self._renamed:
             found = _spec_of(name, self._renamed[name])
         else:

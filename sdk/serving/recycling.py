@@ -1,4 +1,4 @@
-"""Asks for a worker's replacement when it reaches ``--max-invocations`` or ``--max-memory``."""
+"""Recycles a worker when it reaches ``--max-invocations`` or ``--max-memory``."""
 
 import asyncio
 
@@ -14,7 +14,7 @@ HANDLER_MEMORY_CHECK_MS = 1_000
 
 
 class RecyclingEndpoint(Endpoint):
-    """An endpoint that watches its worker's limits."""
+    """An endpoint that asks for its worker to be replaced once a limit is reached."""
 
     def __init__(self, app: Services, options: WorkerOptions, streams_max: int | None) -> None:
         super().__init__(app, streams_max=streams_max)
@@ -26,7 +26,8 @@ class RecyclingEndpoint(Endpoint):
             self._invocation_count += 1
             if self._invocation_count == self._worker_options.invocations_max:
                 request_replacement(f"it has reached --max-invocations={self._invocation_count}")
-            # A program that exceeds the limit from the start must not be recycled while idle.
+            # Memory checks start with the first invocation, so that a program that exceeds the
+            # limit on startup isn't recycled over and over while idle.
             if self._invocation_count == 1 and self._worker_options.memory_bytes_max is not None:
                 self._check_memory(self._worker_options.memory_bytes_max)
         super().on_head(exchange)

@@ -1,4 +1,4 @@
-"""How ``perdure reload`` reaches the supervisors of ``perdure run --connect`` on this machine.
+"""The control socket between ``perdure reload`` and local ``perdure run --connect`` supervisors.
 
 Each supervisor listens on a Unix socket in a directory that only its user can access. The socket is
 named after the supervisor's working directory and process id. A request is a line with the timeout
@@ -34,7 +34,7 @@ async def accept_reloads(group: WorkerGroup) -> AsyncIterator[None]:
     """Reloads a group on request, for the duration of the block."""
     try:
         _directory().mkdir(mode=0o700, exist_ok=True)
-        _find_sockets("*")  # checks the directory, and removes what killed supervisors have left
+        _find_sockets("*")  # checks the directory's permissions, and removes stale sockets
         path = _directory() / f"{_digest_of_cwd()}-{os.getpid()}.sock"
         server = await asyncio.start_unix_server(partial(_respond, group), path)
     except OSError as error:
@@ -49,15 +49,15 @@ async def accept_reloads(group: WorkerGroup) -> AsyncIterator[None]:
 
 
 def reload_supervisors(pid: int | None, timeout_s: float) -> list[dict[str, Any]]:
-    """Reloads the supervisor with this id, or all that were started in the working directory.
+    """Reloads the supervisor with this PID or, if None, all that were started in this directory.
 
-    Returns the ``started`` and ``draining`` workers of each.
+    Returns each supervisor's ``started`` and ``draining`` workers.
 
     Raises:
-        WorkerFailed: a reload failed, or there is no supervisor with this id.
+        WorkerFailed: A reload failed, or no supervisor has this PID.
     """
     paths = list[Path]()
-    with suppress(OSError):  # none has ever run
+    with suppress(OSError):  # the directory is missing if no supervisor has ever run
         paths = _find_sockets(f"{_digest_of_cwd()}-*" if pid is None else f"*-{pid}")
     if pid is not None and not paths:
         raise WorkerFailed(f"process {pid} is not a `perdure run --connect` of this user")
@@ -115,7 +115,8 @@ def main(arguments: Sequence[str]) -> int:
 async def _respond(
     group: WorkerGroup, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
-    # A probe sends no line. A cancelled handler would be logged as an error by Python 3.11.
+    # A liveness probe sends no line, which raises ValueError. Cancellation is suppressed because
+    # Python 3.11 would log it as an error.
     with suppress(OSError, ValueError, asyncio.CancelledError):
         reloading = asyncio.create_task(group.reload(float(await reader.readline())))
         closed = asyncio.create_task(reader.read(1))
@@ -161,7 +162,7 @@ def _is_live(path: Path) -> bool:
         except (ConnectionRefusedError, FileNotFoundError):
             path.unlink(missing_ok=True)
             return False
-        except BlockingIOError:  # it is busy
+        except BlockingIOError:  # the supervisor is alive, but its backlog is full
             pass
     return True
 

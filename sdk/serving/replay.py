@@ -23,7 +23,7 @@ from perdure.sdk.runtime.invocation import Invocation
 from perdure.sdk.serialization.payloads import decode_text
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 
-if TYPE_CHECKING:  # it imports this module through its endpoint
+if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
 
 
@@ -51,7 +51,7 @@ class Recording(NamedTuple):
 
     @property
     def has_failed(self) -> bool:
-        """Returns whether the result is a failure."""
+        """Whether the recorded result is a failure."""
         return self._output is not None and read_output_failure(self._output) is not None
 
     @property
@@ -62,26 +62,19 @@ class Recording(NamedTuple):
 
 
 class ReplayProblem(msgspec.Struct, frozen=True):
-    """The reason why new code is incompatible with a journal.
-
-    If ``is_harmless`` is set, only values differ, and the invocation can continue with the recorded
-    ones.
-    """
+    """The reason why new code is incompatible with a journal."""
 
     text: str
+    # True if only values differ, so the invocation can continue with the recorded ones.
     is_harmless: bool = False
 
 
 class ReplayResult(msgspec.Struct, frozen=True):
-    """What a replay has found.
+    """The outcome of a replay."""
 
-    Attributes:
-        problem: Why the code is incompatible with the journal, or None if it is compatible.
-        differences: The steps and calls whose arguments differ from the recorded ones, up to the
-            problem if there is one.
-    """
-
+    # Why the code is incompatible with the journal, or None if it is compatible.
     problem: ReplayProblem | None = None
+    # The steps and calls whose arguments differ from the recorded ones, up to any problem.
     differences: tuple[ArgumentDifference, ...] = ()
 
 
@@ -185,7 +178,7 @@ def _find_problem(invocation: Invocation, sent: bytes, known: str) -> str:
         return f"  now          {message}"
     if known and message == known:
         return ""
-    # The handler asked for a delayed retry or a pause.
+    # Fields 8 and 9 mean that the handler asked for a delayed retry or a pause.
     if error is None or 8 in found or 9 in found:
         return ""
     recorded = invocation.journal.peek()

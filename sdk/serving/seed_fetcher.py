@@ -1,4 +1,7 @@
-"""Fetches the server's hash seed for the supervisor of ``perdure run --connect``."""
+"""Fetches the server's hash seed for the supervisor of ``perdure run --connect``.
+
+All workers use the same seed, so that sets have the same iteration order wherever they replay.
+"""
 
 import asyncio
 import random
@@ -84,7 +87,7 @@ class SeedFetcher:
             print(_NO_SEED, file=sys.stderr, flush=True)
 
     async def _fetch(self) -> HashSeed | None:
-        """Returns None if the server is too old to supply a seed."""
+        """Fetches the seed, or returns None if the server is too old to supply one."""
         response = await self._route.get(_PATH)
         # A proxy may also respond with 404 while the server is down.
         if response.status == _NOT_FOUND and is_from_ingress(response):

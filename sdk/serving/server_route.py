@@ -1,4 +1,4 @@
-"""How a worker reaches its server: by URL or local socket, with a plain upgrade or WebSocket."""
+"""Selects a worker's transport: URL or Unix socket, and plain HTTP upgrade or WebSocket."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ SOCKET_HEADER = b"x-perdure-socket"
 _TIMEOUT_S = 10.0
 _BAD_REQUEST, _UNAUTHORIZED = 400, 401
 _PLAIN, _WEBSOCKET = "plain upgrade", "WebSocket"
-# A single success of the second choice may only mean that the server came back at that moment.
+# A single successful fallback may only mean that the server came back between the two requests.
 _FALLBACKS_TO_SWITCH = 2
 
 
@@ -25,14 +25,14 @@ class Refused(Exception):
 
 
 class ServerRoute:
-    """Sends a worker's requests to the server at ``url``, and remembers what gets through."""
+    """Sends a worker's requests to the server at ``url``, and remembers which transport works."""
 
     def __init__(self, url: str) -> None:
         self._url = url
-        self._socket: tuple[str, int] | None = None  # the path that the server offered; its owner
+        self._socket: tuple[str, int] | None = None  # the offered socket's path and owner UID
         self._upgrades = (_PLAIN, _WEBSOCKET)  # in the order in which they are tried
         self._last_upgrade = _PLAIN
-        self._fallbacks = 0  # consecutive connections that needed the second choice
+        self._fallbacks = 0  # consecutive connections that needed the fallback
 
     def __str__(self) -> str:
         return self._address() + (" over WebSocket" if self._last_upgrade == _WEBSOCKET else "")
@@ -43,18 +43,18 @@ class ServerRoute:
         return socket_path(self._address()) is not None
 
     async def get(self, target: str) -> Answer:
-        """Fetches a document.
+        """Sends a GET request.
 
         Raises:
-            OSError: the server can't be reached.
+            OSError: The server can't be reached.
         """
         return await self._send("GET", target, [], b"")
 
     async def post(self, target: str, body: bytes) -> Answer:
-        """Sends a JSON document.
+        """Sends a POST request with a JSON body.
 
         Raises:
-            OSError: the server can't be reached.
+            OSError: The server can't be reached.
         """
         return await self._send("POST", target, [(b"content-type", b"application/json")], body)
 
@@ -67,14 +67,14 @@ class ServerRoute:
                     return answer
 
     async def upgrade(self, target: str) -> Answer:
-        """Opens a connection for the server's requests, or returns the server's refusal.
+        """Opens a connection for the server's requests, or returns the server's error response.
 
         Proxies reject an upgrade in many ways: with an error, by removing its headers, by closing
         the connection, or by never responding. After any of these, the other upgrade is tried.
 
         Raises:
-            OSError: the server can't be reached.
-            Refused: neither upgrade gets through.
+            OSError: The server can't be reached.
+            Refused: Both kinds of upgrade failed.
         """
         failures: dict[str, str] = {}
         for kind in self._upgrades:
@@ -98,7 +98,7 @@ class ServerRoute:
         )
 
     def _remember(self, kind: str) -> None:
-        """Records a successful upgrade, and tries it first once it has been needed repeatedly."""
+        """Records a successful upgrade, and prefers it once it has been needed repeatedly."""
         self._last_upgrade = kind
         self._fallbacks = 0 if kind == self._upgrades[0] else self._fallbacks + 1
         if self._fallbacks == _FALLBACKS_TO_SWITCH:
@@ -120,13 +120,13 @@ class ServerRoute:
         return self._url if self._socket is None else f"{UNIX}:{self._socket[0]}"
 
     def _current_url(self) -> str:
-        """Returns to the configured URL if the socket is gone, or has another owner now."""
+        """Returns the address to use, dropping the socket if it is gone or has changed owner."""
         if self._socket is not None and _owner(self._socket[0]) != self._socket[1]:
             self._socket = None
         return self._address()
 
     def _switch_to_socket(self, answer: Answer) -> bool:
-        """Uses the socket that a server on this machine offers in place of a key, if it does."""
+        """Switches to a local socket offered in a 401 response, and returns whether it did."""
         if answer.status != _UNAUTHORIZED or self._socket is not None:
             return False
         path = os.fsdecode(dict(answer.headers).get(SOCKET_HEADER, b""))
@@ -136,10 +136,10 @@ class ServerRoute:
 
 
 def credentials() -> Headers:
-    """Returns the header with the current key or token. A token file may change at any time.
+    """Returns the authorization header, rereading the token file in case it was rotated.
 
     Raises:
-        OSError: the token file can't be read.
+        OSError: The token file can't be read.
     """
     token, file = os.environ.get("PERDURE_AUTH_TOKEN"), os.environ.get("PERDURE_AUTH_TOKEN_FILE")
     if not token and file:

@@ -17,7 +17,7 @@ SLOTS_SETTLE_MS = 10
 
 
 class SlotOffers:
-    """Holds each request until there is a slot. ``handlers`` is keyed by ``Service/handler``.
+    """Serves long polls for free slots. ``handlers`` is keyed by ``Service/handler``.
 
     Requests are answered one at a time, each after a short delay in which the attempts that have
     just arrived can start their steps. Otherwise the same slot would be offered twice.

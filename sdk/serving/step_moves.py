@@ -1,4 +1,7 @@
-"""Lets a server move steps that wait for a slot: one worker reserves it, another gives them up."""
+"""Lets the server move queued steps from a busy worker to one with a free slot.
+
+The server reserves a slot on the target worker, and recalls the invocation from the busy one.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -11,12 +14,12 @@ from perdure.sdk.runtime.live_steps import LiveSteps
 from perdure.sdk.runtime.slots import HandlerSlots
 from perdure.web.exchange import Exchange
 
-# A slot is reserved for this long, and for longer while the attempt is replaying its journal.
+# A reservation expires after this long, unless the attempt is still replaying its journal.
 RESERVATION_MS = 3_000
 
 
 class Reservations:
-    """The slots that are held for invocations on their way here.
+    """The slots that are reserved for invocations being moved to this worker.
 
     Args:
         handlers: The slots of each ``Service/handler``.
@@ -63,11 +66,11 @@ class Reservations:
 
 
 def recall(live: LiveSteps | None) -> bool:
-    """Ends an invocation's attempt if all of its steps wait for a slot. Returns whether it did."""
+    """Ends an invocation's attempt if all of its steps are queued. Returns whether it did."""
     if live is None or live.attempt is None or not live.attempt.can_be_recalled:
         return False
     steps = [*live.steps.values()]
-    with lock:  # or a thread could start one of them in the meantime
+    with lock:  # stops a thread from starting a step between the check and the withdrawal
         if not steps or not all(step.is_queued for step in steps):
             return False
         for step in steps:

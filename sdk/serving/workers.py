@@ -17,17 +17,18 @@ from perdure.core.worker_group import WorkerFailed, WorkerGroup
 from perdure.core.worker_process import Show, WorkerProcess
 
 _BACKLOG = 1024
-_PAUSE_S = 0.1  # before the next attempt, if a connection can't be accepted or passed on
+_PAUSE_S = 0.1  # the retry delay if a connection can't be accepted or handed over
 
 
 def forward_pipes() -> dict[int, Show]:
-    """Returns receivers for stdout and stderr, where a reader could block the workers.
+    """Returns queued forwarders for stdout and stderr, if they are pipes or sockets.
 
-    Workers write to terminals and files directly, so colours and debuggers keep working.
+    A slow reader could otherwise block the workers. They write to terminals and files directly, so
+    colours and debuggers keep working.
     """
     outputs, by_inode = dict[int, Show](), dict[int, Show]()
     for number in (1, 2):
-        with suppress(OSError):  # it is closed
+        with suppress(OSError):  # the descriptor is closed
             found = os.fstat(number)
             if stat.S_ISFIFO(found.st_mode) or stat.S_ISSOCK(found.st_mode):
                 outputs[number] = by_inode.setdefault(found.st_ino, _forward(OutputQueue(number)))
@@ -38,13 +39,14 @@ def listen(host: str, port: int) -> list[socket.socket]:
     """Binds all addresses of a host to the same port.
 
     Raises:
-        OSError: an address is in use, or doesn't belong to this machine.
+        OSError: An address is in use, or doesn't belong to this machine.
     """
     listeners = list[socket.socket]()
     for family, *_, address in socket.getaddrinfo(host or None, port, type=socket.SOCK_STREAM):
         listener = socket.create_server((str(address[0]), port), family=family, backlog=_BACKLOG)
         listener.setblocking(False)
         listeners.append(listener)
+        # If the port was 0, the remaining addresses must use the one that was just assigned.
         port = listener.getsockname()[1]
     return listeners
 
@@ -60,7 +62,7 @@ async def supervise(
     ``on_ready`` receives the names of the services once ``count`` workers are ready.
 
     Raises:
-        WorkerFailed: a worker exited before the program had ever been ready.
+        WorkerFailed: A worker exited during the initial startup, before it was ready.
     """
     failures = list[int]()
     has_started = False

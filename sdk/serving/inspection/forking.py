@@ -38,7 +38,7 @@ class Fork:
             raise
 
     def read_result(self, seconds: float) -> bytes | int:
-        """Blocks until the process has ended, and returns its result or else its exit code.
+        """Waits for the process to exit. Returns its result, or its exit code if it sent none.
 
         Raises:
             TimeoutError: The process was still running after ``seconds``, and has been killed.
@@ -66,7 +66,8 @@ def _start(work: Callable[[], bytes], connection: socket.socket, memory_bytes_ma
     # among them would roll back the worker's transaction, so the fork keeps everything alive.
     inherited = gc.get_objects()
     try:
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of threads
+        # Python warns about forking a multithreaded process.
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             child = fork_child()
         if child is None:
             _isolate(connection.fileno(), memory_bytes_max)
@@ -74,6 +75,7 @@ def _start(work: Callable[[], bytes], connection: socket.socket, memory_bytes_ma
             os._exit(0)
         return child
     finally:
+        # After an error, the child must not return into the worker's code.
         if os.getpid() != parent:
             os._exit(1)
         inherited.clear()
@@ -85,12 +87,13 @@ def _isolate(kept_descriptor: int, memory_bytes_max: int) -> None:
     for number in signal.valid_signals():
         if callable(signal.getsignal(number)):
             signal.signal(number, signal.SIG_DFL)
-    # Closing the descriptors would let a new file take the number of one that an object still uses.
+    # Redirect descriptors rather than closing them, because a new file could reuse a number that an
+    # inherited object still refers to.
     null = os.open(os.devnull, os.O_RDWR)
     for descriptor in {*map(int, os.listdir("/dev/fd"))} - {null, kept_descriptor}:
         os.dup2(null, descriptor)
     sys.stdout = sys.stderr = os.fdopen(null, "w")  # another thread may have held their locks
-    with suppress(OSError, ValueError):  # only Linux has the file, and the limit may be lower
+    with suppress(OSError, ValueError):  # /proc is Linux-only, and the hard limit may be lower
         pages = int(Path("/proc/self/statm").read_text().split()[0])
         limit = pages * resource.getpagesize() + memory_bytes_max
         resource.setrlimit(resource.RLIMIT_AS, (limit, limit))

@@ -18,7 +18,7 @@ from perdure.sdk.serving.inspection.stacks import HaltedStack, find_stacks, find
 from perdure.sdk.serving.manifest import PROTOCOL_MAX, PROTOCOL_MIN
 from perdure.sdk.serving.replay import Recording
 
-if TYPE_CHECKING:  # it imports this module through its endpoint
+if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
 
 T = TypeVar("T")

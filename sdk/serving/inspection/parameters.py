@@ -15,7 +15,7 @@ from perdure.sdk.serving.inspection.values import HIDDEN
 
 
 def name_arguments(command: ReplayedCommand) -> dict[str, Any]:
-    """Returns the arguments by name, including the values that a step's function carries."""
+    """Returns the arguments by name, including a step's bound and captured values."""
     if command.target is None:
         return command.kwargs
     if isinstance(command.target, Handler):
@@ -53,7 +53,7 @@ def _name_step_arguments(
             return {"self": function.__self__} | bound.arguments
         bound.apply_defaults()
         return bound.arguments | _find_captured(function, step)
-    # The arguments don't match the signature, which may be the very bug.
+    # The arguments don't match the signature, which may be the bug under investigation.
     return {f"argument {number}": value for number, value in enumerate(args, 1)} | kwargs
 
 

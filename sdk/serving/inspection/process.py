@@ -27,7 +27,7 @@ from perdure.sdk.serving.inspection.reporting import inspect_recording
 from perdure.sdk.serving.replay import Recording
 from perdure.sdk.source_location import describe_line, find_raising_line, is_users
 
-if TYPE_CHECKING:  # it imports this module through its endpoint
+if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
 
 # After the time limit, the process has this long to report where the replay is stuck.
@@ -46,7 +46,7 @@ class ReplayProcess:
         self._fork = Fork(partial(_main, app, request), limits.INSPECTION_REPLAY_MEMORY_BYTES_MAX)
 
     def read_reply(self) -> WorkerReply:
-        """Blocks until the process has ended. The report isn't encoded yet."""
+        """Waits for the process to exit, and returns its reply without applying the codec."""
         try:
             result = self._fork.read_result(limits.INSPECTION_REPLAY_MS / 1000 + _LAST_WORDS_S)
         except TimeoutError:
@@ -60,7 +60,11 @@ class ReplayProcess:
 
 
 def _main(app: "App", request: InspectionRequest) -> bytes:
-    """Runs in the fork, whose only thread is still inside the worker's event loop."""
+    """Runs the replay in the fork, and returns the serialized reply.
+
+    The replay needs a new thread, because the fork's only thread is still inside the worker's event
+    loop.
+    """
     finished = Future[WorkerReply]()
     start_thread("inspection", lambda: finished.set_result(_replay(app, request)))
     try:
@@ -83,7 +87,7 @@ def _replay(app: "App", request: InspectionRequest) -> WorkerReply:
         report = msgspec.structs.replace(report, warnings=(*report.warnings, *edits))
         content = msgspec.json.encode(report)
     except BaseException as error:  # bulkhead: the replay runs the program's code
-        # The message may contain values, and a refusal isn't encrypted.
+        # Omit the message, because it may contain values and refusals aren't encrypted.
         line = find_raising_line(error)
         cause = f"it raised {type(error).__name__}" + (f" at {line}" if line else "")
         return _failed(request.invocation, cause)
@@ -98,7 +102,7 @@ def _replay(app: "App", request: InspectionRequest) -> WorkerReply:
 def _describe_edits(
     report: InspectionReport, loaded_at_ms: int, started_at_ms: int
 ) -> Iterator[str]:
-    """Warns about files that were modified between the invocation's start and the worker's."""
+    """Warns about files modified after the invocation started but before this worker did."""
     locations = [frame for stack in report.stacks for frame in stack.frames]
     locations += [command.location for command in report.commands if command.location]
     for file in sorted({location.file for location in locations}):
@@ -111,7 +115,7 @@ def _describe_edits(
 
 
 def _find_running_line() -> str:
-    """Returns the innermost line of the program that a thread other than this one is running."""
+    """Returns the innermost line of user code that another thread is running."""
     own = sys._getframe()
     for top in sys._current_frames().values():
         for frame, _ in walk_stack(top) if top is not own else ():

@@ -1,4 +1,4 @@
-"""Notes the steps and calls that a replay makes, and matches them with their journal entries."""
+"""Records the steps and calls that a replay makes, and matches them with their journal entries."""
 
 import asyncio
 from collections.abc import Callable
@@ -30,39 +30,36 @@ _NO_COMPLETION = -1
 
 
 class ReplayedCommand(msgspec.Struct):
-    """A step, call, send or signal that the replay has made, or a result that it has delivered.
+    """A replayed step, call, send, signal, or completion of a promise or awakeable.
 
-    ``args``, ``kwargs`` and ``frames`` may be empty if it has succeeded, so that a long replay
+    ``args``, ``kwargs`` and ``frames`` may be empty for a successful command, so that a long replay
     doesn't retain every value.
-
-    Attributes:
-        name: The name of the step, or the target of the call, such as ``Stock/tea/reserve``.
-        target: The ``Step`` or ``Handler`` that was called, if any.
-        number: Its number among the journal's commands, as in the message of a mismatch.
-        index: Its journal entry, or None if it isn't in the journal.
-        status: What the journal has recorded. Only steps and calls can be recorded but unfinished.
-        frames: The stack at the time of the call.
     """
 
     kind: Literal["step", "call", "send", "signal", "resolve", "reject"]
+    # The name of the step, or the target of the call, such as ``Stock/tea/reserve``.
     name: str
     target: Step[Any, Any] | Handler[..., Any] | None
+    # The command's number in the journal, as shown in mismatch messages.
     number: int
     completion: int
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
+    # The index of its journal entry, or None if it isn't in the journal.
     index: int | None = None
+    # The recorded outcome. Only steps and calls can be recorded but unfinished.
     status: Literal["succeeded", "failed", "unfinished"] = "unfinished"
+    # The stack at the time of the call.
     frames: Frames = ()
 
     @property
     def location(self) -> tuple[CodeType, int] | None:
-        """The code and line that made it, if it has frames."""
+        """The code object and line that issued the command, if its frames were retained."""
         return (self.frames[-1][0].f_code, self.frames[-1][1]) if self.frames else None
 
     @property
     def description(self) -> str:
-        """The command in words, such as ``step "charge"``."""
+        """A readable description, such as ``step "charge"``."""
         return f'step "{self.name}"' if self.kind == "step" else f"{self.kind} to {self.name}"
 
 
@@ -91,8 +88,8 @@ class Recorder:
         self._journal = journal
         self._on_command = on_command
         self._results = {each.completion: each.kind for each in journal.notifications}
-        self._indexes: list[int] = []  # of the journal entries, by command number
-        self._other_commands: list[Command] = []  # neither steps nor calls, so at least the input
+        self._indexes: list[int] = []  # maps command numbers to journal entry indexes
+        self._other_commands: list[Command] = []  # all but steps and calls; always has the input
         entries = FrameReader(FRAME_BYTES_MAX).feed(frames)[1:]  # without the start message
         for index, entry in enumerate(entries):
             if is_command(entry.type):
@@ -141,7 +138,7 @@ class Recorder:
         arguments: dict[str, Any],
         has_secret: bool = False,
     ) -> None:
-        if has_secret and isinstance(arguments["value"], dict):  # in place of the model
+        if has_secret and isinstance(arguments["value"], dict):  # a dict wouldn't mask the secret
             arguments = {"value": HIDDEN}
         number = self._journal.last_command + 1
         self._add(ReplayedCommand(kind, name, None, number, _NO_COMPLETION, (), arguments))
@@ -174,7 +171,8 @@ class Recorder:
             elif (result := self._results.get(command.completion)) is not None:
                 command.status = "failed" if result == wire.FAILURE else "succeeded"
         if self.commands and (previous := self.commands[-1]).status == "succeeded":
-            previous.args, previous.kwargs = (), {}  # only now is it known to match its entry
+            # The previous command has now matched its entry, so its arguments can be dropped.
+            previous.args, previous.kwargs = (), {}
         self.commands.append(command)
         needs_frames = self._on_command is not None and self._on_command(command)
         if needs_frames or command.status != "succeeded":

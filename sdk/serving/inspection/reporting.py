@@ -25,17 +25,18 @@ from perdure.sdk.serving.inspection.stacks import HaltedStack
 from perdure.sdk.serving.inspection.values import format_value, shorten
 from perdure.sdk.serving.replay import Recording
 
-if TYPE_CHECKING:  # it imports this module through its endpoint
+if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
 
 # A page ends early once its arguments exceed this.
 PAGE_CHARACTERS_MAX = 500_000
-# These bound the rest of a report. Nobody reads more.
+# Limits on the size of the rest of a report.
 STACKS_MAX = 50
 STACK_FRAMES_MAX = 30
-_TEXT_CHARACTERS_MAX = 1_000  # of a title, name or warning
+_TEXT_CHARACTERS_MAX = 1_000  # for each title, name or warning
 _NONDETERMINISTIC_LINES_MAX = 5
-# Watching for clocks and random numbers makes a replay several times slower, so it stops here.
+# Watching for clocks and random numbers makes a replay several times slower, so it stops after this
+# many commands.
 WATCHED_COMMANDS_MAX = 2_000
 
 
@@ -83,7 +84,7 @@ class _Reporter:
         guard.protect(invocation.loop, self._on_nondeterminism)
 
     def on_command(self, command: ReplayedCommand) -> bool:
-        """Adds a command to the page if it belongs there, and returns whether it does."""
+        """Adds a command if it falls within the page, and returns whether it was added."""
         loop = self._invocation.loop
         if loop.watch is not None and command.number > WATCHED_COMMANDS_MAX:
             if sys.getprofile() is loop.watch:

@@ -1,4 +1,4 @@
-"""Handles a server's requests for inspection: checks who is asking, and limits the replays."""
+"""Handles inspection requests from the server, with authorization and rate limiting."""
 
 import os
 from collections import deque
@@ -20,7 +20,7 @@ from perdure.proto.inspection_exchange import (
 )
 from perdure.web.exchange import Exchange
 
-if TYPE_CHECKING:  # it imports this module through its endpoint
+if TYPE_CHECKING:  # avoids an import cycle
     from perdure.sdk.serving.app import App
 
 _MINUTE_S = 60
@@ -42,9 +42,9 @@ _TURNED_OFF = NoReport(
 
 
 class InspectionRoute:
-    """The inspections of one endpoint.
+    """Serves the inspection requests of one endpoint.
 
-    ``is_worker`` is true if all requests come from a server that this process has chosen.
+    ``is_worker`` is true if requests arrive only over connections that this process has opened.
     """
 
     def __init__(self, app: "App", clock: Clock, *, is_worker: bool) -> None:
@@ -69,7 +69,7 @@ class InspectionRoute:
             _respond(exchange, WorkerReply(refusal=refusal))
 
     def _check_sender(self, exchange: Exchange) -> NoReport | None:
-        """Refuses a request that may not come from the server, whatever the program's policy."""
+        """Rejects a request that can't be shown to come from the server, regardless of policy."""
         if self._app.verifier is not None:
             if (problem := self._app.verifier.find_problem(INSPECT_PATH, exchange.header)) is None:
                 return None
@@ -118,7 +118,7 @@ class InspectionRoute:
         finish = partial(self._finish, exchange)
         if isinstance(self._clock, SystemClock):
             self._readers.submit(process.read_reply, finish, finish)
-        else:  # a test's virtual time would skip to the server's timeout
+        else:  # block, because a test's virtual time would skip to the server's timeout
             finish(process.read_reply())
         return None
 
@@ -129,7 +129,7 @@ class InspectionRoute:
         _respond(exchange, self._encode(outcome))
 
     def _encode(self, reply: WorkerReply) -> WorkerReply:
-        """Applies the codec. In the fork, it might repeat the worker's nonces."""
+        """Applies the codec here rather than in the fork, which could reuse the worker's nonces."""
         if reply.refusal is not None:
             return reply
         try:

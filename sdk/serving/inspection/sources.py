@@ -18,7 +18,7 @@ class Sources:
     """The source files of one report."""
 
     def __init__(self) -> None:
-        self._functions: dict[str, set[CodeType]] = {}  # that have been located, by file
+        self._functions: dict[str, set[CodeType]] = {}  # the code passed to ``locate``, by file
 
     def locate(self, code: CodeType, line: int) -> CodeLocation:
         path = code.co_filename

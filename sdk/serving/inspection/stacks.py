@@ -103,7 +103,7 @@ def _describe_mismatch(mismatch: JournalMismatch) -> str:
 
 
 def _find_failing_steps(invocation: Invocation, recorder: Recorder) -> Iterator[HaltedStack]:
-    """Yields the calls of the steps for which the server has counted failed attempts."""
+    """Yields the call stack of each step for which the server has recorded failed attempts."""
     report = invocation.start.step_report or invocation.start.attempts_report
     unfinished = recorder.find_unfinished()
     for attempts in decode_report(report).failed_attempts if report else ():
@@ -113,7 +113,7 @@ def _find_failing_steps(invocation: Invocation, recorder: Recorder) -> Iterator[
 
 
 def _find_unfinished_steps(recorder: Recorder) -> Iterator[HaltedStack]:
-    """Yields the calls of the steps that may be failing, if the server has no count for any."""
+    """Yields the call stack of each unfinished step, for when the failing one is unknown."""
     for step in recorder.find_unfinished().values():
         if step.kind == "step" and step.index is not None:
             title = f'Step "{step.name}" has no result'
@@ -154,7 +154,7 @@ def find_task_error(task: "asyncio.Task[Any] | None") -> BaseException | None:
 
 
 def _merge(stacks: Iterable[HaltedStack]) -> list[HaltedStack]:
-    """Collapses the stacks of one error type or step at one location into the first of them."""
+    """Merges stacks that have the same location and the same error type or step."""
     merged: dict[object, HaltedStack] = {}
     for stack in stacks:
         subject = stack.title if stack.error is None else type(stack.error)

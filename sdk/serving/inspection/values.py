@@ -14,9 +14,9 @@ from perdure.sdk.serialization.copies import Items
 
 # Enough for an order with a few dozen line items.
 VALUE_CHARACTERS_MAX = 4_000
-# A text inside a container gets less, so that it doesn't crowd out the other items.
+# Strings inside a container have a lower limit, so that they don't crowd out the other items.
 _NESTED_TEXT_CHARACTERS_MAX = 300
-# An item leaves this much for each item after it, up to half of the remaining budget.
+# The space reserved for each remaining item, up to half of the remaining budget.
 _RESERVED_CHARACTERS = 60
 _DEPTH_MAX = 12
 
@@ -35,22 +35,23 @@ HIDDEN = _Hidden()
 
 
 class _Container(NamedTuple):
-    """An item's label is its field name, its key in a tuple of one, or None."""
+    """The brackets and contents of a collection or record."""
 
     opening: str
     closing: str
     size: int
+    # Pairs of a label and a value. The label is a field name, a key in a 1-tuple, or None.
     items: Iterable[tuple[str | tuple[Any] | None, Any]]
 
 
 def format_value(value: object) -> str:
-    """Returns at most ``VALUE_CHARACTERS_MAX`` characters, and never raises an exception."""
+    """Formats a value in at most ``VALUE_CHARACTERS_MAX`` characters. This never raises."""
     # The brackets and the counts of omitted items can exceed the budget, so they get a margin.
     return shorten(_format(value, VALUE_CHARACTERS_MAX * 9 // 10, ()), VALUE_CHARACTERS_MAX)
 
 
 def shorten(text: str, characters_max: int) -> str:
-    """Truncates a text, and escapes what isn't valid Unicode."""
+    """Truncates a string, and escapes invalid Unicode."""
     text = text[: characters_max + 1].encode(errors="backslashreplace").decode()
     return text if len(text) <= characters_max else f"{text[: characters_max - 1]}…"
 
@@ -126,7 +127,7 @@ def _open(value: Any) -> _Container | None:
 
 
 def _has_plain_repr(owner: type) -> bool:
-    """Returns whether a class has a generated ``__repr__``, or that of a standard container."""
+    """Returns whether a class's ``__repr__`` is generated or comes from a standard container."""
     method = vars(owner)["__repr__"]
     code = getattr(getattr(method, "__wrapped__", method), "__code__", None)
     if code is None:

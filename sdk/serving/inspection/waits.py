@@ -12,7 +12,7 @@ from perdure.sdk.runtime.loop import DurableFuture
 from perdure.sdk.serving.inspection.frames import walk_awaits
 from perdure.sdk.serving.inspection.recorder import Recorder, ReplayedCommand
 
-_NAMES_MAX = 3  # in one title
+_NAMES_MAX = 3  # the number of names listed in a title
 # asyncio's functions that wait for a plain future, by qualified name.
 _PRIMITIVES = {
     "sleep": "a sleep to end",
@@ -23,7 +23,7 @@ _PRIMITIVES = {
     "Queue.get": "an item from an asyncio.Queue",
     "Queue.put": "space in an asyncio.Queue",
 }
-# asyncio's functions that wait for other futures, with the variable that holds those.
+# Maps asyncio functions that wait for other futures to the local variable holding the futures.
 _COMBINATORS = {"_wait": "fs", "wait_for": "fut"}
 
 
@@ -39,11 +39,11 @@ class Waits:
         return self._unfinished.get(getattr(_waiter_of(task), "completion", 0))
 
     def find_first(self, task: "asyncio.Task[Any]") -> ReplayedCommand | None:
-        """Returns the first unfinished step or call of those that a task is awaiting together."""
-        futures = getattr(_waiter_of(task), "_children", ())  # of a `gather`
+        """Returns the first unfinished step or call in a task's ``gather`` or ``wait``."""
+        futures = getattr(_waiter_of(task), "_children", ())  # the children of a `gather`
         frames = [*walk_awaits(task)]
         if frames and frames[-1].f_globals.get("__package__") == "asyncio":
-            futures = frames[-1].f_locals.get("fs", futures)  # of a `wait`
+            futures = frames[-1].f_locals.get("fs", futures)  # the argument of a `wait`
         waiters = (_waiter_of(each) or each for each in futures)
         commands = (self._unfinished.get(getattr(each, "completion", 0)) for each in waiters)
         return min(filter(None, commands), key=lambda each: each.number, default=None)
@@ -71,7 +71,7 @@ class Waits:
             return command.description if command is not None else "another task"
         if getattr(future, "is_for_children", False):
             return "the tasks of a task group"
-        if children := getattr(future, "_children", None):  # of a `gather`
+        if children := getattr(future, "_children", None):  # the future is a `gather`
             return self._describe_group(children)
         return "a future"
 
@@ -105,4 +105,4 @@ def summarize(descriptions: Iterable[str]) -> str:
 
 
 def _waiter_of(task: "asyncio.Task[Any]") -> object:
-    return getattr(task, "_fut_waiter", None)  # asyncio has no public name for it
+    return getattr(task, "_fut_waiter", None)  # asyncio has no public API for this
