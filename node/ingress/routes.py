@@ -1,9 +1,10 @@
-"""Parses the path of a request: the table of routes, and a value for each kind of request.
+"""URL routing for the ingress: parses a request's path into a typed request.
 
-Trailing slashes and repeated leading ones are ignored. An empty segment in the middle is
-significant: ``/Object//handler`` names the object with the empty key. The type of the registered
-service determines whether a key is expected. Keys, idempotency keys and scopes are percent-decoded.
-Names are compared as they are: they have no characters that need encoding.
+Trailing slashes and repeated leading slashes are ignored. An empty segment in the middle is
+significant: ``/Object//handler`` addresses the object whose key is empty. The type of the
+registered service determines whether a key is expected. Keys, idempotency keys and scopes are
+percent-decoded. Service and handler names are not, because they contain no characters that need
+encoding.
 """
 
 from collections.abc import Callable
@@ -20,7 +21,7 @@ from perdure.core.ids import IdError, InvocationId, parse_awakeable_id, parse_in
 from perdure.node.registry.model import ServiceType
 from perdure.proto.bulk_sends import VERB as SEND_MANY
 
-# Slashes in the path of a call, from the shortest route to the longest one.
+# The number of slashes in the shortest and longest routes.
 INGRESS_PATH_SLASHES_MIN = 2
 INGRESS_PATH_SLASHES_MAX = 7
 
@@ -29,16 +30,16 @@ RESERVED = "perdure"
 _RESTATE = "restate"
 """The same routes are available under this prefix, which Restate's clients use."""
 READY = "/ready"
-"""Can't be mistaken for a call, whose path has at least two segments."""
+"""The readiness probe. It can't clash with a call, whose path has at least two segments."""
 HEALTH_PATHS = (READY, f"/{RESERVED}/health", f"/{_RESTATE}/health")
 INVOCATIONS = f"/{RESERVED}/invocations/"
 _FETCH_VERBS = ("attach", "output", "status")
 _ON_HOST = f"{HOST_PATH_PREFIX}/"
 _SIGNAL_INDEX_MIN = 16
-"""The lowest signal number of an awakeable; the protocol itself uses those below (1 cancels)."""
+"""The lowest signal number of an awakeable. Lower ones are reserved, such as 1 for cancellation."""
 
 _KNOWN_CALLS_MAX = 1_000
-_KNOWN_MAX = 500  # characters
+_KNOWN_MAX = 500  # only targets with fewer characters than this are cached
 
 TypeOf = Callable[[str], ServiceType | None]
 """Returns the type of a registered service, or None."""
@@ -54,47 +55,44 @@ class Verb(Enum):
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A call of a handler, which waits for the result, or a send.
-
-    ``key`` is None for plain services.
-    """
+    """A request to invoke a handler. A call waits for the result, and a send doesn't."""
 
     service: str
     handler: str
+    # None for plain services.
     key: str | None
     is_send: bool
     scope: str | None = None
 
 
 class BulkSend(msgspec.Struct, frozen=True):
-    """A send for each of the inputs in the body."""
+    """A request to start one invocation for each input in the body."""
 
     send: Call
 
 
 class Fetch(msgspec.Struct, frozen=True):
-    """A request for an invocation's result, now (OUTPUT) or at its end (ATTACH), or its status.
+    """A request for an invocation's result or status.
 
-    ``is_key``: ``id`` is derived from a workflow's key, and stands for the key's latest use.
+    ATTACH waits for the invocation to complete, whereas OUTPUT responds immediately.
     """
 
     id: InvocationId
     verb: Verb
+    # True if ``id`` was derived from a workflow key, and refers to that key's latest use.
     is_key: bool = False
 
 
 class FetchByBody(msgspec.Struct, frozen=True):
-    """Like ``Fetch``, or a LOOKUP of the id; the body names the invocation."""
+    """A ``Fetch`` or an ID lookup for an invocation that is identified in the request body."""
 
     verb: Verb
 
 
 class CompleteAwakeable(msgspec.Struct, frozen=True):
-    """The completion of an awakeable: resolve or reject.
+    """A request to resolve or reject an awakeable."""
 
-    ``target`` is None for ids in an old format, for which no invocation can wait.
-    """
-
+    # The invocation and signal number. None for legacy IDs, which no invocation can be awaiting.
     target: tuple[InvocationId, int] | None
     is_resolve: bool
 
@@ -104,16 +102,17 @@ class Health(msgspec.Struct, frozen=True):
 
 
 class Readiness(msgspec.Struct, frozen=True):
-    """A readiness check, for platforms that can reach no other port."""
+    """A readiness check, for platforms that can only reach the ingress port."""
 
 
 Request = Call | BulkSend | Fetch | FetchByBody | CompleteAwakeable | Health | Readiness
 
 
 class KnownCalls:
-    """Calls that were parsed before, by the target of their requests.
+    """A cache of parsed calls, keyed by request target.
 
-    Clients repeat those of services without keys. They are valid for one catalogue.
+    Only calls without a key are cached, because those are the targets that clients repeat. Parsing
+    depends on the registered services, so the cache is cleared when the catalogue changes.
     """
 
     def __init__(self) -> None:
@@ -121,35 +120,31 @@ class KnownCalls:
         self._calls: dict[str, Call] = {}
 
     def get(self, target: str, catalogue: object) -> Call | None:
-        """Returns a known call, or None."""
+        """Returns the cached call for a target, or None."""
         if catalogue is not self._catalogue:
             self._catalogue = catalogue
             self._calls.clear()
         return self._calls.get(target)
 
     def add(self, target: str, call: Call) -> None:
-        """Adds a call after ``get`` has not found it."""
+        """Caches a call, if eligible. Call ``get`` first, so that the catalogue is current."""
         if call.key is None and len(self._calls) < _KNOWN_CALLS_MAX and len(target) < _KNOWN_MAX:
             self._calls[target] = call
 
 
 def check_method(method: str, *methods: str) -> None:
-    """Checks that a route takes a method.
-
-    Raises:
-        MethodNotAllowed: it doesn't.
-    """
+    """Raises ``MethodNotAllowed`` unless ``method`` is one of ``methods``."""
     if method not in methods:
         allowed = ", ".join(methods)
         raise MethodNotAllowed(f"this path accepts {allowed}, not {method}", allowed)
 
 
 def parse_path(target: str, type_of: TypeOf) -> Request:
-    """Returns the request for a raw request target (path and query).
+    """Parses a raw request target, which consists of the path and query.
 
     Raises:
-        BadRequest: no route has this form, or a part is malformed.
-        NotFound: there is no such route or service.
+        BadRequest: The path has the wrong shape, or a segment is malformed.
+        NotFound: The route or service doesn't exist.
     """
     path = normalize(target).partition("?")[0]
     if path == READY:
@@ -174,9 +169,9 @@ def is_change(target: str) -> bool:
     return target.startswith(INVOCATIONS) and verb not in _FETCH_VERBS
 
 
-@lru_cache(maxsize=128)  # each request needs it twice, and many have the same target
+@lru_cache(maxsize=128)  # called twice per request, and targets often repeat
 def normalize(target: str) -> str:
-    """Returns path and query with one leading slash, without authority and trailing slashes."""
+    """Strips the scheme, authority and surplus leading and trailing slashes from a target."""
     path, mark, query = target.partition("?")
     if not path.startswith("/") and "://" in path:
         # Proxies send the absolute form.
@@ -185,10 +180,10 @@ def normalize(target: str) -> str:
 
 
 def decode_segment(raw: str) -> str:
-    """Returns a key or scope, percent-decoded. ``+`` and malformed ``%`` stay as they are.
+    """Percent-decodes a key or scope, leaving ``+`` and malformed escapes unchanged.
 
     Raises:
-        BadRequest: the decoded bytes are not UTF-8.
+        BadRequest: The decoded bytes are not valid UTF-8.
     """
     if "%" not in raw and raw.isascii():
         return raw
@@ -199,10 +194,10 @@ def decode_segment(raw: str) -> str:
 
 
 def parse_id(text: str) -> InvocationId:
-    """Parses an invocation id from a client.
+    """Parses a client-supplied invocation ID.
 
     Raises:
-        BadRequest: the id is malformed.
+        BadRequest: The ID is malformed.
     """
     try:
         return parse_invocation_id(text)
@@ -268,7 +263,7 @@ def _scoped(rest: list[str], type_of: TypeOf) -> Call | BulkSend:
 
 
 def _long_call(rest: list[str], type_of: TypeOf, is_send: bool, scope: str | None) -> Call:
-    """Parses the rest of the long form of a call: ``{service}[/{key}]/{handler}``."""
+    """Parses the segments after a long-form call's verb: ``{service}[/{key}]/{handler}``."""
     if not rest:
         raise BadRequest("bad path: expected a service and a handler after the verb")
     is_keyed = _require_type(rest[0], type_of).is_keyed
