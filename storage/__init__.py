@@ -1,1 +1,1 @@
-"""Bytes that last: write-ahead log, key-value stores, object stores, data directory."""
+"""Durable storage: the write-ahead log, key-value stores, object stores and data directory."""

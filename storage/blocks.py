@@ -1,8 +1,8 @@
-"""Packs sorted rows into compressed blocks, and unpacks them again.
+"""Block compression for sorted rows.
 
-An *entry* is a key and a value in LMDB. It holds either one row unchanged, or a *block*: adjacent
-rows of one table, under the key of the last one. So the first entry at or after a key is the only
-one that can hold its row, and a file without blocks is just a special case.
+An *entry* is an LMDB key-value pair. It holds either a single row or a *block*, which is a run of
+adjacent rows from one table stored under the key of the last row. A lookup therefore needs only the
+first entry at or after its key, and the same reader works for files without blocks.
 """
 
 import threading
@@ -13,13 +13,14 @@ from functools import lru_cache
 import msgspec
 import zstandard
 
-# Rows are MessagePack, which never uses the byte C1. The last byte is the format of the block.
+# Rows are MessagePack, which never starts with 0xC1. The last byte is the block format version.
 BLOCK_MAGIC = b"\xc1bl\x01"
-# Size of a block's rows. Larger blocks compress better, but changing one row rewrites all of them.
+# The maximum uncompressed size. Larger blocks compress better, but changing one row rewrites the
+# whole block.
 BLOCK_BYTES_MAX = 3072
 # Larger values gain little from their neighbours, and would be copied whenever those change.
 BLOCK_VALUE_BYTES_MAX = 1024
-# LMDB moves an entry of more than half a page to a page of its own, and wastes the rest of that.
+# LMDB moves an entry larger than half a page to an overflow page, and wastes the rest of it.
 _ENTRY_BYTES_MAX = 2000
 _CACHED_BLOCKS = 64  # about 0.5 MB
 _LEVEL = -1  # rows repeat whole ids and names, so entropy coding would only double the time
@@ -47,21 +48,21 @@ class _Zstandard(threading.local):
 _zstandard = _Zstandard()
 
 
-@lru_cache(_CACHED_BLOCKS)  # by content, so that no commit has to invalidate anything
+@lru_cache(_CACHED_BLOCKS)  # Keyed by content, so commits never have to invalidate it.
 def unpack(value: bytes) -> Block:
     """Returns the rows of a value that starts with ``BLOCK_MAGIC``."""
     try:
         return _decode(_zstandard.decompress(value[len(BLOCK_MAGIC) :]))
     except (zstandard.ZstdError, msgspec.MsgspecError, MemoryError) as error:
-        # MemoryError: the damage is in the size that the frame declares.
+        # A corrupt size in the frame header can cause a MemoryError.
         raise BlockDamaged(f"a block of rows can't be read: {error}") from error
 
 
 def pack(keys: Sequence[bytes], values: Sequence[bytes]) -> list[Row]:
-    """Returns the entries for rows in ascending order.
+    """Packs sorted rows into entries.
 
-    The first byte of a key identifies its table. Rows of table 0 are never packed together, so
-    that every release can read what the file is.
+    The first byte of a key identifies its table. Rows of table 0 are never packed together, so that
+    every release can read the file's metadata.
     """
     if not keys:
         return []
@@ -83,7 +84,7 @@ def pack(keys: Sequence[bytes], values: Sequence[bytes]) -> list[Row]:
 
 
 def pack_singly(rows: Sequence[Row]) -> list[Row]:
-    """Returns one entry for each row. It is the row itself, unless that looks like a block."""
+    """Returns one entry per row, wrapping only the values that could be mistaken for a block."""
     return [
         _pack_run([row[0]], [row[1]])[0] if row[1].startswith(BLOCK_MAGIC) else row for row in rows
     ]
@@ -98,7 +99,7 @@ def _pack_run(keys: Sequence[bytes], values: Sequence[bytes]) -> list[Row]:
         block = BLOCK_MAGIC + _zstandard.compress(content)
         if len(keys[-1]) + len(block) <= _ENTRY_BYTES_MAX or count == 1:
             return [(keys[-1], block)]
-    # Equal parts: a block that was filled to the limit would be split again by the next insertion.
+    # Split evenly, because a full block would be split again by the next insertion.
     parts = min(max(len(content) // BLOCK_BYTES_MAX + 1, 2), count)
     entries: list[Row] = []
     for part in range(parts):

@@ -1,9 +1,9 @@
-"""Compaction of a key-value store: the interface, and the changes that a copy has missed.
+"""Online compaction of a key-value store: the interfaces, and tracking of concurrent changes.
 
-A store reuses its free pages, but its file never shrinks. Compaction copies one commit into a new
-file while further commits go to the old one. It then adds the missed changes to the copy, and
-renames the copy over the old file. Both files hold the same rows at that moment, so a crash may
-leave either of them.
+A store reuses its free pages, but its file never shrinks. Compaction copies one committed state to
+a new file while commits continue in the old one. It then applies the missed changes to the copy and
+renames the copy over the old file. Both files hold the same rows at that point, so it doesn't
+matter which one survives a crash.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -16,15 +16,14 @@ Row = tuple[bytes, bytes]
 
 
 class Usage(NamedTuple):
-    """Size of a store's file, and of the pages in it that hold rows.
-
-    ``commits`` counts the commits since the store was opened. ``is_migrating`` is true while the
-    file has rows in the layout of earlier releases that a rewrite would pack.
-    """
+    """A store's space usage."""
 
     file_bytes: int
+    # The size of the pages that hold rows.
     live_bytes: int
+    # The number of commits since the store was opened.
     commits: int = 0
+    # True while the file has rows in the layout of earlier releases, which a rewrite would pack.
     is_migrating: bool = False
 
     @property
@@ -34,18 +33,18 @@ class Usage(NamedTuple):
 
 
 class Compaction(Protocol):
-    """One compaction. Call ``copy``, ``switch`` and ``clean_up``; after an error, ``clean_up``."""
+    """A compaction in progress. Call ``copy``, then ``switch``, and always ``clean_up``."""
 
     def copied_bytes(self) -> int:
-        """Returns the size of the copy so far. Any thread may call it."""
+        """Returns the current size of the copy. This is thread-safe."""
         ...
 
     def progress_bytes(self) -> int:
-        """Returns how much of the live data has been copied. Any thread may call it."""
+        """Returns how much of the live data has been copied. This is thread-safe."""
         ...
 
     def copy(self) -> None:
-        """Writes and syncs the copy, on a thread of its own. Commits continue meanwhile.
+        """Writes and syncs the copy. Run this on a separate thread, so that commits continue.
 
         Raises:
             OSError: the disk is full or failed, or the copy was cancelled.
@@ -57,7 +56,7 @@ class Compaction(Protocol):
         ...
 
     def cancel(self, reason: str) -> None:
-        """Makes ``copy`` fail promptly, unless it has finished. Any thread may call it."""
+        """Makes ``copy`` fail promptly if it hasn't finished. This is thread-safe."""
         ...
 
     def switch(self) -> None:
@@ -87,7 +86,7 @@ class CompactableStore(Protocol):
         ...
 
     def begin_compaction(self) -> Compaction:
-        """Pins the last commit and starts to track changes. Runs on the storage thread."""
+        """Pins the last commit and starts tracking changes. Runs on the storage thread."""
         ...
 
     def refresh(self) -> None:
@@ -96,7 +95,7 @@ class CompactableStore(Protocol):
 
 
 class MissedChanges:
-    """The keys that were changed after a compaction began. Values are not kept in memory."""
+    """The keys changed since a compaction started. Their values aren't held in memory."""
 
     def __init__(self) -> None:
         self._cleared: set[Range] = set()
@@ -105,7 +104,7 @@ class MissedChanges:
     def add(
         self, cleared: Sequence[Range], deleted: Sequence[bytes], written: Sequence[Row]
     ) -> None:
-        """Tracks a commit after it has succeeded: its ranges will be deleted from the copy."""
+        """Records a commit. It must have succeeded, as its ranges are cleared unconditionally."""
         self._cleared.update(cleared)
         self._keys.update(deleted)
         self._keys.update([key for key, _ in written])

@@ -1,7 +1,7 @@
-"""The data directory of a node: its lock, and a marker with its identity.
+"""A node's data directory, with its lock and identity marker.
 
 ``<base>/<node name>`` contains ``LOCK``, ``MARKER`` (JSON), ``wal/`` and ``partitions/<id>/``. A
-single node keeps its metadata in ``metadata/``, a metadata member of a cluster in
+single node stores its metadata in ``metadata/``, while a cluster's metadata member uses
 ``metadata-member/``. The marker is replaced atomically and durably.
 """
 
@@ -35,7 +35,7 @@ from perdure.storage.disk import (
 DIRECTORY_FORMAT_VERSION = 1
 MARKER = "MARKER"
 PARTITIONS_FOLDER = "partitions"
-COPIES_FOLDER = "copies"  # tables on their way to and from snapshots
+COPIES_FOLDER = "copies"  # staging area for snapshot uploads and downloads
 MEMBER_FOLDER = "metadata-member"
 QUORUM_FILE = "quorum"
 PROMOTION_PLAN = "formation"
@@ -59,8 +59,8 @@ def lock_folder(root: Path) -> FolderLock:
     """Creates the folder if necessary, and locks it for this process.
 
     Raises:
-        DataDirectoryLocked: another process uses it.
-        DataDirectoryUnwritable: the system refuses to create the folder or a file in it.
+        DataDirectoryLocked: another process holds the lock.
+        DataDirectoryUnwritable: the folder or its lock file can't be created.
     """
     try:
         make_durable_folder(root.absolute())
@@ -94,9 +94,10 @@ def nodes_beside(root: Path) -> list[str]:
 
 
 def stopped_nodes_beside(root: Path) -> list[str]:
-    """Returns those of ``nodes_beside`` that no other process seems to run.
+    """Like ``nodes_beside``, but omits nodes that appear to be running.
 
-    Their locks aren't tried: a node that starts at this moment would find its own one taken.
+    This checks process ids instead of trying the locks, which could make a node that is just
+    starting fail to acquire its own.
     """
     return [name for name in nodes_beside(root) if not _is_run_elsewhere(root.parent / name)]
 
@@ -104,7 +105,7 @@ def stopped_nodes_beside(root: Path) -> list[str]:
 def _is_run_elsewhere(root: Path) -> bool:
     try:
         process = int((root / LOCK).read_text())
-        if process != os.getpid():  # in a container, the last process had the same id
+        if process != os.getpid():  # In a container, the previous process may have had our id.
             os.kill(process, 0)  # only checks that it exists
             return True
     except PermissionError:
@@ -115,7 +116,7 @@ def _is_run_elsewhere(root: Path) -> bool:
 
 
 def no_access(root: Path, error: OSError) -> DataDirectoryUnwritable:
-    """Returns an error with advice for a data directory that the system refuses to open."""
+    """Converts an ``OSError`` from opening a data directory into an actionable error."""
     return DataDirectoryUnwritable(
         f"can't write to {error.filename or root} ({error.strerror}): make the user that runs "
         f"perdure its owner (id {os.geteuid()}), or choose another --base-dir"
@@ -123,7 +124,7 @@ def no_access(root: Path, error: OSError) -> DataDirectoryUnwritable:
 
 
 def open_disk(root: Path) -> OsDisk:
-    """Returns the file system below a data directory."""
+    """Returns a ``Disk`` rooted at the data directory."""
     return OsDisk(root)
 
 
@@ -173,11 +174,7 @@ def write_marker(disk: Disk, marker: Marker) -> None:
 
 
 def check_owner(marker: Marker, cluster: str, node: str) -> None:
-    """Checks that a directory belongs to this cluster and node.
-
-    Raises:
-        DataDirectoryForeign: it doesn't. The message has both names.
-    """
+    """Raises ``DataDirectoryForeign`` unless the marker matches this cluster and node name."""
     if (marker.cluster, marker.node) != (cluster, node):
         raise DataDirectoryForeign(
             f"the data directory belongs to node {marker.node!r} of cluster {marker.cluster!r}, "
@@ -187,11 +184,7 @@ def check_owner(marker: Marker, cluster: str, node: str) -> None:
 
 
 def check_not_clustered(disk: Disk) -> None:
-    """Checks that a single node may use the data directory.
-
-    Raises:
-        DataDirectoryForeign: it belongs to a node of a cluster.
-    """
+    """Raises ``DataDirectoryForeign`` if the directory belongs to a cluster node."""
     if disk.exists(MEMBER_FOLDER) or disk.exists(QUORUM_FILE):
         raise DataDirectoryForeign(
             "the data directory belongs to a node of a cluster: set cluster.members as before"
@@ -204,12 +197,12 @@ def check_not_clustered(disk: Disk) -> None:
 
 
 def check_promoted(disk: Disk, number: int | None) -> None:
-    """Checks that a node of a cluster may use the data directory.
+    """Checks that a cluster node may use the data directory.
 
-    ``number`` is the node's position in ``cluster.members``, from 1.
+    ``number`` is the node's 1-based position in ``cluster.members``.
 
     Raises:
-        DataDirectoryForeign: it belongs to a single node that was not promoted.
+        DataDirectoryForeign: the directory belongs to a single node that hasn't been promoted.
     """
     if disk.exists(SINGLE_NODE_REGISTER) and not disk.exists(PROMOTION_PLAN):
         advice = (

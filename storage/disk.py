@@ -1,8 +1,8 @@
-"""Interface to the file system: positional reads and writes, explicit syncs, atomic renames.
+"""A file system abstraction with positional I/O, explicit syncs and atomic renames.
 
-Everything that must survive a power loss is written through it. Partition tables are an exception,
-because LMDB syncs its files itself. In simulations, an implementation of this interface loses,
-tears and reorders writes that were not synced.
+Data that must survive a power loss is written through this interface, so that the simulator can
+substitute a disk that loses, tears and reorders unsynced writes. Partition tables are the
+exception, because LMDB syncs its own files.
 """
 
 import errno
@@ -35,16 +35,16 @@ class File(Protocol):
     """An open file. Offsets are bytes from its start."""
 
     def write(self, parts: Sequence[bytes], offset: int) -> None:
-        """Writes all ``parts`` one after another at ``offset``, or raises OSError.
+        """Writes all ``parts`` consecutively at ``offset``, or raises ``OSError``.
 
         Raises:
-            DiskFullError: there is no space. Only file systems that copy on write, like btrfs and
-                ZFS, need some for existing blocks. Parts may have been written.
+            DiskFullError: the disk is full, and the write may be partial. On copy-on-write file
+                systems such as btrfs and ZFS, even an overwrite can fail this way.
         """
         ...
 
     def read(self, size: int, offset: int) -> bytes:
-        """Returns up to ``size`` bytes. There are fewer only at the end of the file."""
+        """Reads ``size`` bytes, or fewer at the end of the file."""
         ...
 
     def size(self) -> int: ...
@@ -54,7 +54,7 @@ class File(Protocol):
         ...
 
     def sync_data(self) -> None:
-        """Makes written content durable, and the metadata that is needed to read it."""
+        """Syncs the file's content and the metadata needed to read it, like ``fdatasync``."""
         ...
 
     def close(self) -> None: ...
@@ -105,7 +105,7 @@ class Disk(Protocol):
     def read_file(self, name: str) -> bytes: ...
 
     def rename(self, source: str, target: str) -> None:
-        """Renames a file atomically. ``sync_folder`` of both folders makes that durable."""
+        """Renames a file atomically. Call ``sync_folder`` on both folders to make it durable."""
         ...
 
     def remove(self, name: str) -> None: ...
@@ -116,7 +116,7 @@ class Disk(Protocol):
 
 
 class OsFile:
-    """A file descriptor of the operating system."""
+    """A ``File`` backed by a file descriptor."""
 
     def __init__(self, path: Path, flags: int) -> None:
         self._path = path
@@ -135,7 +135,7 @@ class OsFile:
             expected = sum(map(len, slab))
             written = os.pwritev(self._fd, slab, offset)
             if written != expected:
-                # The system may write less than requested.
+                # Finish a short write.
                 rest = memoryview(b"".join(slab))[written:]
                 position = offset + written
                 while rest:
@@ -162,7 +162,7 @@ class OsFile:
         sync_descriptor(self._fd)
 
     def is_at(self, path: Path, size: int) -> bool:
-        """Returns whether this file is at a path, with this size."""
+        """Returns whether ``path`` still refers to this file and has the given size."""
         try:
             path_stat = path.stat()
         except FileNotFoundError:
@@ -177,7 +177,7 @@ class OsFile:
 
 
 class OsDisk:
-    """The file system below a root folder."""
+    """A ``Disk`` backed by a real directory."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -215,7 +215,7 @@ class OsDisk:
         try:
             if hasattr(os, "posix_fallocate"):
                 os.posix_fallocate(fd, 0, size)
-            else:  # macOS: only written blocks are reserved
+            else:  # On macOS, blocks have to be written in order to be reserved.
                 for offset in range(0, size, len(_ZEROS)):
                     os.pwrite(fd, _ZEROS[: min(len(_ZEROS), size - offset)], offset)
         except OSError as error:
@@ -232,6 +232,7 @@ class OsDisk:
             file = OsFile(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
             try:
                 file.write([content], 0)
+                # Sync before renaming, or a crash could leave the name on an incomplete file.
                 file.sync_data()
             finally:
                 file.close()
@@ -260,7 +261,7 @@ class OsDisk:
 
 
 class FolderLock:
-    """An exclusive lock on a folder (flock on ``LOCK``). It ends with the process."""
+    """An exclusive ``flock`` on a folder's ``LOCK`` file, released when the process exits."""
 
     def __init__(self, root: Path) -> None:
         self._fd = os.open(root / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _FILE_MODE)
@@ -281,7 +282,7 @@ class FolderLock:
         return True
 
     def holder(self) -> str:
-        """Returns the process id that the holder of the lock wrote."""
+        """Returns the process id recorded in the lock file."""
         return os.pread(self._fd, 64, 0).decode(errors="replace").strip()
 
     def release(self) -> None:
@@ -299,9 +300,10 @@ def make_durable_folder(path: Path) -> None:
 
 
 def avoid_copy_on_write(folder: Path) -> None:
-    """Makes btrfs overwrite the blocks of files that are created in the folder from now on.
+    """Disables btrfs copy-on-write for files subsequently created in the folder.
 
-    Otherwise a write to an existing file can fail on a full disk. Other file systems ignore this.
+    Otherwise, overwriting an existing file can fail on a full disk. This has no effect on other
+    file systems.
     """
     with suppress(OSError):
         fd = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
@@ -329,10 +331,10 @@ def _read_flags(fd: int) -> int:
 
 
 def make_private(folder: Path) -> None:
-    """Takes the permissions of other users from a folder, if it has any.
+    """Removes all group and world permissions from a folder.
 
     Raises:
-        OSError: another user owns the folder, or the file system has no permissions.
+        OSError: another user owns the folder, or the file system doesn't support permissions.
     """
     mode = stat.S_IMODE(folder.stat().st_mode)
     if mode & ~_FOLDER_MODE:
@@ -345,7 +347,7 @@ def _raise_if_full(error: OSError, path: Path) -> None:
 
 
 def sync_path(path: Path) -> None:
-    """Makes the entries of a folder durable, or the content of a file."""
+    """Syncs a folder's entries or a file's content."""
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         sync_descriptor(fd)
@@ -354,17 +356,18 @@ def sync_path(path: Path) -> None:
 
 
 def sync_descriptor(fd: int, *, is_data_only: bool = False) -> None:
-    """Makes an open file or folder durable. ``is_data_only``: without its times and permissions.
+    """Syncs an open file or folder. ``is_data_only`` skips timestamps and permissions.
 
-    On macOS, fsync leaves data in the drive's cache, which a power loss clears. F_FULLFSYNC flushes
-    that cache too. Some network file systems don't support it.
+    On macOS, ``fsync`` leaves data in the drive's volatile cache. This function uses
+    ``F_FULLFSYNC`` there, and falls back to ``fsync`` where that isn't supported, as on some
+    network file systems.
     """
     if sys.platform == "darwin":
         try:
             fcntl.fcntl(fd, fcntl.F_FULLFSYNC)
         except OSError as error:
             if error.errno not in _UNSUPPORTED:
-                raise  # a second sync could succeed although data was lost
+                raise  # Don't fall back: a second sync could succeed even though data was lost.
             os.fsync(fd)
     elif is_data_only:
         os.fdatasync(fd)

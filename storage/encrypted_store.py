@@ -1,7 +1,8 @@
-"""Seals the objects of another store: they leave this machine encrypted (AES-256-GCM).
+"""Client-side encryption for object stores, using AES-256-GCM.
 
-The first key seals, and all of them open. The name of an object is part of its seal, so objects
-can't be exchanged. Objects from before the first key are returned as they are.
+The first key encrypts and any key decrypts, which allows keys to be rotated. An object's name is
+authenticated along with its content, so objects can't be swapped. Unencrypted objects, such as
+those written before a key was configured, are returned unchanged.
 """
 
 from base64 import b64decode
@@ -29,7 +30,10 @@ _HEAD_BYTES = len(_MAGIC) + _ID_BYTES + _NONCE_BYTES
 
 
 class SealedStore:
-    """Implements ``ObjectStore`` over ``inner``. Without keys, it only refuses sealed objects."""
+    """An ``ObjectStore`` wrapper that encrypts on write and decrypts on read.
+
+    Without keys, it writes plaintext and refuses to read encrypted objects.
+    """
 
     def __init__(self, store: ObjectStore, keys: Sequence[bytes], entropy: Entropy) -> None:
         self.inner = store
@@ -38,27 +42,27 @@ class SealedStore:
 
     @property
     def key_id(self) -> str:
-        """Identifies the key that encrypts new objects. Empty without keys."""
+        """The id of the key that encrypts new objects, or an empty string if there are no keys."""
         return next(iter(self._keys), b"").hex()
 
     def over(self, store: ObjectStore) -> "SealedStore":
-        """Returns a store that seals the objects of ``store`` with the same keys."""
+        """Wraps another store with the same keys."""
         return SealedStore(store, list(self._keys.values()), self._entropy)
 
     @property
     def key_ids(self) -> Sequence[str]:
-        """Identifies all keys, in the order of the key file."""
+        """The ids of all keys, in key file order."""
         return [id.hex() for id in self._keys]
 
     def key_id_of(self, key: str) -> str:
-        """Identifies the key that encrypted an object. Empty if it is unencrypted or absent."""
+        """Returns the id of an object's encryption key, or "" if it is unencrypted or missing."""
         stored = self.inner.get(key)
         return _read_key_id(stored.content) if stored is not None else ""
 
     def reencrypt(self, key: str) -> bool:
-        """Moves a small object from another of these keys to the first. Returns True if it did.
+        """Re-encrypts a small object that uses a secondary key. Returns whether it did so.
 
-        A concurrent write or deletion of the object wins.
+        A concurrent write or deletion of the object takes precedence.
         """
         stored = self.inner.get(key)
         if stored is None or _read_key_id(stored.content) not in self.key_ids[1:]:
@@ -70,11 +74,11 @@ class SealedStore:
         return True
 
     def get(self, key: str) -> StoredObject | None:
-        """Returns the object or None.
+        """Returns the decrypted object, or None if it doesn't exist.
 
         Raises:
-            ObjectStoreRefused: the key of its seal is missing.
-            SnapshotDamaged: the object was changed.
+            ObjectStoreRefused: the object was encrypted with an unknown key.
+            SnapshotDamaged: the object failed its integrity check.
         """
         stored = self.inner.get(key)
         if stored is None or not stored.content.startswith(_MAGIC):
@@ -116,10 +120,10 @@ class SealedStore:
 
 
 def read_sealing_keys(path: Path) -> list[bytes]:
-    """Returns the keys in a file: 32 bytes in base64 on each line. Lines with # are comments.
+    """Reads a file with one base64-encoded 32-byte key per line. ``#`` starts a comment line.
 
     Raises:
-        InvalidConfiguration: the file can't be read, or has something else.
+        InvalidConfiguration: the file is unreadable, is malformed or contains no keys.
     """
     try:
         lines = read_text(path).splitlines()
@@ -155,5 +159,5 @@ def _read_key_id(content: bytes) -> str:
 
 
 def _id_of(key: bytes) -> bytes:
-    """Returns by which name a seal remembers its key."""
+    """Returns the key id that is stored in the header of encrypted objects."""
     return sha256(b"perdure sealing key " + key).digest()[:_ID_BYTES]

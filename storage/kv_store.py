@@ -1,8 +1,8 @@
-"""Ordered key-value store of a partition: the interface, and its implementation with LMDB.
+"""A partition's ordered key-value store: the interface and its LMDB implementation.
 
-A commit is durable when it returns, and a crash can't damage the file. Reads see the same committed
-state until ``refresh`` is called. Only one storage thread writes. Callers see only rows, however
-the file stores them (``blocks.py``).
+A commit is durable when it returns, and a crash can't corrupt the file. Only the storage thread
+writes, and reads see the same committed state until ``refresh`` is called. Callers always work with
+rows, whether or not the file packs them into blocks (see ``blocks.py``).
 """
 
 import fcntl
@@ -25,16 +25,17 @@ from perdure.storage.disk import sync_path
 from perdure.storage.lmdb_lock import lock_file_in_memory
 from perdure.storage.lmdb_rows import LAYOUT_KEY, Layout, RowReader, read_layout, write_rows
 
-# Concurrent read transactions of a partition. SQL statements of all nodes need one each.
+# The maximum number of read transactions per partition. Every running SQL statement needs one,
+# whichever node it comes from.
 LMDB_READERS_MAX = 1024
-# Mapped pages are released after this many commits. They would count as memory of the process.
+# Mapped pages are released after this many commits, because they count as resident memory.
 LMDB_COMMITS_PER_RELEASE = 4
 # A store is reopened after a commit of this many rows, to free LMDB's page buffers. A smaller
 # commit leaves at most about 5 MB of them.
 LMDB_REOPEN_ROWS = 1024
 
 
-COMPACTION_PREFIX = "compacting-"  # of the folder for a copy, inside the store's folder
+COMPACTION_PREFIX = "compacting-"  # names the subfolder that holds a compaction's copy
 _DATA_FILE = "data.mdb"
 # Address space for writes during a backup. It uses no memory until it is needed.
 _BACKUP_HEADROOM_BYTES = 1024 * MIB
@@ -46,21 +47,21 @@ _DAMAGE = (
     lmdb.BadTxnError,
     BlockDamaged,
 )
-# Readers that snapshots must leave free: for the store itself, for backups, and for transactions
-# that the library keeps open.
+# Reader slots that snapshots must leave free for the store itself, for backups and for the
+# library's spare transactions.
 _READERS_RESERVED = 8
 
 T = TypeVar("T")
 
 
 class MapFull(Exception):
-    """Raised if a commit doesn't fit into the map of the file. Call ``grow`` and commit again."""
+    """Raised if a commit doesn't fit in the memory map. Call ``grow`` and retry the commit."""
 
 
 class Snapshot(Protocol):
-    """One committed state, to be read by one thread at a time.
+    """A read-only view of one commit, for use by one thread at a time.
 
-    If the store grows meanwhile, the snapshot may move on to the last commit.
+    If the store's memory map grows, the snapshot may advance to the latest commit.
     """
 
     def get(self, key: bytes) -> bytes | None:
@@ -92,7 +93,7 @@ class Snapshot(Protocol):
         ...
 
     def close(self) -> None:
-        """Releases the state. Until then, the pages that it uses can't be reused."""
+        """Closes the snapshot, which allows its pages to be reused."""
         ...
 
 
@@ -104,9 +105,10 @@ class KeyValueStore(Protocol):
         ...
 
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
-        """Passes the value of a key to ``read`` without copying it, and returns the result.
+        """Passes a key's value to ``read`` without copying it, and returns the result.
 
-        The view is valid only during that call. It may show a commit before its ``refresh``.
+        The view is valid only during that call. Unlike ``get``, this may see a commit that
+        ``refresh`` hasn't made visible yet.
         """
         ...
 
@@ -151,7 +153,7 @@ class KeyValueStore(Protocol):
         ...
 
     def snapshot(self) -> Snapshot:
-        """Returns the state of the last commit, for other readers. Close it soon.
+        """Returns a snapshot of the last commit. Close it promptly, because it pins pages.
 
         Raises:
             PartitionUnavailable: too many snapshots are open.
@@ -159,9 +161,10 @@ class KeyValueStore(Protocol):
         ...
 
     def grow(self) -> bool:
-        """Doubles the map after ``MapFull``. No commit or scan may be running.
+        """Doubles the memory map after ``MapFull``. No commit or scan may be running.
 
-        Returns False if a backup or a compaction prevents that. Try again later.
+        Returns False if a backup or compaction is in progress, in which case the caller should
+        retry later.
         """
         ...
 
@@ -169,9 +172,9 @@ class KeyValueStore(Protocol):
 
 
 class LmdbStore:
-    """An LMDB environment in its own folder.
+    """A ``KeyValueStore`` backed by an LMDB environment in its own folder.
 
-    If a read or a commit finds the file damaged, it calls ``on_damaged`` on its own thread, and
+    A read or commit that detects corruption calls ``on_damaged`` on the current thread, and then
     raises ``StoreUnreadable``.
     """
 
@@ -191,16 +194,16 @@ class LmdbStore:
         self.on_damaged: Callable[[StoreUnreadable], None] = lambda _: None
         self._path = folder / _DATA_FILE
         self._commits = self._compaction_count = 0
-        self._is_compacting = False  # until the replaced file is closed
-        self._has_page_pool = False  # that a large commit has left behind
+        self._is_compacting = False  # stays true until the replaced file is closed
+        self._has_page_pool = False  # true if a large commit has left page buffers behind
         self._compaction: LmdbCompaction | None = None
-        self._replaced: lmdb.Environment | None = None  # by a compaction, but still being read
+        self._replaced: lmdb.Environment | None = None  # the old file, while it still has readers
         self._layout = Layout.PLAIN
         self.usage = self._measure()
-        # LMDB syncs its files, but not their folder. The first commit to a file does that: the
-        # last process may have been killed just after it created or renamed the file.
+        # LMDB syncs its files but not their folder, so our first commit does. The previous process
+        # may have been killed just after creating or renaming the file.
         self._is_folder_synced = False
-        if self._path.stat().st_size < self.usage.live_bytes:  # a read would end in SIGBUS
+        if self._path.stat().st_size < self.usage.live_bytes:  # A read would cause a SIGBUS.
             self.close()
             raise StoreUnreadable(f"the file {self._path} is truncated", is_damaged=True)
         try:
@@ -283,7 +286,7 @@ class LmdbStore:
         return LmdbSnapshot(self._env, self._snapshots, self._snapshots_lock, self._report_damage)
 
     def begin_backup(self) -> "LmdbBackup":
-        """Returns the state of the last commit for copying. No commit may be running."""
+        """Pins the last commit so that it can be copied. No commit may be running."""
         info = self._env.info()
         used = (info["last_pgno"] + 1) * self._env.stat()["psize"]
         # The map can't grow during a backup, and pages that the backup uses can't be reused.
@@ -294,7 +297,7 @@ class LmdbStore:
             return LmdbBackup(self._env, self._end_backup)
 
     def begin_compaction(self) -> "LmdbCompaction":
-        """Pins the last commit and starts to track changes. Runs on the storage thread."""
+        """Pins the last commit and starts tracking changes. Runs on the storage thread."""
         # LMDB refuses to open a path twice, and the last copy is still open under its old path.
         self._compaction_count += 1
         folder = self._path.with_name(f"{COMPACTION_PREFIX}{self._compaction_count}")
@@ -336,14 +339,13 @@ class LmdbStore:
             self._snapshots.clear()
             self._reader.close()
             self._is_closing = True
-            if not self._backup_count:  # otherwise the end of the backup closes it
+            if not self._backup_count:  # Otherwise, the last backup to finish closes the files.
                 self._close_files()
 
     def start_over(self, remove_file: Callable[[], None]) -> bool:
-        """Continues with an empty file, after ``remove_file`` has moved the closed one away.
+        """Closes the file, calls ``remove_file`` to dispose of it, and opens an empty one.
 
-        Returns False, and does nothing, while the file is still being read. No commit may be
-        running.
+        Returns False if the file still has readers. No commit may be running.
         """
         if (compaction := self._compaction) is not None:
             compaction.cancel("the tables are damaged")
@@ -366,10 +368,10 @@ class LmdbStore:
         return damage
 
     def _reopen_if_unused(self) -> None:
-        """Frees the buffers of the pages that commits have changed.
+        """Reopens the environment to free its dirty page buffers, unless it has readers.
 
-        LMDB pools them until the environment is closed. In large tables, nearly every row of a
-        commit is on another page, so each partition would keep tens of megabytes.
+        LMDB pools these buffers until the environment is closed. In large tables, nearly every row
+        of a commit is on a different page, so each partition would retain tens of megabytes.
         """
         with self._snapshots_lock:
             if self._snapshots or self._backup_count or self._is_compacting:
@@ -398,6 +400,8 @@ class LmdbStore:
         with env.begin(buffers=True) as txn:
             layout = read_layout(txn)
         path.rename(self._path)
+        # The rename must be durable before the next commit, or a crash could bring back the old
+        # file without that commit.
         self._is_folder_synced = False
         self._layout = layout
         with self._snapshots_lock:
@@ -416,7 +420,7 @@ class LmdbStore:
                 return False
             self._replaced = None
         if replaced is not None:
-            replaced.close()  # without the lock, because freeing a large file takes a while
+            replaced.close()  # Freeing a large file is slow, so don't hold the lock.
         self._is_compacting = False
         return True
 
@@ -438,7 +442,7 @@ class LmdbStore:
 
 
 class LmdbSnapshot:
-    """A separate read transaction. All snapshots of a store share one lock."""
+    """A ``Snapshot`` backed by a read transaction. All snapshots of a store share one lock."""
 
     def __init__(
         self,
@@ -491,7 +495,7 @@ class LmdbSnapshot:
 
 
 class LmdbBackup:
-    """A committed state that doesn't change until it is released."""
+    """A pinned commit. Unlike a snapshot, it never advances, so it stops the map from growing."""
 
     def __init__(self, env: lmdb.Environment, end: Callable[[RowReader], None]) -> None:
         self._env = env
@@ -504,13 +508,13 @@ class LmdbBackup:
 
     @property
     def reader(self) -> RowReader:
-        """The pinned state, until it is released."""
+        """The reader for the pinned commit. Raises ``OSError`` after ``release``."""
         if self._reader is None:
             raise OSError("the copy was cancelled because the tables were closed")
         return self._reader
 
     def copy_to(self, folder: Path) -> None:
-        """Writes the state into an empty folder, without free pages. Any thread may call it.
+        """Writes a compacted copy into an empty folder. This can be called from any thread.
 
         Raises:
             OSError: the disk is full or failed.
@@ -528,7 +532,7 @@ class LmdbBackup:
             raise OSError(str(error)) from error
 
     def batches(self) -> Generator[list[tuple[bytes, bytes]]]:
-        """Yields all rows in order, about a megabyte at a time. Any thread may call it."""
+        """Yields all rows in order, in batches of about 1 MiB. Any thread may call this."""
         batch, size = list[tuple[bytes, bytes]](), 0
         with closing(self.reader.scan(b"")) as rows:
             for row in rows:
@@ -540,14 +544,14 @@ class LmdbBackup:
         yield batch
 
     def release(self) -> None:
-        """Releases the state. Further calls do nothing."""
+        """Unpins the commit. This is idempotent."""
         reader, self._reader = self._reader, None
         if reader is not None:
             self._end(reader)
 
 
 class LmdbCompaction:
-    """Replaces the file of an ``LmdbStore``; implements ``storage.compaction.Compaction``."""
+    """The ``Compaction`` implementation for ``LmdbStore``."""
 
     def __init__(
         self,
@@ -564,10 +568,10 @@ class LmdbCompaction:
         self._replace_file = replace_file
         self._end = end
         self._copied_bytes = 0
-        self._rewritten_bytes: int | None = None  # of the old file
+        self._rewritten_bytes: int | None = None  # progress through the old file
         self._cancel_lock = threading.Lock()  # guards the next two fields
         self._cancel_reason: str | None = None
-        self._descriptor: int | None = None  # of the copy, while it is being written
+        self._descriptor: int | None = None  # set while the copy is being written
 
     def copied_bytes(self) -> int:
         with suppress(OSError):  # not created yet, or renamed already
@@ -604,7 +608,7 @@ class LmdbCompaction:
                 self._append_rows(copy)
         except (lmdb.Error, BlockDamaged) as error:
             raise OSError(str(error)) from error
-        failpoint("compaction.after_copy")  # each commit was synced
+        failpoint("compaction.after_copy")  # No final sync is needed, since each commit was synced.
 
     def _append_rows(self, copy: lmdb.Environment) -> None:
         backup, last = self._backup, b""
@@ -631,8 +635,8 @@ class LmdbCompaction:
         with self._cancel_lock:
             self._cancel_reason = reason
             if self._descriptor is not None:
-                # LMDB can't interrupt a copy, but stops at the first write that fails.
-                # Without a free descriptor, the copy continues to its end.
+                # LMDB's copy can't be interrupted, but it stops at the first failed write, so swap
+                # in a read-only descriptor. If none can be opened, the copy runs to completion.
                 with suppress(OSError), Path(os.devnull).open("rb") as read_only:
                     os.dup2(read_only.fileno(), self._descriptor, inheritable=False)
 
@@ -648,7 +652,7 @@ class LmdbCompaction:
                 on_error.pop_all()
         except (lmdb.Error, BlockDamaged, MapFull) as error:
             raise OSError(f"the copy can't be completed: {error!r}") from error
-        self._backup.release()  # only now, so that the map can't grow during the switch
+        self._backup.release()  # Release last, so that the map can't grow during the switch.
 
     def clean_up(self) -> bool:
         import shutil
@@ -663,13 +667,13 @@ class LmdbCompaction:
 
 
 def read_value(folder: Path, key: bytes, entry_count: int | None = None) -> bytes | None:
-    """Returns the value of a key in an LMDB file that no process writes to.
+    """Reads one value from an LMDB file that isn't being written, and checks its entry count.
 
-    The file must have ``entry_count`` entries. None means as many as the file itself says. Then all
-    entries are counted, which takes longer.
+    The count recorded in the file must equal ``entry_count``. If that is None, the entries are
+    counted with a full scan instead.
 
     Raises:
-        SnapshotDamaged: the file can't be read or lacks rows.
+        SnapshotDamaged: the file is unreadable or incomplete.
     """
     try:
         with (
@@ -690,7 +694,7 @@ def read_value(folder: Path, key: bytes, entry_count: int | None = None) -> byte
 
 
 def read_rows(folder: Path, lower: bytes) -> Generator[tuple[bytes, bytes]]:
-    """Yields the rows from ``lower`` on, of an LMDB file that no process writes to.
+    """Yields the rows at or after ``lower`` from an LMDB file that isn't being written.
 
     The file stays mapped until the generator is closed.
 
@@ -733,7 +737,7 @@ def _open(folder: Path, map_bytes: int) -> lmdb.Environment:
             map_size=map_bytes,
             max_readers=LMDB_READERS_MAX,
             max_spare_txns=2,
-            mode=0o700,  # of the folder; files get no right to execute
+            mode=0o700,  # for the folder; files are created without the execute bit
         )
 
 
@@ -750,8 +754,8 @@ def _write(
     except lmdb.MapFullError as error:
         raise MapFull from error
     except lmdb.Error as error:
-        # LMDB reports errors of the operating system without a class of their own: a full disk
-        # is ENOSPC, or EIO if a write was cut short.
+        # Most OS errors have no specific exception class in lmdb. A full disk appears as ENOSPC, or
+        # as EIO after a short write.
         if type(error) not in (lmdb.DiskError, lmdb.Error):
             raise
         raise OSError(str(error)) from error

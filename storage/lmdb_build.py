@@ -16,11 +16,7 @@ def is_lmdb_supported() -> bool:
 
 
 def check_lmdb_build() -> None:
-    """Fails at startup, rather than at the first compaction.
-
-    Raises:
-        UnsupportedLmdb: the package was built against the system's LMDB.
-    """
+    """Raises ``UnsupportedLmdb`` at startup, rather than failing at the first compaction."""
     if not is_lmdb_supported():
         raise UnsupportedLmdb(
             "the lmdb package was built against the system's LMDB, which lacks the patches that "

@@ -1,8 +1,9 @@
-"""Keeps the lock file of an LMDB environment in memory.
+"""Places an LMDB environment's lock file in memory, so that a full disk can't cause a crash.
 
-LMDB writes to this file through a mapping. On a full disk, a file system that needs a new block for
-that ends the process with SIGBUS: btrfs after each sync, others at the first write to a page. Only
-one process opens an environment for writing, so no other one has to find the file.
+LMDB writes to its lock file through a memory map. If such a write needs a new block on a full disk,
+the process is killed by SIGBUS. Most file systems need a block on the first write to a page, and
+btrfs needs one after every sync. Only one process opens an environment for writing, so the lock
+file doesn't have to be visible to others.
 """
 
 import os
@@ -18,9 +19,10 @@ _MEMORY = "/dev/shm"
 
 @contextmanager
 def lock_file_in_memory(folder: Path) -> Generator[None]:
-    """Replaces the lock file while an environment is opened inside the block.
+    """Redirects the lock file to memory for an environment opened inside the ``with`` block.
 
-    The mapping keeps the memory. Where the system doesn't support this, LMDB creates a real file.
+    LMDB's mapping keeps the memory alive afterwards. On systems without support for this, LMDB
+    creates a regular file.
     """
     path = folder / _NAME
     descriptor = _link_memory(path)
@@ -33,7 +35,7 @@ def lock_file_in_memory(folder: Path) -> Generator[None]:
 
 
 def _link_memory(path: Path) -> int | None:
-    """Creates a symbolic link to a new file in memory. Returns None if that isn't possible."""
+    """Links ``path`` to a new in-memory file. Returns its descriptor, or None on failure."""
     if sys.platform != "linux" or not _DESCRIPTORS.exists():
         return None
     try:
@@ -50,14 +52,10 @@ def _link_memory(path: Path) -> int | None:
 
 
 def _create_in_memory() -> int:
-    """Creates a file without a name in memory, and returns its descriptor.
-
-    Raises:
-        OSError: the system has no such files.
-    """
+    """Creates an anonymous in-memory file, and returns its descriptor."""
     if sys.platform != "linux":
         raise OSError("only Linux has them")
     if hasattr(os, "memfd_create"):
         return os.memfd_create("perdure-lock", os.MFD_CLOEXEC)
-    # The Python of conda-forge is built for older systems.
+    # conda-forge builds Python for older systems, without memfd_create.
     return os.open(_MEMORY, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)

@@ -24,8 +24,8 @@ from perdure.storage.blocks import (
 LAYOUT_KEY = b"\0layout"
 """Key of the entry that holds a file's ``Layout``. No row may have this key."""
 
-# Rows per native call: enough to make calls rare, and few enough to release the interpreter lock
-# often.
+# The number of rows per native call. This amortizes the call overhead without holding the GIL for
+# long.
 _PUT_BATCH_COUNT = 256
 _MAGIC_BYTES = len(BLOCK_MAGIC)
 _NO_ROWS: Block = ((), ())
@@ -37,7 +37,7 @@ T = TypeVar("T")
 class Layout(Enum):
     """How a file stores its rows."""
 
-    PLAIN = b""  # one entry per row, as every release can read them
+    PLAIN = b""  # one entry per row, readable by every release
     MIGRATING = b"migrating"  # commits write blocks, but older rows aren't packed yet
     PACKED = b"packed"
 
@@ -51,19 +51,20 @@ def read_layout(txn: "lmdb.Transaction[memoryview]") -> Layout:
 
 
 class RowReader:
-    """The rows of the last commit, for one thread at a time.
+    """A read transaction that unpacks blocks into rows, for use by one thread at a time.
 
-    Its methods raise ``BlockDamaged``, or LMDB's own errors, if the file is damaged.
+    If the file is corrupt, its methods raise ``BlockDamaged`` or one of LMDB's errors.
     """
 
     def __init__(self, env: lmdb.Environment) -> None:
         self.txn = env.begin(buffers=True)
         self._cursor = self.txn.cursor()  # for lookups; each scan has its own
-        self.scanned_count = 0  # entries that ``scan`` has passed, to report progress
+        self.scanned_count = 0  # entries visited by ``scan``, for progress reports
 
     def get(self, key: bytes) -> bytes | None:
         cursor = self._cursor
-        # The key of a new invocation is beyond the end of its table, so no block is read for it.
+        # Skip entries of another table. A new invocation's key sorts after the end of its table, so
+        # looking it up unpacks no block.
         if not cursor.set_range(key) or (last := cursor.key())[0] != key[0]:
             return None
         value = cursor.value()
@@ -82,13 +83,15 @@ class RowReader:
         return None if packed is None else read(memoryview(packed))
 
     def scan(self, lower: bytes, upper: bytes | None = None) -> Generator[Row]:
-        """Yields the rows in ``[lower, upper)``, ascending. None means to the end."""
+        """Yields the rows in ``[lower, upper)`` in ascending order. ``upper`` is optional."""
         with self.txn.cursor() as cursor:
             has_entry = cursor.set_range(lower)
             while has_entry:
                 last = bytes(cursor.key())
                 if upper is not None and last >= upper:
-                    if last[:1] < upper:  # otherwise it is of a later table
+                    # A block is keyed by its last row, so it may still start inside the range,
+                    # unless it belongs to a later table.
+                    if last[:1] < upper:
                         yield from zip(*_within(_block(cursor), lower, upper), strict=True)
                     return
                 value = cursor.value()
@@ -129,9 +132,10 @@ def write_rows(
     written: Sequence[Row],
     may_pack: bool,
 ) -> Layout:
-    """Deletes the ranges and the keys, then writes rows. Returns the file's new layout.
+    """Deletes the ranges and keys, and then writes the rows. Returns the file's new layout.
 
-    ``may_pack`` ends the plain layout. A file returns to it only if all of its rows are cleared.
+    ``may_pack`` switches a plain file to blocks. The file reverts to the plain layout only if all
+    its rows are cleared.
     """
     layout = stored_layout = read_layout(txn)
     with txn.cursor() as cursor:
@@ -160,7 +164,10 @@ def write_rows(
 
 
 def _clear(cursor: "lmdb.Cursor[memoryview]", lower: bytes, upper: bytes) -> list[bytes]:
-    """Deletes the entries inside a range, and returns its keys in the blocks at its two ends."""
+    """Deletes the entries that lie entirely within a range.
+
+    Returns the keys that remain to be deleted from blocks that straddle its boundaries.
+    """
     keys: list[bytes] = []
     has_entry = cursor.set_range(lower)
     if has_entry and bytes(cursor.key()) < upper:
@@ -186,7 +193,7 @@ def _merge(
     cursor: "lmdb.Cursor[memoryview]",
     changes: dict[bytes, bytes | None],
 ) -> None:
-    """Rewrites each entry that the changes affect, once. A value of None deletes a row."""
+    """Applies the changes, rewriting each affected entry once. A value of None deletes a row."""
     changed, start = sorted(changes), 0
     while start < len(changed):
         last, block, upper = _find_entry(cursor, changed[start])
@@ -212,10 +219,10 @@ def _merge(
 def _find_entry(
     cursor: "lmdb.Cursor[memoryview]", key: bytes
 ) -> tuple[bytes | None, Block, bytes | None]:
-    """Finds the entry that has or should get the row of a key.
+    """Finds the entry in which the row with this key belongs.
 
-    Returns its key (None for a new entry), the rows to keep, and the first key that doesn't belong
-    to it.
+    Returns the entry's key (None if a new entry is needed), its existing rows, and the exclusive
+    upper bound of the keys that belong in it.
     """
     if not key[0]:
         return key, _NO_ROWS, key + b"\0"
@@ -226,7 +233,7 @@ def _find_entry(
         if block[0] or last == key:
             return last, block, last + b"\0"
         upper = last
-    # The row is at the end of its table or just before a large one, so it joins the entry before.
+    # The row is at the end of its table or just before a large row, so try the previous entry.
     has_previous = cursor.prev() if has_next else cursor.last()
     if has_previous and cursor.key()[0] == key[0] and (block := _small_rows(cursor))[0]:
         return bytes(cursor.key()), block, upper

@@ -1,8 +1,8 @@
-"""Releases the resident pages of a memory-mapped file. They stay in the page cache.
+"""Releases the resident pages of a memory-mapped file with ``madvise``.
 
-Pages of the tables that were read or written stay mapped. So the process would seem to need as much
-memory as its tables take, and the system frees mapped pages last when memory is short. Accessing a
-released page maps it again without reading the disk.
+Once a page of the tables has been accessed, it stays mapped. The process would then appear to use
+as much memory as its tables occupy, and the kernel reclaims mapped pages last under memory
+pressure. Released pages remain in the page cache, so accessing them again doesn't read the disk.
 """
 
 import ctypes
@@ -17,10 +17,10 @@ _SHARED_READ_ONLY = "r--s"
 
 
 def release_mapped_pages(path: Path) -> int:
-    """Releases the resident pages of a file that is mapped for reading. Any thread may call it.
+    """Releases the resident pages of a file's shared, read-only mappings.
 
-    No mapping of the file may be created or removed meanwhile. Returns the size of the mappings in
-    bytes: 0 if there are none, or if the system is not Linux.
+    Any thread may call this, but the file must not be mapped or unmapped concurrently. Returns the
+    total size of the mappings in bytes, which is always 0 on systems other than Linux.
     """
     if sys.platform != "linux":
         return 0

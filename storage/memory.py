@@ -1,8 +1,7 @@
-"""A data directory in memory: files, and the tables of partitions. It ends with the process.
+"""An in-memory data directory, for tests and programs that need no persistence.
 
-A node that fails and is started on the same ``MemoryStorage`` finds all that it had written, as
-after the end of a process. The simulator's disk and tables, which also lose power, are built on
-these.
+A node that is restarted on the same ``MemoryStorage`` finds everything that it wrote, as it would
+after a process crash. The simulator builds on these classes to add power loss.
 """
 
 from bisect import bisect_left
@@ -13,13 +12,13 @@ from perdure.core.ids import PartitionId
 from perdure.storage.disk import Disk, File
 from perdure.storage.kv_store import KeyValueStore, Snapshot
 
-_FREE_BYTES = 1 << 40  # the memory of the machine is the limit
+_FREE_BYTES = 1 << 40  # effectively unlimited
 
 T = TypeVar("T")
 
 
 class MemoryFile:
-    """A file whose zeros at the end take no memory; implements ``storage.disk.File``."""
+    """An in-memory ``File``. Preallocated space at the end uses no memory."""
 
     def __init__(self, content: bytes = b"", size: int = 0) -> None:
         self.content = bytearray(content)
@@ -44,14 +43,14 @@ class MemoryFile:
         self._size = size
 
     def sync_data(self) -> None:
-        """Does nothing: memory has no cache."""
+        """Does nothing, since there is no disk to sync."""
 
     def close(self) -> None:
         """Does nothing: there is no handle to release."""
 
 
 class MemoryDisk:
-    """A directory tree in memory; implements ``storage.disk.Disk``."""
+    """An in-memory ``Disk``."""
 
     def __init__(self) -> None:
         self._files: dict[str, MemoryFile] = {}
@@ -96,19 +95,19 @@ class MemoryDisk:
         del self._files[name]
 
     def sync_folder(self, name: str) -> None:
-        """Does nothing: memory has no cache."""
+        """Does nothing, since there is no disk to sync."""
 
     def free_bytes(self) -> int:
         return _FREE_BYTES
 
 
 def folder_of(name: str) -> str:
-    """Returns the folder of a file or folder."""
+    """Returns the parent folder of a path."""
     return name.rpartition("/")[0]
 
 
 class _Rows(NamedTuple):
-    """The entries of one commit, which never change, and their keys in order."""
+    """The immutable entries of one commit, along with their sorted keys."""
 
     values: Mapping[bytes, bytes]
     keys: Sequence[bytes]
@@ -119,7 +118,7 @@ def _sort(values: Mapping[bytes, bytes]) -> _Rows:
 
 
 class MemoryTables:
-    """Committed entries. A store that is opened on them sees the last commit."""
+    """The committed state behind a ``MemoryStore``, which survives reopening the store."""
 
     def __init__(self, content: Mapping[bytes, bytes] | None = None) -> None:
         self.rows = _sort(content or {})
@@ -135,9 +134,9 @@ class MemoryTables:
 
 
 class MemoryStore:
-    """Access to ``MemoryTables``; implements ``storage.kv_store.KeyValueStore``.
+    """A ``KeyValueStore`` backed by ``MemoryTables``.
 
-    Each commit copies the references to all entries. That is fast up to some million entries.
+    Each commit makes a shallow copy of all entries, which is fast enough for up to a few million.
     """
 
     def __init__(self, tables: MemoryTables | None = None) -> None:
@@ -194,7 +193,7 @@ class MemoryStore:
 
 
 class MemorySnapshot:
-    """The entries of one commit; implements ``storage.kv_store.Snapshot``."""
+    """An in-memory ``Snapshot``."""
 
     def __init__(self, values: Mapping[bytes, bytes], keys: Sequence[bytes] | None = None) -> None:
         self._values = values
@@ -231,7 +230,7 @@ class MemorySnapshot:
 
 
 class MemoryStorage:
-    """The data directory of a node; implements ``node.node_storage.NodeStorage``."""
+    """An in-memory implementation of ``node.node_storage.NodeStorage``."""
 
     def __init__(self) -> None:
         self._disk = MemoryDisk()
@@ -244,4 +243,4 @@ class MemoryStorage:
         return MemoryStore(self._tables.setdefault(partition, MemoryTables()))
 
     def close(self) -> None:
-        """Keeps everything for the next node."""
+        """Does nothing, so that a restarted node finds its data."""

@@ -1,10 +1,11 @@
-"""Interface to object stores: whole objects by key, conditional writes, listing by prefix.
+"""The object store interface, and an implementation backed by a directory.
 
-Calls block. Threads may share a store. There are two implementations: a bucket of S3 or a
-compatible store (``storage/s3_store.py``), and a directory (here). The tests in
-tests/storage/test_object_store.py run with both and with the simulated one.
+A store reads and writes whole objects by key, and supports conditional writes and listing by
+prefix. Calls are blocking and thread-safe. The S3 implementation is in ``storage/s3_store.py``, and
+tests/storage/test_object_store.py runs the same tests against both and against the simulator's.
 
-Not every S3-compatible store respects conditions: node/snapshots/store_self_test.py tests that.
+Not every S3-compatible store honours conditions, so node/snapshots/store_self_test.py checks for
+that.
 """
 
 import fcntl
@@ -27,7 +28,7 @@ class ConditionFailed(Exception):
 
 
 class Contended(Exception):
-    """Raised if the store can't decide between concurrent writers. Nothing was written: retry."""
+    """Raised if a write conflicts with a concurrent one. Nothing was written, so retry it."""
 
 
 class Absent(msgspec.Struct, frozen=True):
@@ -52,7 +53,7 @@ class StoredObject(msgspec.Struct, frozen=True):
 
 
 class ListedObject(msgspec.Struct, frozen=True):
-    """An object in a listing. ``modified_ms`` is a time of the store's clock."""
+    """An entry in a listing. ``modified_ms`` comes from the store's clock."""
 
     key: str
     size: int
@@ -60,15 +61,15 @@ class ListedObject(msgspec.Struct, frozen=True):
 
 
 class ObjectStore(Protocol):
-    """Stores objects below a fixed prefix. Parts of keys are separated by ``/``.
+    """Stores objects under a fixed prefix, with ``/`` as the separator in keys.
 
-    Every call may raise ``ObjectStoreUnavailable``. A write may then have been executed, or may be
-    executed later. ``ObjectStoreRefused`` means that nothing was written, and that a retry would
-    fail too.
+    Any call may raise ``ObjectStoreUnavailable``, in which case a write may have taken effect or
+    may still do so later. ``ObjectStoreRefused`` means that nothing was written and that the error
+    isn't retryable.
     """
 
     def get(self, key: str) -> StoredObject | None:
-        """Returns the object or None. Writes that have returned are visible."""
+        """Returns the object, or None if it doesn't exist. Reads see all completed writes."""
         ...
 
     def put(self, key: str, content: bytes, condition: Condition | None = None) -> str:
@@ -93,17 +94,17 @@ class ObjectStore(Protocol):
         ...
 
 
-# --- A directory ----------------------------------------------------------------------------------
+# --- Directory store ------------------------------------------------------------------------------
 
 _LOCK = ".lock"
 _TEMPORARY = ".writing"
 
 
 class DirectoryStore:
-    """Objects as files in a directory, on this machine or on a network file system with locks.
+    """An ``ObjectStore`` in a local directory, or on a network file system that supports locks.
 
-    A lock (``flock``) lets one writer work at a time, among all processes. Objects are replaced by
-    renaming files.
+    Writers in all processes are serialized with ``flock``. Objects are replaced by an atomic
+    rename, so readers need no lock.
     """
 
     def __init__(self, root: Path) -> None:
@@ -135,7 +136,7 @@ class DirectoryStore:
                 finally:
                     file.close()
             except OSError:
-                temporary.unlink(missing_ok=True)  # it would keep the disk full
+                temporary.unlink(missing_ok=True)  # Don't leave a partial file on a full disk.
                 raise
             make_durable_folder(path.parent)
             temporary.rename(path)
@@ -165,7 +166,7 @@ class DirectoryStore:
                 try:
                     stat = path.stat()
                 except FileNotFoundError:
-                    continue  # removed since
+                    continue  # deleted since the directory was scanned
                 yield ListedObject(key, stat.st_size, stat.st_mtime_ns // 1_000_000)
 
     @contextmanager

@@ -1,10 +1,10 @@
-"""An object store in a bucket of S3 or a compatible store. The only module that uses boto3.
+"""An object store backed by S3 or a compatible service. This is the only module that uses boto3.
 
-Credentials come from the same places as for other AWS tools: environment, profile, container or
+Credentials come from the standard AWS sources: the environment, a profile, or a container or
 instance role.
 
-Conditional writes are tried once. If the library repeated one whose response was lost, the second
-attempt would report a conflict with the first.
+Automatic retries are disabled for conditional writes. If the response to a successful write were
+lost, the retry would report a conflict with that write.
 """
 
 import threading
@@ -53,7 +53,7 @@ _Credentials = tuple[str, str, str | None]
 _FAILURES = ConditionFailed, Contended, ObjectStoreRefused, ObjectStoreUnavailable
 
 _DIRECTORY_BUCKET = "--x-s3"
-"""Names of directory buckets end with it. They refuse MD5, the only checksum of many others."""
+"""The name suffix of directory buckets. They reject MD5, the only checksum many stores accept."""
 
 T = TypeVar("T")
 
@@ -74,7 +74,7 @@ class S3Options(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class S3Store:
-    """Objects below a prefix of a bucket."""
+    """An ``ObjectStore`` under a prefix of an S3 bucket."""
 
     def __init__(self, options: S3Options) -> None:
         self._options = options
@@ -98,7 +98,7 @@ class S3Store:
         elif condition is not None:
             conditions = {"IfMatch": condition.etag}
         if len(content) > OBJECT_WHOLE_BYTES_MAX:
-            # Stores differ in how they treat conditions for uploads in parts. perdure only replaces
+            # Stores differ in how they treat conditions on multipart uploads. perdure replaces only
             # small objects.
             invariant(not isinstance(condition, Match), "large objects are written once", key=key)
             return self._put_in_parts(target, content, conditions)
@@ -134,7 +134,7 @@ class S3Store:
             if not page.get("IsTruncated"):
                 break
             token = {"ContinuationToken": page["NextContinuationToken"]}
-        # Not every store lists in the order of the keys, for example directory buckets of AWS.
+        # Some stores, such as AWS directory buckets, don't list objects in key order.
         yield from sorted(objects, key=lambda item: item.key)
 
     def _list_page(self, prefix: str, token: dict[str, str], client: Any) -> dict[str, Any]:
@@ -175,7 +175,7 @@ class S3Store:
                 self._call(partial(_abort, target, upload), 1)
             raise
 
-    # --- Calling --------------------------------------------------------------------------------
+    # --- Requests -------------------------------------------------------------------------------
 
     def _find(self, operation: Callable[[Any], T]) -> T | None:
         try:
@@ -222,14 +222,14 @@ class S3Store:
         ) from error
 
     def _reload_credentials(self) -> None:
-        """Creates new clients if the credentials in files have changed.
+        """Discards the cached clients if the credentials file has changed.
 
-        The library reads such files once. Creating a client takes 200 ms and several MiB, so it
-        only happens after a change.
+        boto3 reads the file only once. Creating a client costs 200 ms and several MiB, so unchanged
+        credentials don't trigger it.
         """
         from botocore.exceptions import BotoCoreError
 
-        with self._lock, suppress(BotoCoreError):  # the file may be incomplete now
+        with self._lock, suppress(BotoCoreError):  # The file may be partly written.
             if self._credentials is not None and self._credentials != _credentials_in_files(
                 self._make_session()
             ):
@@ -255,7 +255,7 @@ class S3Store:
         except ImportError as error:
             raise ObjectStoreRefused(_NO_LIBRARY) from error
         options = self._options
-        # Many stores only support checksums with MD5, which ``_checksum`` adds.
+        # Many stores support only MD5 checksums, which ``_checksum`` adds explicitly.
         config = Config(
             connect_timeout=OBJECT_CONNECT_TIMEOUT_MS / 1000,
             read_timeout=OBJECT_READ_TIMEOUT_MS / 1000,
@@ -267,7 +267,7 @@ class S3Store:
         )
         self._credentials = _credentials_in_files(session)
         client = session.client("s3", endpoint_url=options.endpoint_url, config=config)
-        # botocore's own option only turns probes on. The first would be sent after two hours.
+        # botocore's TCP keepalive option leaves the default two-hour delay before the first probe.
         client._endpoint.http_session._socket_options.extend(keep_alive_options())
         return client
 
@@ -278,7 +278,7 @@ class S3Store:
 
 
 def _credentials_in_files(session: Any) -> _Credentials | None:
-    """Returns credentials from files, or None if they come from a source that renews them."""
+    """Returns file-based credentials, or None if they come from any other source."""
     credentials = session.get_credentials()
     if credentials is None or credentials.method not in _FILE_METHODS:
         return None
@@ -302,7 +302,7 @@ def _is_directory(target: dict[str, str]) -> bool:
 
 
 def _checksum(target: dict[str, str], content: bytes) -> dict[str, str]:
-    """Returns a checksum that the bucket knows. Those with Object Lock refuse writes without."""
+    """Returns a checksum parameter that the bucket supports. Object Lock requires one."""
     if _is_directory(target):
         return {"ChecksumCRC32": b64encode(crc32(content).to_bytes(4)).decode()}
     return {"ContentMD5": b64encode(md5(content, usedforsecurity=False).digest()).decode()}

@@ -1,7 +1,7 @@
-"""Looks for damage in a table file, in a separate process.
+"""Checks a table file for corruption in a child process.
 
-LMDB has no checksums. It raises an error for some damaged pages, but others fail an assertion or
-cause an invalid memory access, which ends the process that reads them.
+LMDB has no checksums. Some corrupt pages make it raise an error, but others trigger an assertion or
+an invalid memory access that kills the reading process.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ async def find_damage(folder: Path) -> str | None:
 
 
 def _visit_pages(env: lmdb.Environment) -> str | None:
-    """Reads and deletes every row without committing, because writes trust more of a page."""
+    """Reads and deletes every row without committing, as some damage only affects writes."""
     count, last = 0, b""
     while True:
         txn = env.begin(write=True)
@@ -74,7 +74,7 @@ def _check(folder: Path) -> str | None:
         return _visit_pages(env)
     except (lmdb.Error, BlockDamaged, SystemError) as error:  # the binding fails on some pages
         if type(error) in _SYSTEM_ERRORS:
-            raise  # the system is at fault
+            raise  # This is a problem with the system, not with the file.
         return str(error)
 
 

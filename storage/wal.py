@@ -1,15 +1,14 @@
-"""The write-ahead log of a node: one sequence of frames for the segments of all partitions.
+"""A node's write-ahead log: a single sequence of frames shared by all partitions.
 
-``cluster/log/group_commit.py`` calls it, one call at a time. ``ensure_spare`` and ``recycle`` may
-run on another thread meanwhile. Files are zero-filled once and recycled, because syncing an
-overwritten block takes a fraction of the time that a new one takes.
+Writes come from ``cluster/log/group_commit.py``, one at a time, while ``ensure_spare`` and
+``recycle`` may run concurrently on another thread. Files are zero-filled once and then recycled,
+because syncing an overwritten block is much faster than syncing a newly allocated one.
 
 Invariants:
-
 - Group k+1 is written only after the sync of group k has returned.
-- Nothing is acknowledged before its sync.
-- A failed write or sync is never retried. The caller stops for good.
-- A file is recycled only if all its records are dispensable and a later file has a synced
+- Nothing is acknowledged before it is synced.
+- A failed write or sync is never retried, unless the write failed for lack of space.
+- A file is recycled only if none of its records are needed and a later file has a synced
   checkpoint.
 """
 
@@ -52,7 +51,7 @@ FOLDER = "wal"
 RESERVE = f"{FOLDER}/reserve"
 _SPARE_PREFIX = "spare-"
 _SPARES_MAX = 1
-# Content of an index file: sequence number of the log file; partition, segment and end per extent.
+# An index file holds the log file's sequence number and a list of (partition, segment, end).
 _Index = tuple[int, list[tuple[int, int, int]]]
 _CHANGED = "a frame has changed since it was written"
 
@@ -63,20 +62,18 @@ SegmentKey = tuple[int, int]
 
 
 class WalIdentity(msgspec.Struct, frozen=True, kw_only=True):
-    """Cluster and disk that the log belongs to. Each file has them in its header."""
+    """The cluster and disk that a log belongs to, as recorded in every file header."""
 
     fingerprint: bytes
     storage_uuid: bytes
 
 
 class WalSizes(msgspec.Struct, frozen=True, kw_only=True):
-    """Sizes of files in bytes. Tests use small ones.
-
-    ``small_file`` replaces ``file`` while a full-size file would leave less than ``free_min``.
-    """
+    """File sizes in bytes, which tests reduce."""
 
     first_file: int = WAL_FIRST_FILE_BYTES
     file: int = WAL_FILE_BYTES
+    # Used instead of ``file`` when a full-size file would leave less than ``free_min`` free.
     small_file: int = WAL_FIRST_FILE_BYTES
     free_min: int = DISK_FREE_BYTES_MIN
     reserve: int = DISK_RESERVE_BYTES
@@ -90,11 +87,7 @@ class WalSizes(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WalFile:
-    """A log file that is in use, and an index of its records.
-
-    ``end`` is the end of the last group once the file is full. Behind it may be remains of a group
-    that was never synced.
-    """
+    """An active log file and the index of its records."""
 
     __slots__ = ("end", "file", "index", "nonce", "seq", "size")
 
@@ -103,17 +96,19 @@ class WalFile:
         self.nonce = nonce
         self.size = size
         self.file = file
+        # The end of the last group, or 0 while the file is still being appended to. The remains of
+        # a group that was never synced may follow it.
         self.end = 0
         self.index = FrameIndex()
 
     @property
     def extents(self) -> dict[SegmentKey, int]:
-        """Per segment, the end of its highest offset in this file."""
+        """The offset after the last record in this file, by segment."""
         return self.index.extents
 
 
 class WalTail(NamedTuple):
-    """Position of the next group in bytes, and the values that its header continues."""
+    """The byte position of the next group, and the values that chain it to the previous one."""
 
     position: int
     frame_seq: int
@@ -161,11 +156,11 @@ class Wal:
         self._files = files
         self._tail = tail
         self._spares: list[tuple[str, int]] = []
-        # A write to an existing file has failed: the file system copies on write.
+        # True after an overwrite has failed for lack of space, on a copy-on-write file system.
         self._lacks_blocks = False
-        self._waiting_bytes = 0  # of a group that needs a new file
+        self._waiting_bytes = 0  # the size of the group that is waiting for a new file
         self._discarded_seq = 0  # files up to this one are deleted instead of recycled
-        self._ended_seq = 0  # this file takes no further group
+        self._ended_seq = 0  # a file that must not be appended to any further
         self._files_lock = threading.Lock()
         self._read_lock = threading.Lock()
         self._groups = self._frames = self._bytes = 0
@@ -183,12 +178,12 @@ class Wal:
                 disk.remove(path)
 
     def append(self, frames: Sequence[Frame]) -> None:
-        """Writes one group. It is durable after the next ``sync``.
+        """Writes one group, which becomes durable with the next ``sync``.
 
         Raises:
-            DiskFullError: there is no space for a new file, or for new blocks of this one. The
-                group doesn't count as written: append its frames again.
-            OSError: the write failed. The log can't be used any longer.
+            DiskFullError: there is no space for a new file, or for new blocks in this one. The
+                group doesn't count as written, and its frames may be appended again.
+            OSError: the write failed, and the log is no longer usable.
         """
         sizes = [FRAME_HEADER_BYTES + sum(map(len, frame.body)) for frame in frames]
         size = sum(sizes)
@@ -242,29 +237,32 @@ class Wal:
         )
 
     def sync(self) -> None:
-        """Makes all groups durable that were appended.
+        """Makes all appended groups durable.
 
         Raises:
-            OSError: the sync failed. The log can't be used any longer, because a second sync may
+            OSError: the sync failed. The log is no longer usable, because a second sync could
                 succeed without writing anything.
         """
         failpoint("wal.before_sync")
         self._files[-1].file.sync_data()
         failpoint("wal.after_sync")
         self._synced_group = (self._tail.group_id - 1) & 0xFFFF_FFFF
+        # Only now may earlier files be recycled. Until the checkpoint is durable, they hold the
+        # only copy of seals and other replica state.
         self._checkpoint_file_seq = self._checkpoint_written
 
     def mark_frame(self) -> Frame:
         """Returns a MARK frame with the id of the last synced group.
 
-        Recovery then knows that this group was complete.
+        It proves to recovery that the group was complete, so corruption in it isn't mistaken for a
+        torn tail.
         """
         name = self._synced_group.to_bytes(4, "little")
         return Frame(FrameType.MARK, 0, 0, 0, 0, 0, 0, 0, (name,))
 
     @property
     def has_spare(self) -> bool:
-        """True if the next file exists already."""
+        """True if the next file has been preallocated."""
         return bool(self._spares)
 
     def must_roll(self, size: int) -> bool:
@@ -273,10 +271,10 @@ class Wal:
         return self._tail.position + size > file.size or file.seq == self._ended_seq
 
     def discard_files(self) -> int:
-        """Ends the current file, and has all existing files deleted instead of recycled.
+        """Finishes the current file, and marks all existing files for deletion instead of reuse.
 
-        A recycled file would keep old records until they are overwritten. Returns the number of
-        the current file. Call it on the thread of ``recycle``.
+        A recycled file would retain old records until they are overwritten. Returns the current
+        file's sequence number. Call this on the same thread as ``recycle``.
 
         Raises:
             DiskFullError: there is no space for the next file.
@@ -292,15 +290,15 @@ class Wal:
         return last
 
     def oldest_seq(self) -> int:
-        """Returns the number of the oldest file on the disk."""
+        """Returns the sequence number of the oldest log file."""
         with self._files_lock:
             return self._files[0].seq
 
     def recycle(self, is_dead: Callable[[SegmentKey, int], bool]) -> int:
-        """Turns the oldest files into spare files while all their records are dispensable.
+        """Recycles or deletes the oldest files that are no longer needed, and returns their count.
 
-        ``is_dead(segment, end)`` returns True if all records of the segment below offset ``end``
-        are durable in the partition's tables. Returns the number of recycled files.
+        ``is_dead(segment, end)`` must return whether all of the segment's records below offset
+        ``end`` may be deleted.
         """
         freed = 0
         with self._files_lock:
@@ -312,19 +310,21 @@ class Wal:
                     del self._files[0]
                     file.file.close()
                 self._retire(file)
-                self._disk.sync_folder(FOLDER)  # after each file, so that the oldest is gone first
+                # Sync after each file. If a crash persisted the removals out of order, recovery
+                # would find a gap in the sequence and report corruption.
+                self._disk.sync_folder(FOLDER)
                 freed += 1
             if freed:
                 log.debug("wal.files.recycled", count=freed, oldest_seq=self._files[0].seq)
         return freed
 
     def ensure_spare(self) -> None:
-        """Creates a zero-filled file for later use, and a file that reserves disk space.
+        """Creates the zero-filled spare file and the reserve file, if they are missing.
 
         Raises:
-            DiskFullError: the last file is nearly full and there is no space for a spare one, or
-                there is still none for new blocks. The reserve was deleted, so that tables can
-                still be flushed, which allows log files to be recycled.
+            DiskFullError: the last file is nearly full and there is no space for a spare, or there
+                is still no space for overwrites. The reserve has been deleted so that tables can
+                still be flushed, which in turn allows log files to be recycled.
         """
         with self._files_lock:
             if self._lacks_blocks and not self._has_capacity(0):
@@ -353,17 +353,17 @@ class Wal:
                 self._disk.remove(self._spares.pop()[0])
 
     def shorten_last_file(self) -> None:
-        """Returns most of the last file's unused end to the file system. Call it before writing."""
+        """Truncates most of the last file's unused space. Call this before the first write."""
         file, size = self._files[-1], self._tail.position + self._sizes.small_file
         if size < file.size:
             file.file.truncate(size)
             file.size = size
 
     def read_frame(self, file_seq: int, position: int) -> tuple[FrameHeader, bytes]:
-        """Returns a frame that recovery has read before, and checks it again.
+        """Rereads and verifies a frame that was found during recovery.
 
         Raises:
-            LogDamaged: the frame has changed. The message has file and byte.
+            LogDamaged: the frame has been corrupted since.
         """
         file = next(item for item in self._files if item.seq == file_seq)
         header = decode_frame_header(file.file.read(FRAME_HEADER_BYTES, position))
@@ -374,14 +374,14 @@ class Wal:
         raise log_damaged(file_seq, position, _CHANGED)
 
     def read_records(self, key: SegmentKey, lower: int, upper: int, bytes_max: int) -> FoundRecords:
-        """Returns records of a segment with offsets in ``[lower, upper)``.
+        """Returns a segment's consecutive records in ``[lower, upper)``. This is thread-safe.
 
-        If the log has the record at ``lower``, at least that one is returned, and otherwise the
-        offset of the next one. All records below ``upper`` in this log must be synced. Any thread
-        may call this.
+        If the log has the record at ``lower``, the result contains at least that record. Otherwise,
+        it contains the offset of the next record. Any records below ``upper`` must already be
+        synced.
 
         Raises:
-            LogDamaged: a frame has changed since it was written.
+            LogDamaged: a frame is corrupt.
         """
         search = RecordSearch(key, lower, upper, bytes_max)
         tail = self._tail.position
@@ -432,9 +432,8 @@ class Wal:
             try:
                 self._disk.replace(index_name(old.seq), encode_index(old))
             except DiskFullError:
-                log.debug(
-                    "wal.index.skipped", seq=old.seq
-                )  # recovery will read the whole file instead
+                # The index is optional: without it, recovery reads the whole file.
+                log.debug("wal.index.skipped", seq=old.seq)
         self._tail = WalTail(
             position=SECTOR_BYTES,
             frame_seq=self._tail.frame_seq,
@@ -449,11 +448,11 @@ class Wal:
         return self._disk.free_bytes() >= size + max(self._sizes.free_min, self.keep_free_bytes)
 
     def _fits_in_last_file(self) -> bool:
-        """Returns whether small records, such as purges, can do without a new file for now."""
+        """Returns whether the current file still has space for small records, such as purges."""
         return not self._waiting_bytes and not self.must_roll(self._sizes.small_file // 8)
 
     def _next_file_bytes(self) -> int:
-        """Returns the size of a new file. A small one may use the reserve: purging needs a log."""
+        """Chooses the next file's size. Small files may use reserved space, so purges can run."""
         sizes, size_min = self._sizes, self._waiting_bytes
         if self._has_capacity(sizes.file):
             return sizes.file
@@ -511,20 +510,21 @@ class Wal:
 
 
 def free_space_for_start(disk: Disk) -> None:
-    """Deletes files that a closed log can do without, if the disk is too full to start a node."""
+    """Deletes a closed log's nonessential files if the disk is too full to start a node."""
     if disk.free_bytes() >= DISK_RESERVE_BYTES or not disk.exists(FOLDER):
         return
     for name in disk.list_folder(FOLDER):
         path = f"{FOLDER}/{name}"
         if path == RESERVE or name.startswith(_SPARE_PREFIX) or name.endswith(".idx"):
             disk.remove(path)
-    disk.sync_folder(FOLDER)  # some file systems reuse the blocks only after this
+    disk.sync_folder(FOLDER)  # Some file systems can't reuse the blocks until this sync.
 
 
 def activate_spare(disk: Disk, spare: str, handle: File, header: FileHeader) -> WalFile:
-    """Turns a spare file into log file ``header.file_seq``.
+    """Turns a spare file into the log file ``header.file_seq``.
 
-    The header is durable before the file gets its name.
+    The header is synced before the rename, so a crash never leaves a log file without a valid
+    header.
     """
     handle.write([encode_file_header(header)], 0)
     handle.sync_data()
@@ -554,7 +554,7 @@ def decode_index(content: bytes, seq: int) -> dict[SegmentKey, int] | None:
 
 
 def log_damaged(seq: int, position: int, reason: str) -> LogDamaged:
-    """Returns an error with file and byte of the damage."""
+    """Builds a ``LogDamaged`` error that reports the file and byte position."""
     return LogDamaged(
         f"{file_name(seq)} is damaged at byte {position}: {reason}. Synced records are lost, so "
         "the log can't be used. A single node must be restored from a backup"

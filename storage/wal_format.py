@@ -1,13 +1,13 @@
-"""Binary format of the write-ahead log: file header, frame header, record.
+"""The binary format of the write-ahead log.
 
-A *file* is a header of one sector, followed by groups. A *group* is written and synced at once. It
-begins on a sector, and consists of frames and zero bytes up to the next sector. A *frame* is a
-header of 78 bytes and a body. The body of a STORE frame is a sequence of records. All numbers are
-little-endian.
+A *file* consists of a one-sector header followed by groups. A *group* is the unit of writing and
+syncing: a sequence of frames that starts on a sector boundary and is zero-padded to the next one. A
+*frame* has a 78-byte header and a body, which for a STORE frame is a sequence of records. All
+integers are little-endian.
 
-Each frame header has the CRC of the previous header, across files, a sequence number without gaps,
-and the nonce of its file. So neither old content of a recycled file nor an incomplete group can be
-mistaken for the next frame.
+Each frame header contains its file's nonce, a consecutive sequence number and the CRC of the
+previous header, even across files. Neither stale content in a recycled file nor the remains of an
+incomplete group can therefore be mistaken for the next frame.
 """
 
 import struct
@@ -35,18 +35,18 @@ _FILE = struct.Struct("<8sHHQIQQII16s16s")
 _RECORD_HEAD = struct.Struct("<IHHQQQB")
 # producer sequence, key hash.
 _RECORD_TAIL = struct.Struct("<QQ")
-# Both for a record of the partition's leader, which has no id of a producer.
+# The head and tail combined, for the leader's own records, which have no producer id.
 _OWN_RECORD = struct.Struct("<IHHQQQBQQ")
 _OWN_RECORD_BYTES = _OWN_RECORD.size  # without the length field (-4), with the CRC (+4)
 _CRC_OF_RECORD = 0x2144DF1C
-"""The CRC of every intact record, because each ends with the CRC of what is before it."""
-_LARGE_RECORD_BYTES = 64 * 1024  # the CRC of a longer one isn't computed a second time
+"""The CRC-32 residue: the CRC of any data that ends with its own CRC, as every record does."""
+_LARGE_RECORD_BYTES = 64 * 1024  # above this, a lone record's frame uses the residue
 
 FLAG_GROUP_END = 0x0001
 
 
 class FrameType(IntEnum):
-    """Operation on the segment that the frame header names. Numbers are never reused."""
+    """The operation that a frame records. The numbers are stored on disk and never reused."""
 
     STORE = 1
     REPAIR = 2
@@ -61,10 +61,10 @@ class FrameType(IntEnum):
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """A frame to be written. The log adds sequence number, nonce and checksums.
+    """A frame to be written. The log adds the sequence number, nonce and checksums.
 
-    ``kgt``, ``first_offset`` and ``record_count`` are u32 offsets within the segment. The parts of
-    ``body`` are written one after another.
+    ``kgt`` and ``first_offset`` are offsets within the segment and, like ``record_count``, must fit
+    in 32 bits. The parts of ``body`` are concatenated.
     """
 
     type: int
@@ -79,7 +79,7 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 class FrameHeader(msgspec.Struct, frozen=True):
-    """A frame header that was read. ``version`` may be unknown to this release."""
+    """A decoded frame header. Its ``version`` may be unknown to this release."""
 
     version: int
     type: int
@@ -116,14 +116,14 @@ class FileHeader(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProducerKind(IntEnum):
-    """Origin of a record. It determines how repeated records are detected."""
+    """A record's origin, which determines how duplicates are detected."""
 
-    OWN = 0  # the partition's leader; the command itself says what it refers to
-    PARTITION = 1  # another partition's outbox; numbered without gaps
+    OWN = 0  # the partition's leader; duplicates are recognized from the command's content
+    PARTITION = 1  # another partition's outbox, which numbers its messages consecutively
 
 
 class Record(msgspec.Struct, frozen=True):
-    """One record of a log. Its CRC is computed once and stays with it on disk and network."""
+    """A log record. Its CRC is computed once, and protects it both on disk and in transit."""
 
     lsn: int
     epoch: int
@@ -156,10 +156,10 @@ def encode_file_header(header: FileHeader) -> bytes:
 
 
 def decode_file_header(sector: bytes) -> FileHeader | None:
-    """Returns the header of a file, or None if it is incomplete or damaged.
+    """Decodes a file header, or returns None if it is incomplete or corrupt.
 
-    Later formats keep the position of these fields and of the checksum, and add further fields
-    behind them. So the ``format`` of every release can be read.
+    Future formats must leave these fields and the checksum in place and add new fields after them,
+    so that any release can read ``format``.
     """
     if len(sector) < _FILE.size + 4 or sector[: len(FILE_MAGIC)] != FILE_MAGIC:
         return None
@@ -184,9 +184,9 @@ def decode_file_header(sector: bytes) -> FileHeader | None:
 def encode_frame_header(
     frame: Frame, *, flags: int, frame_seq: int, prev_crc: int, group: tuple[int, int], nonce: int
 ) -> tuple[bytes, int]:
-    """Returns the 78 bytes before ``frame.body``, and their CRC for the next frame header.
+    """Returns the encoded frame header, and its CRC for chaining to the next header.
 
-    ``group`` is the group's id, and the number of its frames up to this one.
+    ``group`` is the group's id and the frame's 1-based position within it.
     """
     body_crc = 0
     body_length = 0
@@ -232,7 +232,7 @@ def decode_frame_header(buffer: bytes, offset: int = 0) -> FrameHeader | None:
 
 
 def encode_record(record: Record) -> bytes:
-    """Returns a record with its length at the beginning and its CRC at the end."""
+    """Encodes a record with a length prefix and a trailing CRC."""
     if record.producer_kind != ProducerKind.PARTITION:
         return encode_own_record(
             record.lsn,
@@ -268,7 +268,7 @@ def encode_own_record(
     key_hash: int,
     payload: bytes,
 ) -> bytes:
-    """Returns what ``encode_record`` does for a record of the partition's leader, as most are."""
+    """A faster ``encode_record`` for the common case of the leader's own records."""
     length = _OWN_RECORD_BYTES + len(payload)
     head = _OWN_RECORD.pack(length, 0, kind, lsn, epoch, created_at_ms, 0, sequence, key_hash)
     return b"".join((head, payload, _U32.pack(zlib.crc32(payload, zlib.crc32(head)))))

@@ -1,11 +1,11 @@
-"""Index of a segment's records in log files, and reading records by offset.
+"""A sparse index for finding a segment's records in the log files by offset.
 
-For each file and segment, a sparse index has the positions of frames, at most one per 64 KiB. So it
-stays small even if frames of dozens of segments alternate. REPAIR frames are rare and in no order,
-so the index has all of them.
+For each file and segment, the index stores the position of at most one STORE frame per 64 KiB, so
+it stays small even when dozens of segments are interleaved. REPAIR frames are rare and unordered,
+so all of them are indexed.
 
-Invariant: a frame of a segment begins less than ``SPACING_BYTES`` after an indexed frame of that
-segment, or is indexed itself.
+Invariant: every record frame is either indexed itself or starts less than ``SPACING_BYTES`` after
+an indexed frame of the same segment.
 """
 
 import zlib
@@ -33,21 +33,21 @@ SegmentKey = tuple[int, int]
 
 
 class FrameIndex(msgspec.Struct):
-    """Positions of the record frames in a file.
+    """The positions of the record frames in one file, by segment."""
 
-    ``extents`` has the end of the highest offset per segment.
-    """
-
+    # The offset after the segment's last record in this file.
     extents: dict[SegmentKey, int] = msgspec.field(default_factory=dict[SegmentKey, int])
+    # Sampled STORE frames, each packed as ``first_offset << 32 | position``.
     entries: dict[SegmentKey, "array[int]"] = msgspec.field(
         default_factory=dict[SegmentKey, "array[int]"]
     )
+    # The first offset and position of every REPAIR frame.
     repairs: dict[SegmentKey, list[tuple[int, int]]] = msgspec.field(
         default_factory=dict[SegmentKey, list[tuple[int, int]]]
     )
 
     def add(self, frame: Frame | FrameHeader, position: int) -> None:
-        """Adds the frame at ``position``. Frames must be added in the order of the file."""
+        """Indexes the frame at ``position``. Frames must be added in file order."""
         if frame.type == FrameType.STORE:
             key = (frame.partition, frame.segment)
             end = frame.first_offset + frame.record_count
@@ -66,9 +66,9 @@ class FrameIndex(msgspec.Struct):
             self.repairs.setdefault(key, []).append((frame.first_offset, position))
 
     def ranges(self, key: SegmentKey, lower: int) -> Iterator[tuple[int, int]]:
-        """Yields the ranges of the file that may have a segment's records from ``lower`` on.
+        """Yields the byte ranges to scan for a segment's records at or above ``lower``.
 
-        Every STORE frame with such records begins in one of the ranges ``[start, end)``.
+        Every STORE frame with such records starts in one of these half-open ranges.
         """
         entries = self.entries.get(key)
         if entries is None:
@@ -98,7 +98,7 @@ def scan_frames(
             window_at, offset = position, 0
         header = decode_frame_header(window, offset)
         if header is None or header.nonce != nonce:
-            # This is the padding after a group. The next group begins on a sector.
+            # Skip the padding after a group. The next group starts on a sector boundary.
             following = position + -position % 512
             if following == position:
                 return
@@ -126,9 +126,10 @@ def split_records(body: bytes) -> list[bytes]:
 
 
 class FoundRecords(msgspec.Struct, frozen=True):
-    """Consecutive records, beginning at ``first_offset``.
+    """Consecutive records, starting at ``first_offset``.
 
-    Without records, ``first_offset`` is the next offset that the log has, or None.
+    If ``records`` is empty, ``first_offset`` is the next offset in the log, or None if there is
+    none.
     """
 
     first_offset: int | None
@@ -136,7 +137,7 @@ class FoundRecords(msgspec.Struct, frozen=True):
 
 
 class RecordSearch:
-    """Collects a segment's records from one file after another."""
+    """Collects a run of a segment's records across successive files."""
 
     def __init__(self, key: SegmentKey, lower: int, upper: int, bytes_max: int) -> None:
         self._key = key
@@ -152,10 +153,10 @@ class RecordSearch:
         return self._expected >= self._upper or (self._bytes_left <= 0 and bool(self._records))
 
     def search_file(self, index: FrameIndex, handle: File, nonce: int, size: int) -> int | None:
-        """Searches the next file. Returns the position of a damaged frame, or None.
+        """Searches the next file. Returns the position of a corrupt frame, if it finds one.
 
-        Offsets of STORE frames ascend within a file and from file to file. REPAIR frames are in no
-        order.
+        STORE frames are in offset order within and across files, whereas REPAIR frames are
+        unordered.
         """
         repairs = sorted(index.repairs.get(self._key, ()))
         for start, end in index.ranges(self._key, self._lower):

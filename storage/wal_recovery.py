@@ -1,13 +1,14 @@
-"""Opens the write-ahead log: reads it, detects damage, and finds its end.
+"""Crash recovery for the write-ahead log: scans it, detects corruption and finds its end.
 
-A group is valid as a whole or not at all. If an invalid group is followed by an intact *later* one,
-it was synced once and is damaged now. Then the node refuses to start. Otherwise it was never
-synced: this is a torn tail, and the log ends before it.
-
-The last valid group may exist in the page cache only. Its process may have been killed before the
-sync. Or the sync failed, and the kernel considers the pages written. So this group is written again
-and synced. A torn tail needn't be erased, because its frames have a group id that won't be expected
+A group is either entirely valid or entirely invalid. Each group is written only after the previous
+one is synced, so an invalid group followed by an intact *later* one must have been corrupted, and
+the node refuses to start. Any other invalid group is a torn tail, and the log ends before it. A
+torn tail doesn't have to be erased, because its frames have the wrong group id for any later group
 at their position.
+
+The last valid group may exist only in the page cache, either because the process was killed before
+the sync, or because the sync failed and the kernel marked the pages clean. Recovery therefore
+rewrites and syncs that group.
 """
 
 import zlib
@@ -48,17 +49,17 @@ from perdure.storage.wal_format import (
     decode_frame_header,
 )
 
-_WINDOW_BYTES = 256 * 1024  # fits into the processor's cache
+_WINDOW_BYTES = 256 * 1024  # small enough for the CPU cache
 _SERIAL_HALF = 1 << 31
 _FRAME_TYPES = frozenset(FrameType)
 
 log = logger("wal")
 
 _Group = list[tuple[int, FrameHeader, bytes]]
-"""Position, header and body of each frame."""
+"""The position, header and body of each frame in a group."""
 
 FrameVisitor = Callable[[int, int, FrameHeader, bytes], None]
-"""Called for each frame in order, with file number, position, header and body."""
+"""Called for each frame in order, with its file number, position, header and body."""
 
 
 class Recovered(msgspec.Struct, frozen=True):
@@ -77,14 +78,13 @@ def open_wal(
     is_dead: Callable[[SegmentKey, int], bool],
     sizes: WalSizes | None = None,
 ) -> Recovered:
-    """Opens or creates the log of a disk, and syncs its last group.
+    """Opens or creates the log on a disk, and syncs its last group.
 
-    Files are skipped if their index file shows that all their records are dispensable (``is_dead``,
-    as in ``Wal.recycle``), and if a later file has a checkpoint. The checkpoint has all other
-    information of the skipped files.
+    A file is skipped if its index shows that all its records are dead (see ``Wal.recycle``) and a
+    later file has a checkpoint, which supersedes the file's other frames.
 
     Raises:
-        LogDamaged: synced data is missing or has changed. The message has file and byte.
+        LogDamaged: synced data is missing or corrupt.
         DataDirectoryForeign: a file belongs to another cluster or disk.
         DataDirectoryTooNew: a later release wrote a file.
         DiskFull: there is no space for the first file of a new log.
@@ -113,7 +113,7 @@ def open_wal(
 
 def _create(disk: Disk, identity: WalIdentity, entropy: Entropy, sizes: WalSizes) -> Wal:
     for name in disk.list_folder(FOLDER):
-        disk.remove(f"{FOLDER}/{name}")  # spare files of an interrupted creation
+        disk.remove(f"{FOLDER}/{name}")  # left over from an interrupted attempt to create the log
     name = f"{FOLDER}/spare-first"
     try:
         handle = disk.create_zeroed(name, sizes.first_file)
@@ -138,7 +138,7 @@ def _create(disk: Disk, identity: WalIdentity, entropy: Entropy, sizes: WalSizes
 
 
 class _LogScan:
-    """Reads files in order, and keeps the values that the next frame must continue."""
+    """Scans the log files in order, verifying that each frame chains to the previous one."""
 
     def __init__(self, disk: Disk, identity: WalIdentity, visit: FrameVisitor) -> None:
         self._disk = disk
@@ -172,13 +172,10 @@ class _LogScan:
         return 0
 
     def read_file(self, seq: int, skip_if_dead: Callable[[SegmentKey, int], bool] | None) -> None:
-        """Reads a file, or skips it if it isn't needed.
-
-        Its index file then shows that all its records are dispensable.
-        """
+        """Reads a file, unless its index shows that ``skip_if_dead`` holds for all its records."""
         handle = self._disk.open(file_name(seq))
         header = self._check_header(seq, handle)
-        # A start on a full disk may have shortened the file.
+        # The file may have been truncated by a startup on a full disk.
         file = WalFile(seq, header.nonce, min(header.file_bytes, handle.size()), handle)
         self._check_continues(header, seq)
         self.files.append(file)
@@ -264,6 +261,7 @@ class _LogScan:
         if group is None:
             return None
         for position, header, body in group:
+            # The checksums are valid, so treating this as a torn tail would discard synced data.
             if header.version != FRAME_VERSION or header.type not in _FRAME_TYPES:
                 raise DataDirectoryTooNew(
                     f"{file_name(file.seq)} has a frame of version {header.version}, type "
@@ -335,12 +333,13 @@ def _find_later_group(file: WalFile, position: int, expected: int) -> int | None
     """Returns the position of an intact frame of a group after ``expected``, if there is one."""
     while position < file.size:
         window = file.file.read(_WINDOW_BYTES, position)
-        # Free space is zeros, in which one byte is found to be missing much sooner than four.
+        # Free space is mostly zeros, and searching it for one byte is much faster than for four.
         start = window.find(FRAME_MAGIC) if FRAME_MAGIC[0] in window else -1
         while start >= 0:
             if start % SECTOR_BYTES == 0:
                 header = decode_frame_header(window, start)
                 if header is not None and header.nonce == file.nonce:
+                    # Group ids wrap around, so compare them with serial number arithmetic.
                     distance = (header.group_id - expected) & 0xFFFF_FFFF
                     if 0 < distance < _SERIAL_HALF:
                         return position + start

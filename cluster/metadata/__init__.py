@@ -1,1 +1,1 @@
-"""Linearizable registers that hold the cluster's configuration, and the stores that keep them."""
+"""The metadata store: linearizable registers that hold the cluster's configuration."""

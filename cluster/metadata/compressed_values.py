@@ -1,6 +1,7 @@
-"""Compresses values that exceed the limit of a register, to a few percent of their size.
+"""Transparent compression of values that exceed the register size limit.
 
-Shorter values are stored uncompressed, so that older releases can read them.
+Such values typically shrink to a few percent of their size. Smaller values are stored uncompressed,
+so that older releases can read them.
 """
 
 from collections.abc import Callable
@@ -9,20 +10,20 @@ from perdure.cluster.metadata.register_store import CasOutcome, MetadataStore, V
 from perdure.core.limits import METADATA_VALUE_BYTES_MAX
 
 _COMPRESSED = b"\xc1"  # never the first byte of MessagePack
-_PRESET = 1  # its dictionary of 1 MiB covers the previous deployments of a registry
+_PRESET = 1  # Its 1 MiB dictionary is large enough to reach a registry's earlier deployments.
 
 
 def compress(value: bytes) -> bytes:
-    """Returns the register's value for encoded MessagePack."""
+    """Compresses a MessagePack value if it is too large for a register."""
     if len(value) <= METADATA_VALUE_BYTES_MAX:
         return value
-    import lzma  # few nodes have such values
+    import lzma  # Imported lazily, because few nodes need it.
 
     return _COMPRESSED + lzma.compress(value, preset=_PRESET)
 
 
 def decompress(value: bytes) -> bytes:
-    """Returns the encoded MessagePack in a register's value."""
+    """The inverse of ``compress``."""
     if value.startswith(_COMPRESSED):
         import lzma
 
@@ -31,7 +32,7 @@ def decompress(value: bytes) -> bytes:
 
 
 class CompressedRegisters:
-    """A metadata store whose callers see uncompressed values."""
+    """A ``MetadataStore`` wrapper that compresses and decompresses large values."""
 
     def __init__(self, metadata: MetadataStore) -> None:
         self._metadata = metadata

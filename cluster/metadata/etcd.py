@@ -1,15 +1,13 @@
-"""Keeps the registers in an etcd cluster of the operator, over etcd's v3 API.
+"""A metadata store backed by an external etcd cluster, using the v3 API.
 
-Each register is a key below a prefix. Keys are never deleted, so etcd's versions are those of the
-registers: from 1, plus one with each write. Reads are linearizable, and a write is a transaction
-that compares the version.
+Each register is a key under a common prefix. Keys are never deleted, so etcd's per-key version
+serves as the register's version. Reads are linearizable, and each write is a transaction that
+compares the version.
 
-Endpoints are tried in turn. A write that may have reached a server is not sent again: if its
-response is lost, the outcome is Unknown. If etcd requires a user, the calls carry a token. A call
-that is refused because its token has expired was not executed, and is repeated with a new one.
-
-After a failure, the files with password and certificates are read again, so they can be renewed
-while the node runs.
+Endpoints are tried in turn. etcd doesn't deduplicate requests, so a write that may have reached a
+server is never retried, and its outcome is ``Unknown``. A call rejected for an expired
+authentication token is known not to have run, and is retried with a new token. The password and
+certificate files are reread after each failure, so they can be rotated without a restart.
 """
 
 import asyncio
@@ -51,25 +49,25 @@ _TXN = "/etcdserverpb.KV/Txn"
 _WATCH = "/etcdserverpb.Watch/Watch"
 _LOGIN = "/etcdserverpb.Auth/Authenticate"
 _STATUS = "/etcdserverpb.Maintenance/Status"
-# etcd's errors for calls that were refused because of their token, before any effect.
+# Errors with which etcd rejects a stale token, before the call has any effect.
 _STALE_TOKEN = ("invalid auth token", "revision of auth store is old")
-_LAST_KEY = "cluster"  # imported last: a store with this key can be joined
+_LAST_KEY = "cluster"  # imported last, because nodes can join as soon as it exists
 _NEVER = 1 << 62  # a version that no register reaches
 _NO_LOGIN_NEEDED = "authentication is not enabled"
 _OPTIONS: list[tuple[str, Any]] = [
     ("grpc.max_receive_message_length", METADATA_MESSAGE_BYTES_MAX),
-    ("grpc.enable_retries", 0),  # or a write could be executed twice
+    ("grpc.enable_retries", 0),  # A retry could send a write twice.
     ("grpc.enable_http_proxy", 0),
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
-    # This class tries the endpoints in turn, so a channel may soon dial again.
+    # We rotate through the endpoints, so a failed channel should be ready to redial soon.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.max_reconnect_backoff_ms", 1_000),
 ]
 
 _ETCD_ERROR_PREFIX = "etcdserver:"
-# Status codes of gRPC after which a retry fails too.
+# Non-retryable gRPC status codes.
 _FINAL_CODES = ("INVALID_ARGUMENT", "PERMISSION_DENIED", "FAILED_PRECONDITION", "UNAUTHENTICATED")
 _NO_SPACE = "database space exceeded"
 _REJECTION_ADVICE = (
@@ -86,7 +84,7 @@ _REJECTION_ADVICE = (
 
 
 class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Addresses and credentials of etcd. Without ``authority`` the connection is not encrypted."""
+    """Connection settings for etcd. TLS is used only if ``authority`` is set."""
 
     endpoints: Sequence[str]  # host:port
     prefix: str = "perdure/"
@@ -98,9 +96,9 @@ class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EtcdMetadata:
-    """Implements ``Registers``. Needs a running event loop.
+    """The etcd implementation of ``Registers``. It must be created inside an event loop.
 
-    ``read_settings`` returns the settings with the present content of their files.
+    ``read_settings`` reloads the settings from their files, to pick up rotated credentials.
     """
 
     def __init__(
@@ -131,16 +129,16 @@ class EtcdMetadata:
         return {self._short(pair.key): _versioned(pair) for pair in response.kvs}
 
     async def cas(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
-        """Writes ``value`` if the version is ``expected`` (None: if the register doesn't exist).
+        """Performs a compare-and-set, as described in ``MetadataStore.cas``.
 
         Raises:
-            MetadataTooLarge: key or value exceed the limit; nothing was written.
-            MetadataUnavailable: etcd refuses writes. If its database is full, this one may still
-                have happened.
+            MetadataTooLarge: the key or value exceeds its limit. Nothing was written.
+            MetadataUnavailable: etcd rejects writes. If its database is full, this write may still
+                have taken effect.
         """
         check_size(key, value)
         name = self._full(key)
-        # Compares the version for equality, by default.
+        # The default comparison is version equality, and a missing key has version 0.
         compare = pb.Compare(key=name, version=expected or 0)
         write_request = pb.RequestOp(request_put=pb.PutRequest(key=name, value=value))
         read_request = pb.RequestOp(request_range=pb.RangeRequest(key=name))
@@ -161,14 +159,15 @@ class EtcdMetadata:
     # --- For operators ----------------------------------------------------------------------------
 
     async def import_registers(self, registers: dict[str, Versioned]) -> None:
-        """Imports registers with their versions into an empty prefix; ``cluster`` comes last.
+        """Imports registers into an empty prefix, preserving their versions.
 
-        etcd's version counts writes, so each register is written as often as its version says.
+        An etcd version is a count of writes, so each register is written repeatedly until it
+        reaches its version. The ``cluster`` register is written last.
 
         Raises:
-            MetadataNotEmpty: there are registers already, possibly of an interrupted import.
+            MetadataNotEmpty: registers already exist, possibly from an interrupted import.
             MetadataTooLarge: a register exceeds the limit.
-            MetadataUnavailable: etcd doesn't respond; the import may be incomplete.
+            MetadataUnavailable: etcd doesn't respond. The import may be incomplete.
         """
         for key, register in registers.items():
             check_size(key, register.value)
@@ -192,10 +191,10 @@ class EtcdMetadata:
         return list(await asyncio.gather(*map(self._endpoint_status, range(len(self._channels)))))
 
     async def check_writable(self) -> None:
-        """Checks that etcd accepts writes, without changing anything.
+        """Checks that etcd accepts writes, using a transaction that can never succeed.
 
         Raises:
-            MetadataUnavailable: it refuses them, or doesn't respond.
+            MetadataUnavailable: etcd rejects writes or doesn't respond.
         """
         if isinstance(await self.cas(_LAST_KEY, _NEVER, b""), Unknown):
             raise MetadataUnavailable(f"etcd didn't confirm a write ({self._failure}): try again")
@@ -226,7 +225,11 @@ class EtcdMetadata:
         return response
 
     async def _request(self, method: str, request: Any, kind: Any, *, may_repeat: bool) -> Any:
-        """Calls the endpoints in turn. Returns None if none answers, or if one may have acted."""
+        """Tries the endpoints in turn, and returns None on timeout.
+
+        Unless ``may_repeat`` is set, it also returns None after any attempt with an unknown
+        outcome.
+        """
         deadline = self._clock.monotonic() + METADATA_CALL_MS / 1000
         while self._clock.monotonic() < deadline:
             try:
@@ -239,13 +242,14 @@ class EtcdMetadata:
         return None
 
     async def _call(self, method: str, request: Any, kind: Any) -> Any:
-        """Calls the current endpoint, and repeats the call if its token has expired."""
+        """Calls the current endpoint, and retries once if the token has expired."""
         token = await self._log_in()
         try:
             return await self._call_at(self._endpoint, method, request, kind, token)
         except grpc.RpcError as failure:
             if token is None or not _is_stale(failure):
                 raise
+            # A concurrent call may already have obtained a fresh token.
             if self._token == token:
                 self._token = None
         return await self._call_at(self._endpoint, method, request, kind, await self._log_in())
@@ -264,11 +268,7 @@ class EtcdMetadata:
         )
 
     async def _log_in(self) -> str | None:
-        """Returns the token for calls, or None if there is no user.
-
-        Raises:
-            _LoginFailed: etcd sent no token. The intended call was not made.
-        """
+        """Returns an authentication token, or None if authentication isn't in use."""
         user = self._settings.user
         if user is None or self._token is not None:
             return self._token
@@ -304,11 +304,7 @@ class EtcdMetadata:
         )
 
     def _on_failure(self, failure: Exception) -> None:
-        """Uses renewed passwords and certificates from now on, if there are any.
-
-        Raises:
-            MetadataUnavailable: there are none, and etcd would refuse the call again.
-        """
+        """Reloads the credentials. If they are unchanged, raises for a non-retryable failure."""
         self._failure = _details(failure)
         with suppress(InvalidConfiguration):  # a file is being replaced
             current = self._read_settings()
@@ -329,7 +325,7 @@ class EtcdMetadata:
         await asyncio.sleep(METADATA_PAUSE_MS / 1000)
 
     async def _watch_registers(self) -> None:
-        """Watches all keys below the prefix. After each interruption, all keys are hinted."""
+        """Watches the prefix until cancelled, reporting every key after each reconnect."""
         start = self._prefix.encode()
         create = pb.WatchCreateRequest(key=start, range_end=_end_of(start))
         while True:
@@ -348,24 +344,24 @@ class EtcdMetadata:
                     )
                 finally:
                     call.cancel()
-            if not ended_in_silence:  # an idle endpoint is kept: the next one may be dead
+            if not ended_in_silence:  # Stay on a merely idle endpoint, as the next may be down.
                 await self._next_endpoint()
 
     async def _watch(self, call: Any, request: Any) -> bool:
-        """Hints at the changes of one watch until it ends.
+        """Forwards one watch stream's events to the watchers.
 
-        Returns True if it ended because nothing happened for ``METADATA_WATCH_MS``.
+        Returns True if it stopped because the stream was idle for ``METADATA_WATCH_MS``.
         """
         async with asyncio.timeout(2 * METADATA_TRY_MS / 1000):
-            # Without the iterator: the library's task for it survives a call that the server ends.
+            # Don't use a request iterator: grpc leaks its task if the server ends the call.
             await call.write(request)
             response = await call.read()
-        for key in await self.scan(""):  # the watch is active: read what changed before
+        for key in await self.scan(""):  # Scan after the watch starts, so that no change is missed.
             self._watchers.notify(key)
         while response is not grpc.aio.EOF and not response.canceled:
             for event in response.events:
                 self._watchers.notify(self._short(event.kv.key))
-            # An idle watch is renewed: a dead stream may never report its end.
+            # Renew an idle watch, because a dead stream may never report an error.
             try:
                 async with asyncio.timeout(METADATA_WATCH_MS / 1000):
                     response = await call.read()
@@ -375,7 +371,7 @@ class EtcdMetadata:
 
 
 class _LoginFailed(Exception):
-    """etcd sent no token, so the intended call was not made."""
+    """Authentication failed, so the actual request was never sent."""
 
 
 _WATCH_ENDED = (
@@ -388,7 +384,6 @@ _WATCH_ENDED = (
 
 
 def serialize(message: Any) -> bytes:
-    """Returns a protobuf message as bytes."""
     content: bytes = message.SerializeToString()
     return content
 
@@ -435,10 +430,7 @@ def _was_not_sent(failure: Exception) -> bool:
 
 
 def _explain_rejection(code: str, details: str, user: str | None, prefix: str) -> str | None:
-    """Returns why etcd refused a call, and the next step. Returns None if a retry may help.
-
-    ``code`` and ``details`` are the gRPC status of the call.
-    """
+    """Explains a non-retryable gRPC status and how to fix it. Returns None if it is retryable."""
     if not details.startswith(_ETCD_ERROR_PREFIX) or not (
         code in _FINAL_CODES or _NO_SPACE in details
     ):

@@ -1,8 +1,9 @@
-"""Keeps the registers of a single node: one file per register, replaced atomically.
+"""The single-node metadata store: one atomically replaced file per register.
 
-The data directory is locked, so this process is the only writer. A file holds the version (u64),
-the CRC of version and value (u32), and the value. If a write fails for another reason than a full
-disk or a lack of file descriptors, the content of the disk is unknown, and all later calls fail.
+The data directory is locked, so this process is the only writer. Each file contains the version
+(u64), a CRC of the version and value (u32), and the value. If a write fails for any reason other
+than a full disk or a lack of file descriptors, the state on disk is unknown and all later calls
+fail.
 """
 
 import asyncio
@@ -27,16 +28,16 @@ FOLDER = "metadata"
 
 
 class FileMetadata:
-    """The registers in the folder ``metadata`` of the data directory.
+    """Stores registers in the data directory's ``metadata`` folder.
 
-    ``threads`` write several registers at once, while the event loop goes on. A disk syncs them
-    together. Without threads, each write blocks the loop.
+    With ``threads``, different registers are written concurrently, which lets the disk combine
+    their syncs. Otherwise, each write blocks the event loop.
     """
 
     def __init__(self, disk: Disk, threads: Executor | None = None) -> None:
         self._disk = disk
         self._threads = threads
-        self._writes: dict[str, asyncio.Task[Versioned]] = {}  # those in progress, by key
+        self._writes: dict[str, asyncio.Task[Versioned]] = {}  # in-flight writes, by key
         self._values: dict[str, Versioned] = {}
         self._watchers = Watchers()
         self._failure: OSError | None = None
@@ -54,15 +55,15 @@ class FileMetadata:
         return {key: at for key, at in sorted(self._values.items()) if key.startswith(prefix)}
 
     async def cas(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
-        """Writes ``value`` if the version is ``expected`` (None: if the register doesn't exist).
+        """Performs a compare-and-set, as described in ``MetadataStore.cas``.
 
         Raises:
-            DiskFull: nothing was written.
-            MetadataTooLarge: nothing was written.
+            DiskFull, MetadataTooLarge: nothing was written.
             MetadataUnavailable: too many files are open. The value may appear after a restart.
             OSError: this or an earlier write failed.
         """
         check_size(key, value)
+        # Serialize writes per key, or two callers could both pass the version check.
         while (other := self._writes.get(key)) is not None:
             await asyncio.wait((other,))
         self._check_failure()
@@ -74,7 +75,8 @@ class FileMetadata:
         if self._threads is None:
             return await self._write(key, written)
         write = self._writes[key] = asyncio.ensure_future(self._write(key, written))
-        return await asyncio.shield(write)  # a thread goes on if the caller is cancelled
+        # The thread finishes the write even if the caller is cancelled, so the cache must follow.
+        return await asyncio.shield(write)
 
     async def _write(self, key: str, written: Versioned) -> Versioned:
         head, value = written.version.to_bytes(8, "little"), written.value
@@ -107,7 +109,7 @@ class FileMetadata:
         return self._watchers.add(prefix, on_change)
 
     async def aclose(self) -> None:
-        """Waits for writes in progress, and ends the threads."""
+        """Waits for in-flight writes and shuts down the threads."""
         if self._writes:
             await asyncio.wait(tuple(self._writes.values()))
         if self._threads is not None:
@@ -133,7 +135,7 @@ class FileMetadata:
 
 
 def _name(key: str) -> str:
-    # Dots stand for "/". Those of a key, such as one with the name of a node, are escaped.
+    # Slashes become dots, so literal dots, as in a node name, have to be escaped.
     invariant(key != "", "invalid metadata key", key=key)
     return key.replace("%", "%25").replace(".", "%2E").replace("/", ".")
 

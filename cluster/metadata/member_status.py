@@ -1,19 +1,19 @@
-"""Status of the servers that keep the metadata: members of the quorum, or etcd endpoints."""
+"""The status of the servers behind a metadata store."""
 
 import msgspec
 
 
 class MemberStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Status of one server.
-
-    ``failure``: why its status is unknown. ``term``: number of leader elections. ``detail``: more
-    information, for people. ``alarm``: why it accepts no writes.
-    """
+    """The status of one Raft member or etcd endpoint."""
 
     name: str
+    # Why the status couldn't be retrieved, if it couldn't.
     failure: str | None = None
     is_leader: bool = False
     has_leader: bool = False
+    # The Raft term, which increases with each election.
     term: int = 0
+    # Additional human-readable information.
     detail: str = ""
+    # Why the server is rejecting writes, if it is.
     alarm: str | None = None

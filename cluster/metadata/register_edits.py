@@ -1,4 +1,4 @@
-"""Changes typed registers; handles conflicts and unknown outcomes of writes."""
+"""A read-modify-write loop for typed registers, which handles conflicts and unknown outcomes."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Edited(msgspec.Struct, Generic[T], frozen=True):
-    """A register after an edit, and its decoded value. ``is_changed``: this edit has changed it."""
+    """A register and its decoded value after an edit, and whether the edit wrote to it."""
 
     register: Versioned
     value: T
@@ -29,15 +29,18 @@ async def edit_register(
     change: Callable[[T | None], T | None],
     known: Versioned | None = None,
 ) -> Edited[T] | None:
-    """Changes a register by compare-and-set, and retries after conflicts.
+    """Updates a register by compare-and-set, retrying on conflict.
 
-    ``change`` gets the current value, or None if there is none. It returns the new value, or None
-    to change nothing. It may be called several times. ``known`` is a recent reading, which saves
-    one. Returns None if the register doesn't exist afterwards.
+    Returns the resulting register, or None if it still doesn't exist.
+
+    Args:
+        change: Receives the current value (None if there is none) and returns the new one, or None
+            to leave it unchanged. It may be called several times.
+        known: A recently read copy of the register, which saves the initial read.
 
     Raises:
-        MetadataConflict: other nodes changed the register each time.
-        MetadataUnavailable: the metadata can't be reached. The change may have been made.
+        MetadataConflict: every attempt conflicted with another writer.
+        MetadataUnavailable: the store is unreachable. The change may have taken effect.
     """
     register, is_uncertain = known or await store.get(key), False
     for _ in range(REGISTER_EDIT_ROUNDS_MAX):

@@ -1,7 +1,7 @@
-"""Interface of the metadata: linearizable registers with compare-and-set, and hints of changes.
+"""The metadata store interface: linearizable registers with compare-and-set and watches.
 
-The rest of perdure relies on nothing else. Values are bytes. Versions start at 1 and grow by one
-with each successful ``cas``.
+The rest of perdure depends only on this interface. Values are opaque bytes. Versions start at 1 and
+increase by one with each successful ``cas``.
 """
 
 from collections.abc import Callable
@@ -24,13 +24,13 @@ class Versioned(msgspec.Struct, frozen=True):
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """The register had another version than expected: ``version``, or None if it doesn't exist."""
+    """The comparison failed. ``version`` is the actual one, or None if there is no register."""
 
     version: int | None
 
 
 class Unknown(msgspec.Struct, frozen=True):
-    """The write may have happened. Read the register and compare it with what you wrote."""
+    """The write may or may not have taken effect. Read the register back to find out."""
 
 
 CasOutcome = Versioned | Conflict | Unknown
@@ -48,19 +48,22 @@ class MetadataStore(Protocol):
         ...
 
     async def cas(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
-        """Writes ``value`` if the version is ``expected`` (None: if the register doesn't exist).
+        """Writes ``value`` if the register's version is ``expected``.
+
+        Pass None as ``expected`` to create a register that doesn't exist yet.
 
         Raises:
             MetadataTooLarge: nothing was written.
-            MetadataUnavailable: the store refuses writes now. As after Unknown, this one may have
-                happened.
+            MetadataUnavailable: the store is rejecting writes. As with ``Unknown``, this write may
+                have taken effect.
         """
         ...
 
     def watch(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
-        """Calls ``hint(key)`` when a key below ``prefix`` may have changed.
+        """Calls ``on_change(key)`` whenever a key that starts with ``prefix`` may have changed.
 
-        Hints may be lost, late or repeated. Call the returned function to end them.
+        Notifications are only hints, and may be lost, delayed or duplicated. Returns a function
+        that cancels the watch.
         """
         ...
 
@@ -69,22 +72,22 @@ class Registers(MetadataStore, Protocol):
     """A store that can also list its registers."""
 
     async def scan(self, prefix: str) -> dict[str, Versioned]:
-        """Returns all registers below ``prefix``, as of one moment.
+        """Returns a consistent snapshot of all registers whose keys start with ``prefix``.
 
         Raises:
-            MetadataUnavailable: they could not be read in time.
+            MetadataUnavailable: the read timed out.
         """
         ...
 
 
 class Watchers:
-    """The callbacks of the callers of ``watch``."""
+    """A registry of watch callbacks, for use by store implementations."""
 
     def __init__(self) -> None:
         self._callbacks: dict[object, tuple[str, Callable[[str], None]]] = {}
 
     def add(self, prefix: str, on_change: Callable[[str], None]) -> Callable[[], None]:
-        """Registers a callback for keys below ``prefix``. The returned function removes it."""
+        """Registers a callback for a key prefix. Returns a function that removes it."""
         entry = object()
         self._callbacks[entry] = prefix, on_change
 

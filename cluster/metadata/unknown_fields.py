@@ -1,7 +1,7 @@
-"""Keeps fields of a later release when this one changes a register.
+"""Preserves unknown fields when a register is updated, for forward compatibility.
 
-While nodes of two releases run side by side, the older one also changes registers that the later
-one has written. It decodes only the fields that it knows. This adds the others to the new value.
+During a rolling upgrade, an older node may update a register that a newer one wrote. It decodes
+only the fields that it knows, so the other fields have to be copied into the new value.
 """
 
 from typing import Any, TypeVar
@@ -12,11 +12,10 @@ T = TypeVar("T")
 
 
 def encode_change(stored: bytes | None, before: T | None, after: T) -> bytes:
-    """Encodes the new value of a register.
+    """Encodes ``after``, carrying over any unknown fields from ``stored``.
 
-    ``stored`` is the present value, and ``before`` the same decoded, from which ``after`` was made.
-    Later fields are kept in structs that are maps, and at the end of the outermost struct if that
-    is an array.
+    ``before`` must be the decoded form of ``stored``. Unknown fields are preserved in map-encoded
+    structs, and at the end of the outermost struct if it is array-encoded.
     """
     changed = msgspec.msgpack.encode(after)
     if stored is None:
@@ -29,7 +28,7 @@ def encode_change(stored: bytes | None, before: T | None, after: T) -> bytes:
 
 
 def _merge(before: Any, known: Any, changed: Any) -> Any:
-    """Adds to ``changed`` what ``before`` has in addition to ``known``."""
+    """Returns ``changed`` plus the fields that are in ``before`` but not in ``known``."""
     if known == changed:
         return before
     match before, known, changed:

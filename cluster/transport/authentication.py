@@ -1,4 +1,4 @@
-"""TLS of the cluster port, and checks of what else protects it: a secret, or its address."""
+"""Credentials for the cluster port: mutual TLS, the cluster secret and the exposure check."""
 
 import ipaddress
 import ssl
@@ -15,33 +15,30 @@ from perdure.core.secret import Secret
 from perdure.core.text_files import read_bytes, to_utf8
 from perdure.web.tls_files import explaining_failures, load_authority, load_pair, read_stamps
 
-# Files with keys, secrets and certificates. A private key has some hundred bytes.
+# The most that is used of a secret file. Real keys and secrets are only a few hundred bytes.
 KEY_FILE_BYTES_MAX = 64 * KIB
 
 
 NODE_NAME = "node.perdure.internal"
-"""The name in all certificates that are made from a secret: the handshake says which node it is."""
+"""The name in all certificates derived from a secret. The handshake identifies the actual node."""
 
 
 class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
-    """PEM files for TLS.
-
-    Changed files are read again, so certificates are renewed without a restart.
-
-    ``authority`` signs the certificates of all nodes. The certificate of a dialled node must name
-    the host that was dialled or, if it is set, ``server_name``.
-    """
+    """PEM files for TLS. They are reloaded on change, so renewal doesn't require a restart."""
 
     certificate: Path
     key: Path
+    # The certificate authority that signs all nodes' certificates.
     authority: Path
+    # The name that a dialled node's certificate must contain. It defaults to the dialled host.
     server_name: str = ""
 
     def check(self) -> None:
-        """Checks the contents of the files.
+        """Validates the files.
 
         Raises:
-            InvalidConfiguration: a file can't be read or isn't PEM, or the key is another one's.
+            InvalidConfiguration: a file is unreadable or isn't PEM, or the key doesn't match the
+                certificate.
         """
         self.load(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
 
@@ -57,12 +54,10 @@ class TlsFiles(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DerivedCertificates(msgspec.Struct, frozen=True, kw_only=True):
-    """A key and certificates that were made from the cluster secret, as PEM.
-
-    ``password``: that of the key, because Python reads keys from files only.
-    """
+    """A private key and certificates derived from the cluster secret, in PEM format."""
 
     key: str
+    # Encrypts the key, which has to pass through a temporary file for ``ssl`` to load it.
     password: str
     certificate: str
     trusted: str
@@ -82,10 +77,10 @@ class DerivedCertificates(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Certificates(Protocol):
-    """The certificates of one process: ``TlsFiles``, or those made from the cluster secret."""
+    """A source of TLS credentials: either ``TlsFiles`` or ``DerivedCertificates``."""
 
     def load(self, context: ssl.SSLContext) -> None:
-        """Makes the context show this process's certificate, and trust those of the others."""
+        """Loads this process's certificate and the trusted authorities into the context."""
         ...
 
     def version(self) -> object:
@@ -98,25 +93,24 @@ class Certificates(Protocol):
 
 
 def make_context(certificates: Certificates, protocol: int) -> ssl.SSLContext:
-    """Returns a context with which both sides of a connection show a certificate."""
+    """Returns a TLS 1.3 context that requires mutual authentication."""
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED
     context.set_alpn_protocols(["h2"])
-    # The usual preference of a system may be a curve that takes three times as long.
+    # The system's default curve can be three times as slow.
     context.set_ecdh_curve("prime256v1")
     certificates.load(context)
     return context
 
 
 class ClusterSecret(msgspec.Struct, frozen=True):
-    """The secret in a file.
+    """The cluster secret, as read from a file."""
 
-    ``value`` doesn't depend on how an editor saved the file. ``verbatim`` is what releases before
-    0.6.0 use, including any byte order mark and carriage returns. It is None if both are the same.
-    """
-
+    # The normalized secret, which doesn't depend on the file's encoding or line endings.
     value: Secret[bytes]
+    # The form used by releases before 0.6.0, including any byte order mark and carriage returns. It
+    # is None if it equals ``value``.
     verbatim: Secret[bytes] | None = None
 
     def reveal_forms(self) -> list[bytes]:
@@ -142,19 +136,19 @@ def read_secret(path: Path) -> ClusterSecret:
         value = to_utf8(content).replace(b"\r\n", b"\n").strip()
     except ValueError:
         value = verbatim  # random bytes, not text
-    # A secret that is long enough only with its mark was accepted, and has to keep working.
+    # Earlier releases accepted a secret that is long enough only with its byte order mark.
     if value == verbatim or len(value) < limits.FABRIC_SECRET_BYTES_MIN:
         return ClusterSecret(Secret(verbatim))
     return ClusterSecret(Secret(value), Secret(verbatim))
 
 
 def check_exposure(bind: str, *, tls: TlsFiles | None, is_trusted: bool) -> None:
-    """Checks that the cluster port is protected by TLS or a shared secret, or bound to loopback.
+    """Checks that the cluster port is protected by TLS or a secret, or bound to loopback.
 
-    ``is_trusted``: there is a shared secret, or the operator has declared the network safe.
+    Set ``is_trusted`` if there is a cluster secret, or the operator has declared the network safe.
 
     Raises:
-        InvalidConfiguration: any machine that reaches the port could join the cluster.
+        InvalidConfiguration: any machine that can reach the port could join the cluster.
     """
     if tls is not None or is_trusted or is_loopback(bind):
         return
@@ -166,7 +160,7 @@ def check_exposure(bind: str, *, tls: TlsFiles | None, is_trusted: bool) -> None
 
 
 def names_in_certificate(session: ssl.SSLObject | None) -> tuple[str, ...] | None:
-    """Returns the names in the certificate of the other side; None without TLS."""
+    """Returns the common and alternative names in the peer's certificate, or None without TLS."""
     if session is None:
         return None
     certificate = cast("dict[str, Any]", session.getpeercert() or {})

@@ -1,9 +1,9 @@
-"""The certificates with which nodes identify themselves, made from the cluster secret.
+"""Derives mutual TLS certificates from the cluster secret.
 
-From the secret, every node derives the same authority, and signs a certificate for a key that it
-has only in memory. So knowing the secret suffices, recorded traffic stays unreadable if the secret
-becomes known later, and nothing has to be renewed. The dates of these certificates mean
-nothing: a wrong clock must not split a cluster.
+Every node derives the same certificate authority from the secret, and uses it to sign a freshly
+generated key. Operators therefore have only the secret to distribute and nothing to renew, and
+recorded traffic stays confidential even if the secret leaks later. The certificates effectively
+never expire, so a wrong clock can't split a cluster.
 """
 
 import datetime
@@ -32,14 +32,15 @@ def make_certificates(
     password: str = "",
     verbatim: Secret[bytes] | None = None,
 ) -> DerivedCertificates:
-    """Returns a new key and its certificate, made from the cluster secret.
+    """Generates a key, and signs it with the authority derived from ``secret``.
 
-    The authorities of ``others`` are trusted, too, so that a secret can be replaced without a stop.
-    ``password``: encrypts the key.
-
-    With ``verbatim``, which is how older nodes read the same file, that authority signs the
-    certificate, and is itself signed by the authority of ``secret``. Nodes that know either form
-    accept this chain. Both authorities have the same name, so the path length limit allows it.
+    Args:
+        others: Additional secrets to trust, so that a secret can be rotated without downtime.
+        password: Encrypts the private key.
+        verbatim: The secret as older releases read it. If given, its authority signs the
+            certificate and is cross-signed by the authority for ``secret``, so nodes that know
+            either form accept the chain. The two authorities have the same name, which exempts the
+            link from the path length limit.
     """
     authority_key, authority = _make_authority(cluster, secret)
     trusted = [authority, *(_make_authority(cluster, other)[1] for other in others)]
@@ -69,7 +70,7 @@ def make_certificates(
 def _make_authority(
     cluster: str, secret: bytes
 ) -> tuple[ec.EllipticCurvePrivateKey, x509.Certificate]:
-    """Derives the authority. scrypt makes each guess at a secret cost 80 ms."""
+    """Derives the certificate authority. scrypt slows brute-force attacks to 80 ms per guess."""
     stretched = scrypt(
         secret, salt=_PURPOSE + b"/" + cluster.encode(), n=2**14, r=8, p=1, maxmem=2**26, dklen=32
     )

@@ -1,6 +1,6 @@
-"""Compresses the frames that a node sends to other zones, where traffic is slow or is billed.
+"""Compresses frames sent to other zones, where bandwidth is limited or billed.
 
-Compression runs on the event loop, so it has a budget. Frames beyond that are sent as they are.
+Compression runs on the event loop, so it has a budget. Frames beyond it are sent uncompressed.
 """
 
 import zlib
@@ -8,9 +8,9 @@ import zlib
 from perdure.cluster.protocol.message_codec import Deflated, encode
 from perdure.core.limits import KIB, MIB
 
-# Frames to other zones are compressed from this size on, within a byte budget per tick and node.
-# At 12 to 22 ms per MB, that takes less than a tenth of the event loop's time.
+# Smaller frames are never compressed.
 FABRIC_COMPRESSED_BYTES_MIN = 4 * KIB
+# The node's budget. At 12 to 22 ms per MB, it takes less than a tenth of the event loop's time.
 FABRIC_COMPRESSED_BYTES_PER_TICK = 4 * MIB
 
 
@@ -20,7 +20,7 @@ _RATIO_MAX = 0.7  # compressed or encrypted content doesn't reach this, even in 
 
 
 class Compressor:
-    """Serves all sessions of a node. ``refill`` must be called on each tick of the fabric."""
+    """A compressor shared by all of a node's sessions. Call ``refill`` on every fabric tick."""
 
     def __init__(self) -> None:
         self.refill()
@@ -29,9 +29,10 @@ class Compressor:
         self._budget_bytes = FABRIC_COMPRESSED_BYTES_PER_TICK
 
     def compress(self, frame: bytes) -> bytes:
-        """Returns a frame with the same messages: a smaller one if that is worth the time."""
+        """Returns the compressed frame, or the original if compression isn't worthwhile."""
         if not FABRIC_COMPRESSED_BYTES_MIN <= len(frame) <= self._budget_bytes:
             return frame
+        # Try a sample first, to avoid spending the budget on incompressible data.
         if len(frame) > 4 * _SAMPLE_BYTES:
             middle = len(frame) // 2
             if self._deflate(frame[middle : middle + _SAMPLE_BYTES]) is None:
@@ -39,7 +40,7 @@ class Compressor:
         content = self._deflate(frame)
         if content is None:
             return frame
-        # The frame may hold a part of a long message, so its replacement can't be split as well.
+        # The frame may hold a chunk of a long message, and chunked messages can't be nested.
         first, *rest = encode(Deflated(content))
         return frame if rest else first
 

@@ -1,4 +1,4 @@
-"""Responses that take time to produce: message handlers are plain functions and must not wait."""
+"""Asynchronous responses for message handlers, which are plain functions and can't await."""
 
 from collections.abc import Awaitable
 
@@ -12,7 +12,7 @@ log = logger("fabric")
 
 
 class DeferredResponses:
-    """Runs the work behind pending responses, and sends each response when its work is done."""
+    """Runs background tasks, and sends each task's result as a response."""
 
     def __init__(self) -> None:
         self._tasks = TaskSet()
@@ -27,7 +27,7 @@ class DeferredResponses:
 
 
 async def respond_with(work: Awaitable[Message], respond: Respond) -> None:
-    """Sends the result of ``work`` as the response, or why there is none."""
+    """Awaits ``work``, and responds with its result or error."""
     try:
         result = await work
     except PerdureError as error:

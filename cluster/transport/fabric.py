@@ -1,6 +1,7 @@
-"""Dials every member, accepts the sessions that members dial, and routes messages to handlers.
+"""The fabric: a full mesh of sessions between a cluster's nodes.
 
-``Fabric`` works in the same way over gRPC and the simulated network.
+It dials every member, accepts incoming sessions and routes messages to handlers. The same code runs
+over gRPC and over the simulated network.
 """
 
 import asyncio
@@ -42,12 +43,12 @@ log = logger("fabric")
 
 # Each side of a session sends at least one message per tick.
 FABRIC_TICK_MS = 1_000
-# Pauses between attempts to connect to a member again.
+# The bounds of the reconnection backoff.
 FABRIC_RETRY_MS_INITIAL = 50
 FABRIC_RETRY_MS_MAX = 2_000
 # Maximum number of concurrent streams per peer.
 FABRIC_STREAMS_PER_PEER_MAX = 1_024
-# Concurrent handshakes. One more connection closes the one that has been silent the longest.
+# The maximum number of concurrent incoming handshakes. A further connection evicts the oldest.
 FABRIC_HANDSHAKES_MAX = 64
 FABRIC_HANDSHAKE_MS = 5_000
 
@@ -66,18 +67,16 @@ _RETRY = RetryPolicy(
 
 
 class _Member:
-    """Another member, and the task that keeps a session to it.
-
-    ``previous_closed`` is set once the session of an earlier entry for the same node has been
-    reported as ended.
-    """
+    """A remote member, and the task that maintains the session to it."""
 
     def __init__(self, address: str, previous_closed: asyncio.Event | None) -> None:
         self.address = address
+        # Set once the node's previous entry has reported its session as closed. Waiting for it
+        # keeps the ``on_session`` callbacks in order when an address changes.
         self.previous_closed = previous_closed
         self.task: asyncio.Task[None] | None = None
         self.session: Session | None = None
-        self.dial_now = asyncio.Event()  # the node is known to be alive: skip the retry delay
+        self.dial_now = asyncio.Event()  # set to skip the backoff once the node is known to be up
         self.closed = asyncio.Event()
 
     def on_task_done(self, _: asyncio.Task[None]) -> None:
@@ -85,9 +84,9 @@ class _Member:
 
 
 class Fabric:
-    """Implements ``interface.Transport`` over a ``Network``, whose ``Listener`` it is.
+    """Implements ``Transport`` on top of a ``Network``, and acts as that network's ``Listener``.
 
-    ``compresses``: sessions with members in other zones use compression.
+    If ``compresses`` is true, sessions with members in other zones use compression.
     """
 
     def __init__(
@@ -118,7 +117,7 @@ class Fabric:
         self._inbound: dict[NodeId, Session] = {}
         self._short_sessions: set[Session] = set()  # for a single request, in both directions
         self._closing: dict[NodeId, asyncio.Event] = {}
-        self._streams: dict[FrameStream, Peer] = {}  # being served
+        self._streams: dict[FrameStream, Peer] = {}  # streams that this node serves
         self._requested: dict[FrameStream, Session] = {}  # streams that this node reads
         self._pending_handshakes: dict[FrameStream, None] = {}  # oldest first
         self._tasks = TaskSet()
@@ -134,7 +133,7 @@ class Fabric:
         return self._me
 
     async def listen(self) -> str:
-        """Starts to accept sessions and returns the address. Register all handlers before."""
+        """Starts accepting sessions and returns the address. Register all handlers first."""
         return await self._network.listen(self)
 
     def set_directory(self, members: Directory) -> None:
@@ -149,8 +148,8 @@ class Fabric:
             if node not in self._members and not self._is_closed:
                 member = self._members[node] = _Member(peer.address, self._closing.pop(node, None))
                 member.task = self._start(f"fabric.out.{node}", self._stay_connected(node, member))
-                # The member doesn't wait for the task itself: its traceback would keep the
-                # connection alive.
+                # Signal an event rather than awaiting the task later. Holding on to the task would
+                # keep the connection alive through its traceback.
                 member.task.add_done_callback(member.on_task_done)
         self._close_outdated()
 
@@ -159,7 +158,7 @@ class Fabric:
         return session.peer if session is not None else None
 
     def has_session_in_zone(self, address: str) -> bool:
-        """Returns whether a connected member of this node's own zone is at an address."""
+        """Returns whether ``address`` belongs to a connected member in this node's zone."""
         own = self._zones.get(self._me.node)
         return own is not None and any(
             member.address == address and self._zones.get(node) == own and self._session(node)
@@ -297,13 +296,13 @@ class Fabric:
             session.close("this node stops")
         tasks = list(self._tasks)
         self._tasks.cancel()
-        await self._network.aclose()  # before peers dial again
+        await self._network.aclose()  # Stop listening before peers can redial.
         await asyncio.gather(*tasks, return_exceptions=True)
 
     # --- Dialling ---------------------------------------------------------------------------------
 
     async def _stay_connected(self, node: NodeId, member: _Member) -> None:
-        """Keeps a session to a member until the task is cancelled."""
+        """Maintains a session to a member, reconnecting until cancelled."""
         if member.previous_closed is not None:
             await member.previous_closed.wait()
             member.previous_closed = None
@@ -320,7 +319,7 @@ class Fabric:
                 self._record_identity(peer)
                 await self._run_member_session(member, self._make_session(stream, peer))
             delay_ms = _RETRY.delay_ms(attempts)
-            assert delay_ms is not None  # there is no limit of attempts
+            assert delay_ms is not None  # The number of attempts is unlimited.
             try:
                 async with asyncio.timeout(with_jitter(delay_ms, self._entropy) / 1000):
                     await member.dial_now.wait()
@@ -348,7 +347,7 @@ class Fabric:
                 port_closed(node)
 
     async def _run_member_session(self, member: _Member, session: Session) -> None:
-        """Runs a session that this node dialled, and reports its start and its end."""
+        """Runs an outgoing session, and notifies the listeners when it opens and closes."""
         peer = session.peer
         member.session = session
         self._counters.sessions_opened += 1
@@ -375,9 +374,9 @@ class Fabric:
             stream.close()
             return
         if len(self._pending_handshakes) >= FABRIC_HANDSHAKES_MAX:
-            # The oldest one gives way: a flood of connections must not keep members out.
+            # Evict the oldest handshake, so that a flood of connections can't lock members out.
             oldest = next(iter(self._pending_handshakes))
-            del self._pending_handshakes[oldest]  # now: its task may end after the next stream
+            del self._pending_handshakes[oldest]  # Its task may not run before the next accept.
             oldest.close()
         self._pending_handshakes[stream] = None
         self._start("fabric.in", self._handle_stream(stream))
@@ -425,6 +424,7 @@ class Fabric:
     async def _run_inbound_session(self, session: Session) -> None:
         node = session.peer.node
         earlier = self._inbound.get(node)
+        # Close the old session first, or its delayed messages could arrive after newer ones.
         if earlier is not None:
             earlier.close("the other node opened a new session")
         self._inbound[node] = session

@@ -26,7 +26,7 @@ _TIMEOUT_UNITS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b
 
 
 def frame(message: bytes) -> bytes:
-    """Returns a message with its prefix."""
+    """Adds the gRPC length prefix to a message."""
     return _PREFIX.pack(0, len(message)) + message
 
 
@@ -39,7 +39,7 @@ def trailers(status: int, message: str = "") -> Headers:
 
 
 def failure_trailers(failure: PerdureError) -> Headers:
-    """Returns the trailers for an error. Its code stands in front of the text."""
+    """Returns the trailers for an error, with the error code prefixed to the message."""
     status = FAILED_PRECONDITION
     if isinstance(failure, Unreachable):
         status = UNAVAILABLE
@@ -49,22 +49,22 @@ def failure_trailers(failure: PerdureError) -> Headers:
 
 
 def parse_timeout(value: bytes) -> float | None:
-    """Returns the seconds of a ``grpc-timeout`` header, or None if it has none."""
+    """Parses a ``grpc-timeout`` header into seconds. Returns None if it is empty or invalid."""
     unit = _TIMEOUT_UNITS.get(value[-1:])
     return int(value[:-1]) * unit if unit is not None and value[:-1].isdigit() else None
 
 
 class MessageReader:
-    """Cuts the bytes of a stream into messages of at most ``limits.FABRIC_FRAME_BYTES_MAX``."""
+    """Splits a byte stream into gRPC messages of at most ``limits.FABRIC_FRAME_BYTES_MAX``."""
 
     def __init__(self) -> None:
-        self._partial = bytearray()  # the begin of an incomplete message
+        self._partial = bytearray()  # the start of an incomplete message
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Returns the messages that are complete now.
+        """Consumes bytes, and returns any messages that they complete.
 
         Raises:
-            BadFrame: the stream must be closed.
+            BadFrame: the stream is invalid and must be closed.
         """
         if self._partial:
             self._partial += data

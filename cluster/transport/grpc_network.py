@@ -1,8 +1,8 @@
-"""The network between nodes: gRPC over the HTTP/2 of ``web``, with TLS on both sides.
+"""The production network: gRPC with mutual TLS, on the HTTP/2 implementation in ``web``.
 
-Each stream is a call of ``perdure.cluster.Node/Connect`` (proto/cluster/session.proto), on a
-connection of its own: a reader that is behind then delays only its own stream. Processes outside
-the cluster may also make single calls, which ``SingleCalls`` serves.
+Each stream is a call to ``perdure.cluster.Node/Connect`` (see proto/cluster/session.proto). It has
+a dedicated connection, so a slow reader delays only its own stream. Processes outside the cluster
+can also make unary calls, which ``SingleCalls`` serves.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ from perdure.web.socket_options import do_nothing, dont_delay
 from perdure.web.tls import ServerTls
 from perdure.web.tls_files import CurrentContext
 
-# How long a closed connection may still send what was written to it.
+# How long a closing connection may take to flush its buffered data.
 FABRIC_LINGER_MS = 1_000
 
 
@@ -58,7 +58,7 @@ _CODEC = "auto"
 
 
 class GrpcNetwork:
-    """Implements ``Network``. Without ``certificates`` nothing is encrypted."""
+    """The gRPC implementation of ``Network``. Without ``certificates``, it doesn't use TLS."""
 
     def __init__(
         self, bind: str, certificates: Certificates | None, clock: Clock, entropy: Entropy
@@ -71,7 +71,8 @@ class GrpcNetwork:
         self._clock, self._entropy = clock, entropy
         self._server: HttpServer | None = None
         self._streams = WeakSet[_Stream]()
-        self._leaving: set[asyncio.Future[None]] = set()  # done once a connection's last data left
+        # one per outgoing connection, until it closes
+        self._leaving: set[asyncio.Future[None]] = set()
 
     async def connect(self, address: str) -> FrameStream:
         tls = dict[str, Any]()
@@ -94,7 +95,7 @@ class GrpcNetwork:
             raise ConnectionBroken(reason, is_port_closed=is_port_closed) from failure
 
     async def open_pipe(self, address: str, ticket: str) -> tuple[asyncio.Transport, bytes]:
-        from perdure.web.upgrade import SingleRequest  # no start needs it
+        from perdure.web.upgrade import SingleRequest  # Imported lazily to speed up startup.
 
         headers = [(b"connection", b"Upgrade"), (b"upgrade", tunnels.PROTOCOL)]
         request = SingleRequest("GET", address, tunnels.PATH + ticket, headers)
@@ -138,7 +139,7 @@ class GrpcNetwork:
     async def aclose(self) -> None:
         server, self._server = self._server, None
         if server is not None:
-            server.stop_accepting()  # peers may dial again at once
+            server.stop_accepting()  # Do this first, because peers redial immediately.
         for stream in [*self._streams]:
             stream.close()
         if self._leaving:
@@ -175,10 +176,10 @@ class GrpcNetwork:
         opening = loop.create_task(loop.create_connection(asyncio.Protocol, sock=sock))
         try:
             transport, _ = await asyncio.shield(opening)
-        except asyncio.CancelledError:  # uvloop would close the socket twice
+        except asyncio.CancelledError:  # If cancelled, uvloop would close the socket twice.
             (await opening)[0].abort()
             raise
-        if transport.is_closing():  # uvloop's start_tls would raise in a callback of the loop
+        if transport.is_closing():  # uvloop's start_tls would raise inside a loop callback.
             raise ConnectionResetError("the node closed the connection: it may be stopping")
         dont_delay(transport)
         if tls:
@@ -194,10 +195,10 @@ class GrpcNetwork:
         return request.stream
 
     def _tls_options(self, address: str) -> dict[str, Any]:
-        """Returns the options of ``start_tls`` for a connection to ``host:port``.
+        """Returns the ``start_tls`` arguments for a connection to ``host:port``.
 
         Raises:
-            InvalidConfiguration: the certificate files can't be used.
+            InvalidConfiguration: the certificate files are unusable.
         """
         if self._certificates is None or self._client_context is None:
             return {}
@@ -206,7 +207,7 @@ class GrpcNetwork:
 
     def _server_tls(self, certificates: Certificates, listener: Listener) -> ServerTls:
         context = _watch_certificates(certificates, ssl.PROTOCOL_TLS_SERVER)
-        context.get()  # unusable files prevent the start
+        context.get()  # Fail at startup if the files are unusable.
 
         def reject_plain(transport: asyncio.Transport, data: bytes) -> None:
             error: PerdureError = NotAuthenticated("the dialling process doesn't use TLS")
@@ -239,7 +240,7 @@ class _Call(Protocol):
 
 
 class _Stream:
-    """Frames in the bodies of one call, in both directions."""
+    """A ``FrameStream`` over a bidirectional streaming gRPC call."""
 
     certificate_names: tuple[str, ...] | None = None
     failure = ""
@@ -277,7 +278,8 @@ class _Stream:
             await self._readable
 
     def write(self, data: bytes) -> None:
-        if not self._is_closed:  # to the system now: what runs next may block the loop with a sync
+        if not self._is_closed:
+            # Bypass the send buffer, because the caller may be about to block the loop on a sync.
             self._call.write_at_once(frame(data))
 
     def close(self) -> None:
@@ -316,7 +318,7 @@ class _Stream:
 
 
 class _Request:
-    """The call behind a stream that this node has opened, with a connection of its own."""
+    """The client side of a stream's gRPC call, which has a dedicated connection."""
 
     def __init__(self, address: str) -> None:
         self.stream = _Stream(address, self)
@@ -343,7 +345,7 @@ class _Request:
             return  # connecting has failed
         self._request.end()
         self._connection.close()
-        # What was written may still leave, but a peer that doesn't read can't delay the end.
+        # Let buffered data drain, but don't wait forever for a peer that isn't reading.
         loop = asyncio.get_running_loop()
         loop.call_later(FABRIC_LINGER_MS / 1000, self._transport.abort)
 
@@ -374,10 +376,11 @@ class _Request:
 
 
 async def _connect(address: str) -> socket.socket:
-    """Returns a socket that is connected to ``host:port``.
+    """Resolves ``host:port`` and returns a connected socket.
 
     Raises:
-        OSError, ValueError: there is none.
+        OSError: resolving or connecting failed.
+        ValueError: the address is invalid.
     """
     host, _, port = address.rpartition(":")
     addresses = await resolve_host(host.strip("[]"), int(port))
@@ -385,7 +388,7 @@ async def _connect(address: str) -> socket.socket:
 
 
 def _watch_certificates(certificates: Certificates, protocol: int) -> CurrentContext:
-    """Returns a context that follows changes of the certificates."""
+    """Returns a TLS context that is rebuilt whenever the certificates change."""
     return CurrentContext(certificates.version, partial(make_context, certificates, protocol))
 
 

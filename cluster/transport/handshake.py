@@ -1,4 +1,4 @@
-"""Performs the handshake that starts every stream, on both sides, and reports failed ones."""
+"""Runs handshakes on incoming and outgoing streams, and reports rejections."""
 
 import asyncio
 from collections.abc import Sequence
@@ -30,17 +30,17 @@ from perdure.core.structured_logging import logger
 
 log = logger("fabric")
 
-# Peers whose refusals are remembered. An attacker could use a new address each time.
+# The maximum number of rejections tracked, since an attacker could use a new address each time.
 FABRIC_REJECTED_PEERS_MAX = 1_024
-# A node that starts may be too busy for handshakes. So those that end without a reason are reported
-# as refusals only if they last this long.
+# A starting node may be too busy to complete handshakes, so unexplained disconnects are reported
+# only if they persist for this long.
 FABRIC_HANG_UP_GRACE_MS = 30_000
 
 
-# A TLS alert of the other side is reported only as text. These words identify it.
+# A peer's TLS alert is available only as text, so it is recognized by these words.
 _TLS_WORDS = ("ssl", "certificate")
-_OWN_CHECK = "verify failed"  # this node has rejected the certificate of the other one
-# The other side has only hung up. It may not accept the certificate, or be busy with its start.
+_OWN_CHECK = "verify failed"  # This node rejected the peer's certificate.
+# The peer just hung up. It may have rejected our certificate, or may be busy starting.
 _HUNG_UP = (
     "closed the connection",
     "eof occurred",
@@ -51,14 +51,13 @@ _HUNG_UP = (
 
 
 class _RepeatedRejection(msgspec.Struct):
-    """A rejection and its repetitions. Times are those of the event loop.
-
-    ``lasting_at``: from then on it is reported. ``logged_at``: None if it wasn't logged yet.
-    """
+    """A recurring rejection. Timestamps come from the event loop's clock."""
 
     rejection: Rejection
     last_at: float
+    # The end of the grace period. The rejection is reported only if it recurs after this.
     lasting_at: float
+    # None until it is first logged.
     logged_at: float | None = None
 
     @property
@@ -90,12 +89,12 @@ class Handshaker:
     async def dial(
         self, address: str, node: NodeId | None, purpose: Purpose
     ) -> tuple[FrameStream, Peer]:
-        """Opens a stream and returns it with the verified identity of the other side.
+        """Opens a stream, and returns it with the peer's verified identity.
 
         Raises:
             ConnectionBroken: the connection failed or timed out.
-            RejectedByPeer: the other side refuses this node.
-            PerdureError: this node refuses the other side.
+            RejectedByPeer: the peer rejected this node.
+            PerdureError: this node rejected the peer.
         """
         try:
             async with asyncio.timeout(limits.FABRIC_CONNECT_MS / 1000):
@@ -119,18 +118,18 @@ class Handshaker:
             confirm, peer = side.accept_welcome(frame)
         except PerdureError as failure:
             stream.write(side.rejection(failure))
-            await stream.read()  # until the other side has read the rejection and closes
+            await stream.read()  # Wait for the peer to read the rejection and close.
             raise
         stream.write(confirm)
         return peer
 
     async def accept(self, stream: FrameStream) -> tuple[Peer, Purpose] | None:
-        """Answers a dialling process. Returns it with the purpose of the stream.
+        """Performs the listener's side of the handshake, and returns the peer and its purpose.
 
-        Returns None if it hung up or was refused.
+        Returns None if the peer hung up or was rejected.
 
         Raises:
-            RejectedByPeer: the dialling process refuses this node.
+            RejectedByPeer: the peer rejected this node.
         """
         side = self._begin()
         try:
@@ -144,11 +143,11 @@ class Handshaker:
         except PerdureError as failure:
             self.record_failure(failure, stream.remote, None)
             stream.write(side.rejection(failure))
-            await stream.read()  # until the other side has read the rejection and closes
+            await stream.read()  # Wait for the peer to read the rejection and close.
             return None
 
     def check_single_call(self, certificate_names: Sequence[str] | None) -> None:
-        """Checks the sender of a request that came without a handshake.
+        """Authenticates the sender of a unary call, which has no handshake.
 
         Raises:
             NotAuthenticated: its certificate isn't allowed, or doesn't prove the cluster secret.
@@ -161,7 +160,7 @@ class Handshaker:
         self._check_names(certificate_names)
 
     def record_failure(self, failure: Exception, address: str, node: NodeId | None) -> None:
-        """Counts a failed handshake, and logs refusals at once and then at intervals."""
+        """Counts and logs a failed handshake. Repeated rejections are rate-limited in the log."""
         reason = str(failure)
         words = reason.lower().replace("_", " ")
         if isinstance(failure, ConnectionBroken) and any(word in words for word in _TLS_WORDS):
@@ -192,7 +191,7 @@ class Handshaker:
             log.debug("fabric.dial.failed", address=address, node=node, reason=reason)
 
     def refusals(self) -> tuple[Rejection, ...]:
-        """Returns the recent refusals of both directions, without those that soon pass."""
+        """Returns recent rejections in both directions, excluding transient ones."""
         since = self._loop.time() - FABRIC_REJECTED_ACTIVE_MS / 1000
         entries = self._rejections.values()
         return tuple(
@@ -236,7 +235,7 @@ class Handshaker:
 
 
 def _grace_ms(rejection: Rejection) -> int:
-    """Returns how long a rejection may last until it is reported."""
+    """Returns how long a rejection must persist before it is reported."""
     if STILL_STARTING in rejection.reason:
         return FABRIC_HANG_UP_GRACE_MS
     if rejection.code == UnknownMember.code:

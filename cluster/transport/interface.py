@@ -1,16 +1,14 @@
-"""Interface of the messaging between nodes: sessions that deliver messages in order, at most once.
+"""The messaging interface between nodes: sessions with ordered, at-most-once delivery.
 
-**Sessions.** A node dials every other member and keeps one session to each. It sends its messages
-and requests over the sessions that it dialled; responses come back over the session of their
-request.
+A node dials one session to every other member, and sends its messages and requests over it.
+Responses return over the same session.
 
-**Guaranteed**, per session and direction: messages arrive undamaged, at most once, in the order of
-the calls to ``send`` and ``request``, and from the process that the session names. When a session
-ends, both sides drop all messages in flight. Nothing is sent again, and the two sides may notice
-the end at different times.
+Within a session and direction, messages arrive intact, at most once, in the order in which they
+were sent, and from the process identified by the handshake. When a session closes, all messages in
+flight are dropped and never resent. The two sides may notice at different times.
 
-**Not guaranteed.** A sent message may be lost without notice: a sender that needs to know uses
-``request``. There is no order between the two sessions of a pair of nodes.
+A one-way message can therefore be lost silently, and a sender that needs confirmation should use
+``request``. There is no ordering between the two sessions that connect a pair of nodes.
 """
 
 import asyncio
@@ -33,10 +31,10 @@ R = TypeVar("R")
 Q = TypeVar("Q", bound=Request[Any])
 
 Respond = Callable[[Message | PerdureError], None]
-"""Sends a message back over the session on which a message arrived; does nothing after its end.
+"""Responds over the session that a message arrived on. Does nothing if that session has closed.
 
-For a request this is the response: only the first call counts. For other messages it can be called
-any number of times. Each call then sends a message of its own, at once.
+For a request, only the first call counts. For a one-way message, it can be called any number of
+times, and each call immediately sends a separate message.
 """
 
 Handler = Callable[[Peer, M, Respond], None]
@@ -47,11 +45,11 @@ response. Any other exception is a bug: it is logged, and the requester gets ``R
 """
 
 StreamHandler = Callable[[Peer, Q], AsyncGenerator[Message, None]]
-"""Produces the messages of a stream, at the pace of their reader; closed when the reader stops."""
+"""Produces a stream's messages at the reader's pace. It is closed when the reader stops."""
 
 
 class PeerAddress(msgspec.Struct, frozen=True, kw_only=True):
-    """Address of a member, and its identity when the address was recorded (None: unknown)."""
+    """A member's address and, if known, the identity of the process that published it."""
 
     address: str  # host:port
     identity: Peer | None = None
@@ -59,17 +57,14 @@ class PeerAddress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Directory = Mapping[NodeId, PeerAddress]
-"""The members of the cluster, this node possibly included. Only members may have sessions."""
+"""The cluster's members, possibly including this node. Only members may have sessions."""
 
 
 class Rejection(msgspec.Struct, frozen=True):
-    """Failed handshakes of one kind with one node or address, for status output.
-
-    ``node``: the node that this one dialled; None if the other side dialled. ``times``: how often
-    it has happened.
-    """
+    """A summary of handshakes with one peer that failed for the same reason."""
 
     address: str
+    # The node that was dialled, or None for an incoming connection.
     node: NodeId | None
     code: str
     reason: str
@@ -77,19 +72,19 @@ class Rejection(msgspec.Struct, frozen=True):
 
 
 class DropReason(StrEnum):
-    """Reason for which a one-way message had no effect."""
+    """The reason why a one-way message was dropped."""
 
-    NO_SESSION = "no_session"  # to the other node, when the message was to be sent
-    SESSION_ENDED = "session_ended"  # before the message was written to the network
-    NOT_HANDLED = "not_handled"  # counted by the receiver: it has no handler, or the handler failed
+    NO_SESSION = "no_session"  # The sender wasn't connected to the node.
+    SESSION_ENDED = "session_ended"  # The session closed while the message was queued.
+    NOT_HANDLED = "not_handled"  # The receiver has no handler, or the handler failed.
 
 
 class Counters(msgspec.Struct):
-    """Counters of a transport. They start at 0 with the process."""
+    """A transport's cumulative counters since the process started."""
 
     messages_sent: int = 0
     messages_received: int = 0
-    frames_sent: int = 0  # a frame holds all messages of one turn of the event loop
+    frames_sent: int = 0  # A frame batches the messages from one event loop iteration.
     bytes_sent: int = 0
     bytes_received: int = 0
     sessions_opened: int = 0  # one per member, plus reconnects
@@ -100,7 +95,7 @@ class Counters(msgspec.Struct):
     dropped: dict[DropReason, int] = msgspec.field(default_factory=dict)  # one-way messages
 
     def drop(self, kind: type[Message], node: NodeId, reason: DropReason) -> None:
-        """Counts and logs a dropped one-way message. ``node``: the other node."""
+        """Counts and logs a dropped one-way message to or from ``node``."""
         self.dropped[reason] = self.dropped.get(reason, 0) + 1
         log.debug("fabric.message.dropped", kind=kind.__name__, node=node, reason=reason)
 
@@ -130,7 +125,7 @@ class Transport(Protocol):
         ...
 
     def session(self, to: NodeId) -> Peer | None:
-        """Returns the identity of the process that a session to ``to`` is open with, or None."""
+        """Returns the identity of the node's connected process, or None if there is no session."""
         ...
 
     def queued_bytes(self, to: NodeId) -> int:
@@ -138,33 +133,33 @@ class Transport(Protocol):
         ...
 
     def send(self, to: NodeId, message: Message) -> bool:
-        """Sends a message without a response. This node handles one to itself at once.
+        """Sends a one-way message without blocking. Returns False if there is no session.
 
-        Returns False if there is no session: the message is dropped, and counted.
-
-        Never waits. If the queue exceeds ``limits.FABRIC_QUEUE_BYTES_MAX``, the session ends: the
-        other node no longer reads.
+        A message to this node itself is handled immediately. If the queue exceeds
+        ``limits.FABRIC_QUEUE_BYTES_MAX``, the peer is assumed to have stopped reading, and the
+        session is closed.
         """
         ...
 
     def flush(self, to: NodeId) -> None:
-        """Writes queued messages now instead of at the end of this loop turn.
+        """Writes queued messages now, rather than in the next event loop iteration.
 
-        For callers that are about to block the event loop.
+        Call this before blocking the event loop.
         """
         ...
 
     async def request(self, to: NodeId, request: Request[R], timeout_s: float) -> R:
-        """Sends a request and returns its response. Cancellation stops the wait, not the request.
+        """Sends a request and returns its response.
 
-        While the queue is full, this waits first, within the timeout. Requests are ordered by the
-        moment at which they are queued: to queue them in the order of the calls, keep
-        ``queued_bytes`` small.
+        If the queue is full, this first waits for it to drain, which counts towards the timeout and
+        may reorder requests. Callers that depend on ordering must keep ``queued_bytes`` small.
+        Cancelling the call doesn't recall a request that has already been sent.
 
         Raises:
-            Unreachable: the request was not sent: there is no session, or the queue stayed full.
+            Unreachable: the request had no effect, for example because there is no session or the
+                queue stayed full.
             ResponseLost: the request was sent, but its outcome is unknown (an ``OutcomeUnknown``).
-            PerdureError: the error that the other node responded with.
+            PerdureError: the other node responded with this error.
         """
         ...
 
@@ -175,10 +170,10 @@ class Transport(Protocol):
         timeout_s: float,
         on_response: Callable[[R | PerdureError], None],
     ) -> Callable[[], None]:
-        """Like ``request``, for callers without a task: ``on_response`` gets the response or error.
+        """A callback version of ``request``. ``on_response`` receives the response or error.
 
-        The returned function ends the wait. This doesn't wait for the queue: call it only while
-        ``queued_bytes`` is small.
+        Returns a function that cancels the callback. There is no backpressure, so use this only
+        while ``queued_bytes`` is small.
 
         Raises:
             Unreachable: there is no session.
@@ -199,26 +194,22 @@ class Transport(Protocol):
     async def open_pipe(
         self, to: NodeId, request: Request[PipeExpected]
     ) -> tuple[asyncio.Transport, bytes]:
-        """Opens a connection for bytes, which the other node uses as ``request`` says.
+        """Opens a raw byte tunnel to a node, for the purpose described by ``request``.
 
-        Returns it with what has arrived on it.
-
-        Raises:
-            Unreachable, ResponseLost, PerdureError: as ``request``.
+        Returns the connection and any bytes already received on it. Raises the same errors as
+        ``request``.
         """
         ...
 
     def expect_pipe(self, take: Take) -> PipeExpected:
-        """Returns the response to a request for a pipe. ``take`` is called when it is open."""
+        """Issues a ticket for a requested pipe. ``take`` receives the connection once it opens."""
         ...
 
     async def request_at(self, address: str, request: Request[R], timeout_s: float) -> R:
-        """Sends a request to an address, over the session to the member there.
+        """Like ``request``, but sends to an address instead of a node id.
 
-        Without one, the request gets a session of its own: this process may be about to join.
-
-        Raises:
-            Unreachable, ResponseLost, PerdureError: as ``request``.
+        It reuses the session to the member at that address if there is one. Otherwise it opens a
+        one-off session, so it also works before this process has joined.
         """
         ...
 
@@ -230,19 +221,19 @@ class Transport(Protocol):
         ...
 
     def serve_stream(self, kind: type[Q], handler: StreamHandler[Q]) -> None:
-        """Registers the handler for streams that are requested with a message class."""
+        """Registers the handler for a class of streaming requests."""
         ...
 
     def on_session(self, callback: Callable[[Peer, bool], None]) -> None:
-        """Registers a callback for the sessions that this node dials.
+        """Registers a callback for when an outgoing session opens (True) or closes (False).
 
-        It gets True when one opens and False when it ends, in turn for each node. The session's
-        pending requests fail after the callback.
+        For each node, the two events strictly alternate. A closed session's pending requests fail
+        after the callback has run.
         """
         ...
 
     def on_port_closed(self, callback: Callable[[NodeId], None]) -> None:
-        """Registers a callback for members without a process that listens at their address."""
+        """Registers a callback for when a connection to a member's port is refused."""
         ...
 
     def statistics(self) -> TransportStatistics:

@@ -1,7 +1,6 @@
-"""Recognizes nodes of releases before 0.2, whose messages were frames of another form.
+"""Detects nodes from releases before 0.2, which use an incompatible wire protocol.
 
-Such nodes can't work with this release. They get the reason in their own form, so that it is in
-their logs, too.
+They are rejected in their own protocol, so that the reason appears in their logs too.
 """
 
 from struct import Struct
@@ -11,14 +10,14 @@ import msgspec
 from perdure.core.errors import IncompatibleNode
 
 METHOD = "/perdure.Fabric/Wire"
-"""What such nodes call if they have certificates."""
+"""The gRPC method that such nodes call when they use TLS."""
 
 _REJECTED, _HELLO = 0x0013, 0x0010
 _HEAD = Struct("<IHH")  # length of the frame, then number and length of its message
 
 
 def upgrade_error() -> IncompatibleNode:
-    """Returns the reason for both sides."""
+    """Returns the error that both sides report."""
     return IncompatibleNode(
         "one of the two nodes runs a release before 0.2, and they can't talk to each other: stop "
         "all nodes of the cluster, upgrade them, and start them again"
@@ -34,7 +33,7 @@ def is_hello(data: bytes) -> bool:
 
 
 def rejection() -> bytes:
-    """Returns the refusal in the old form."""
+    """Returns the rejection, encoded in the old protocol."""
     error = upgrade_error()
     body = msgspec.msgpack.encode((_REJECTED, error.code, error.message))
     return _HEAD.pack(len(body) + 4, _REJECTED, len(body)) + body

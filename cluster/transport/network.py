@@ -1,9 +1,8 @@
-"""Interface of the networks beneath sessions: bidirectional streams of frames.
+"""The network interface beneath sessions: bidirectional streams of frames.
 
-A stream keeps its frames in order and guarantees nothing else: a written frame may be lost, and it
-isn't known which node the sender is.
-``cluster/transport/fabric.py`` builds sessions on them. ``grpc_network`` and the simulated network
-implement this interface.
+A stream guarantees only that frames arrive in order. A written frame may be lost, and the sender's
+node identity is unknown. ``fabric`` builds sessions on top of this interface, and both
+``grpc_network`` and the simulated network implement it.
 """
 
 import asyncio
@@ -15,9 +14,9 @@ from perdure.core.errors import PerdureError
 
 
 class ConnectionBroken(Exception):
-    """A stream could not be opened, or ended during the handshake; the message says why.
+    """A stream couldn't be opened, or closed during the handshake.
 
-    ``is_port_closed``: the machine refused the connection because no process listens on the port.
+    ``is_port_closed`` is true if the connection was refused because nothing listens on the port.
     """
 
     def __init__(self, reason: str, *, is_port_closed: bool = False) -> None:
@@ -30,12 +29,12 @@ class FrameStream(Protocol):
 
     @property
     def certificate_names(self) -> tuple[str, ...] | None:
-        """Names in the dialling node's certificate; None if the network checks none."""
+        """The names in the dialling node's certificate, or None without TLS."""
         ...
 
     @property
     def failure(self) -> str:
-        """The reason for the end of the stream; empty if it is open, or if a side closed it."""
+        """Why the stream failed. It is empty if the stream is open or was closed normally."""
         ...
 
     @property
@@ -44,11 +43,11 @@ class FrameStream(Protocol):
         ...
 
     on_writable: Callable[[], None]
-    """Called when ``is_writable`` has returned False and may return True again."""
+    """Called when the stream may have become writable again."""
 
     @property
     def is_writable(self) -> bool:
-        """True while the other side reads. Frames that are written otherwise stay in memory."""
+        """False under backpressure, in which case further frames are buffered in memory."""
         ...
 
     async def read(self) -> bytes | None:
@@ -56,14 +55,15 @@ class FrameStream(Protocol):
         ...
 
     async def deliver_to(self, on_frame: Callable[[bytes], None]) -> None:
-        """Passes each frame to a function as soon as it arrives. Returns when the stream has ended.
+        """Passes each frame to ``on_frame`` as it arrives, until the stream ends.
 
-        What the function raises is raised here. Nothing may be read before or after.
+        Exceptions from the callback propagate to the caller. Don't call ``read`` once this has
+        started.
         """
         ...
 
     def write(self, frame: bytes) -> None:
-        """Writes a frame. After the end of the stream, it is lost."""
+        """Writes a frame, or discards it if the stream has ended."""
         ...
 
     def close(self) -> None:
@@ -72,7 +72,7 @@ class FrameStream(Protocol):
 
 
 class Listener(Protocol):
-    """Gets what arrives at the address of a node."""
+    """Callbacks for incoming connections and calls."""
 
     def accept(self, stream: FrameStream) -> None:
         """Called with each stream that another process opens."""
@@ -84,9 +84,9 @@ class Listener(Protocol):
         certificate_names: tuple[str, ...] | None,
         respond: Callable[[Message | PerdureError], None],
     ) -> None:
-        """Called with a request that came without a session, so without the sender's identity.
+        """Called with a unary request, which has no session and so no sender identity.
 
-        ``certificate_names``: those in the sender's certificate; None without TLS.
+        ``certificate_names`` lists the names in the sender's certificate, or is None without TLS.
         """
         ...
 
@@ -95,7 +95,7 @@ class Listener(Protocol):
         ...
 
     def redeem(self, ticket: str) -> Callable[[asyncio.Transport], None] | None:
-        """Returns what uses the pipe with this ticket; None if the ticket isn't valid."""
+        """Consumes a pipe ticket. Returns its callback, or None if the ticket is invalid."""
         ...
 
 
@@ -106,25 +106,25 @@ class Network(Protocol):
         """Opens a stream to ``host:port``.
 
         Raises:
-            ConnectionBroken: that failed.
-            NotAuthenticated: the certificate of the other side isn't accepted.
+            ConnectionBroken: the connection failed.
+            NotAuthenticated: the peer's certificate was rejected.
         """
         ...
 
     async def open_pipe(self, address: str, ticket: str) -> tuple[asyncio.Transport, bytes]:
-        """Opens a pipe to ``host:port``. Returns it with what has arrived on it.
+        """Opens a pipe to ``host:port``, and returns it with any bytes already received.
 
         Raises:
-            ConnectionBroken: that failed.
+            ConnectionBroken: the connection failed.
         """
         ...
 
     async def listen(self, listener: Listener) -> str:
-        """Starts to listen and returns the address.
+        """Starts listening and returns the bound address.
 
         Raises:
-            AddressInUse: another process listens there.
-            InvalidConfiguration: the certificates can't be used.
+            AddressInUse: another process is listening on the address.
+            InvalidConfiguration: the certificates are unusable.
         """
         ...
 

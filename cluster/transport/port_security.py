@@ -1,4 +1,4 @@
-"""Protects the port between nodes: with TLS, the cluster secret, or on loopback only."""
+"""Secures the cluster port with TLS or the cluster secret, or restricts it to loopback."""
 
 import ssl
 from pathlib import Path
@@ -22,35 +22,34 @@ from perdure.core.errors import InvalidConfiguration
 
 
 class PortSecurity(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings. Certificates come from ``tls``, or are made from the secret.
-
-    ``other_secret_file``: a secret that is accepted, too, while it replaces the first one or is
-    replaced by it. ``made``: the certificates that another process of this node has made.
-    ``is_encrypted`` False: nodes prove that they know the secret, and use no TLS.
-    ``is_insecure``: other machines may connect although there is neither.
-    """
+    """Security settings. Certificates are loaded from ``tls`` or derived from the secret."""
 
     secret_file: str | None = None
+    # A second secret that is also accepted during a rotation.
     other_secret_file: str | None = None
     tls: TlsFiles | None = None
+    # Certificates that another of this node's processes has already derived.
     made: DerivedCertificates | None = None
+    # If false, nodes prove in the handshake that they know the secret, and don't use TLS.
     is_encrypted: bool = True
+    # Allows remote connections even without TLS or a secret.
     is_insecure: bool = False
 
 
 class ProtectedPort:
-    """Makes the networks of one process, with the same certificates.
+    """Creates networks that share one set of certificates.
 
-    With ``security``, another process of this node has them, too, and needn't make its own.
+    Pass the ``security`` attribute to the node's other processes, so that they don't have to derive
+    their own.
     """
 
     def __init__(
         self, bind: str, cluster_name: str, security: PortSecurity, clock: Clock, entropy: Entropy
     ) -> None:
-        """Reads the secrets that the settings name.
+        """Reads the configured secrets, and derives certificates if necessary.
 
         Raises:
-            InvalidConfiguration: the settings are contradictory or unsafe, or name unusable files.
+            InvalidConfiguration: the settings are contradictory or unsafe, or a file is unusable.
         """
         self.bind = bind
         self._cluster_name = cluster_name
@@ -70,7 +69,7 @@ class ProtectedPort:
         is_trusted = self._secret is not None or security.made is not None or security.is_insecure
         check_exposure(bind, tls=security.tls, is_trusted=is_trusted)
         if self._secret is not None and security.is_encrypted and security.tls is None:
-            # Imported only if needed: it costs memory and time.
+            # Imported lazily, to save memory and startup time.
             from perdure.cluster.transport.certificates import make_certificates
 
             others = other.reveal_forms() if other is not None else []
@@ -83,21 +82,21 @@ class ProtectedPort:
                 verbatim=self._secret.verbatim,
             )
             security = PortSecurity(made=made)
-            self._secret = None  # the certificates prove it
+            self._secret = None  # TLS now proves knowledge of the secret, so the handshake needn't.
         self.security = security
         self._certificates: Certificates | None = security.tls or security.made
 
     def check(self) -> None:
-        """Loads the certificates once, so that wrong files prevent the start.
+        """Loads the certificates, so that invalid files are reported at startup.
 
         Raises:
-            InvalidConfiguration: a file is missing or can't be used.
+            InvalidConfiguration: a file is missing or unusable.
         """
         if self._certificates is not None:
             make_context(self._certificates, ssl.PROTOCOL_TLS_SERVER)
 
     def identity(self, fingerprint: bytes) -> ClusterIdentity:
-        """Returns what the handshake proves beside the certificates."""
+        """Returns the cluster identity to present and verify in handshakes."""
         secret = self._secret
         return ClusterIdentity(
             name=self._cluster_name,

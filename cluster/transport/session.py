@@ -35,8 +35,8 @@ from perdure.core.structured_logging import logger
 
 log = logger("fabric")
 
-# A node that is silent for this many ticks is disconnected. Each node counts its own ticks, so that
-# it doesn't blame the others after it was paused itself.
+# A peer is disconnected after this many silent ticks. Counting ticks rather than elapsed time
+# prevents a node from dropping its peers after it was frozen itself.
 FABRIC_SILENT_TICKS_MAX = 4
 
 
@@ -44,39 +44,40 @@ _NUMBER_MAX = 0xFFFF_FFFF
 
 
 OnResponse = Callable[[Any], None]
-"""Gets the response to a request, or a ``PerdureError``."""
+"""A callback that receives a request's response or a ``PerdureError``."""
 
 
 class PendingRequest(msgspec.Struct):
-    """A request that waits for its response. ``is_sent``: its first byte may have left."""
+    """A request that is waiting for its response."""
 
     on_response: OnResponse
     kind: type[Request[Any]]
     is_done: bool = False
+    # True once any part of the request may have reached the network.
     is_sent: bool = False
     timer: asyncio.TimerHandle | None = None
 
     def end(self) -> None:
-        """Notes that no response is waited for. If the request wasn't sent, it never is."""
+        """Stops waiting for a response. If the request is still queued, it won't be sent."""
         self.is_done = True
         if self.timer is not None:
             self.timer.cancel()
 
     def answer(self, response: Message | PerdureError) -> None:
-        """Gives the caller the response."""
+        """Passes the response to the caller's callback."""
         self.end()
         try:
             self.on_response(response)
-        except Exception as failure:  # bulkhead: a bug of the caller must not end the session
+        except Exception as failure:  # bulkhead: a bug in the callback must not close the session
             log.error("fabric.response.failed", cause=failure, kind=self.kind.__name__)
 
     def fail(self, reason: str) -> None:
-        """Gives the caller ``ResponseLost``, or ``Unreachable`` if nothing was sent."""
+        """Fails the request with ``ResponseLost``, or with ``Unreachable`` if it wasn't sent."""
         self.answer((ResponseLost if self.is_sent else Unreachable)(reason))
 
 
 class Outbox:
-    """Send queue of a stream. A frame holds all messages that were queued since the last one."""
+    """A stream's send queue, which coalesces queued messages into frames."""
 
     def __init__(self, stream: FrameStream, counters: Counters) -> None:
         self._stream = stream
@@ -98,9 +99,10 @@ class Outbox:
         pending: PendingRequest | None = None,
         one_way: type[Message] | None = None,
     ) -> None:
-        """Queues an encoded message. It is written at the end of this loop turn, if possible.
+        """Queues an encoded message, and schedules a flush for the next loop iteration.
 
-        ``close`` returns the class ``one_way`` if the message wasn't written.
+        For a one-way message, pass its class as ``one_way`` so that ``close`` can report it as
+        dropped.
         """
         if self.is_closed:
             return
@@ -117,14 +119,14 @@ class Outbox:
             self._loop.call_soon(self._send_scheduled)
 
     def put_when_drained(self, frames: list[bytes]) -> None:
-        """Queues a message once the queue is short. Keeps the order of the calls."""
+        """Queues a message once the queue is below its high-water mark, preserving call order."""
         if self._delayed or self.queued_bytes > limits.FABRIC_QUEUE_BYTES_HIGH:
             self._delayed.append(frames)
         else:
             self.put(frames)
 
     def flush(self) -> None:
-        """Writes queued messages, as far as the other side reads them."""
+        """Writes queued messages for as long as the stream is writable."""
         while self._queue and self._stream.is_writable:
             if frame := self._take():
                 if self.compressor is not None:
@@ -135,14 +137,14 @@ class Outbox:
                 self._stream.write(frame)
 
     async def wait_drained(self) -> None:
-        """Waits until the queue is short or closed."""
+        """Waits until the queue is below its high-water mark or closed."""
         while self.queued_bytes > limits.FABRIC_QUEUE_BYTES_HIGH and not self.is_closed:
             if self._drained is None:
                 self._drained = self._loop.create_future()
             await asyncio.shield(self._drained)
 
     def close(self) -> list[type[Message]]:
-        """Closes the queue and drops its messages. Returns the classes of one-way ones."""
+        """Closes the queue, and returns the classes of the one-way messages that it drops."""
         dropped = [one_way for _, _, one_way in self._queue if one_way is not None]
         self.is_closed = True
         self._queue.clear()
@@ -157,14 +159,16 @@ class Outbox:
         self.flush()
 
     def _take(self) -> bytes:
-        """Returns the next messages as one frame: frames can be joined."""
+        """Dequeues the next messages and concatenates them into one frame."""
         frames, size = list[bytes](), 0
         while self._queue and size < limits.FABRIC_FRAME_BYTES_TARGET:
             frame, pending, _ = self._queue.popleft()
             size += len(frame)
             if pending is not None:
+                # The caller may have been told that the request had no effect, so it must not go
+                # out now. A partly sent request must be completed, or the peer couldn't decode it.
                 if pending.is_done and not pending.is_sent:
-                    continue  # cancelled before it was sent
+                    continue
                 pending.is_sent = True
             frames.append(frame)
         self.queued_bytes -= size
@@ -173,7 +177,7 @@ class Outbox:
         return frames[0] if len(frames) == 1 else b"".join(frames)
 
     def _refill(self) -> None:
-        """Lets those continue that wait until the queue is short, if it is."""
+        """Admits delayed messages and wakes waiters if the queue has drained enough."""
         while self._delayed and self.queued_bytes <= limits.FABRIC_QUEUE_BYTES_HIGH:
             self.put(self._delayed.popleft())
         if self._drained is not None and self.queued_bytes <= limits.FABRIC_QUEUE_BYTES_HIGH:
@@ -183,7 +187,7 @@ class Outbox:
 
 
 class Handlers:
-    """The handlers of a node, by message class."""
+    """A node's message handlers, by message class."""
 
     def __init__(self) -> None:
         self.messages: dict[type[Message], Callable[[Peer, Any, Respond], None]] = {}
@@ -210,9 +214,10 @@ class Handlers:
 
 
 class Session:
-    """Exchanges messages with an authenticated peer for as long as ``run`` runs.
+    """Exchanges messages with an authenticated peer until ``run`` returns.
 
-    Large frames are compressed if both ends have a ``compressor``. Earlier releases have none.
+    Large frames are compressed only if both ends have a ``compressor``, so earlier releases never
+    receive compressed frames.
     """
 
     def __init__(
@@ -255,7 +260,7 @@ class Session:
             self.close("closed by this node")
 
     def send(self, message: Message) -> None:
-        """Queues a message without a response."""
+        """Queues a one-way message."""
         if self.is_open:
             self.outbox.put(encode(message), one_way=type(message))
             self._limit_queue()
@@ -315,7 +320,7 @@ class Session:
             pending.fail(reason)
 
     def fail_pending(self) -> None:
-        """Fails all pending requests, after the end of the session."""
+        """Fails all pending requests once the session has closed."""
         requests, self._pending = self._pending, {}
         for request in requests.values():
             request.fail(
@@ -370,7 +375,7 @@ class Session:
             elif received.response_to:
                 self._resolve(received.response_to, message)
             else:
-                # One-way messages share a responder, by which handlers gather what they send.
+                # One-way messages share a responder, so handlers can batch responses by session.
                 respond = partial(self._respond, request) if request else self._send_back
                 failure = self._handlers.handle(self.peer, message, respond)
                 if failure is not None and request:
@@ -392,19 +397,19 @@ class Session:
             )
             log.error("fabric.handler.failed", cause=lost, kind=kind, node=self.peer.node)
             frames = encode(Failed.of(lost), response_to=number)
-        # Any number of responses can be due at once. If they overflowed the queue, the session
-        # would end, and the requests would be repeated.
+        # Many responses can become ready together. Overflowing the queue would close the session
+        # and cause all of the requests to be retried.
         self.outbox.put_when_drained(frames)
 
     def _send_back(self, message: Message | PerdureError) -> None:
         if isinstance(message, Message):
             self.send(message)
-            self.outbox.flush()  # the handler has waited and gathered by itself
+            self.outbox.flush()  # The handler has already done its own batching.
 
     def _resolve(self, number: int, message: Message) -> None:
         pending = self._pending.pop(number, None)
         if pending is None:
-            return  # no longer waited for
+            return  # The request has timed out or was cancelled.
         if isinstance(message, Failed):
             pending.answer(message.error())
         elif isinstance(message, replies_of(pending.kind)):
@@ -416,7 +421,7 @@ class Session:
             )
 
     def _on_unreadable(self, received: Received, failure: BadMessage) -> None:
-        """Handles a message that can't be decoded: the other node has another version or a bug."""
+        """Handles an undecodable message, which indicates a version mismatch or a bug."""
         log.warning("fabric.message.unreadable", node=self.peer.node, reason=str(failure))
         if received.request:
             reason = (

@@ -1,7 +1,7 @@
-"""Both ends of a message stream, which uses a network stream of its own.
+"""Streaming responses with credit-based flow control.
 
-The reader grants credit in bytes, and the sender waits when it is used up. So a slow reader delays
-only its own stream.
+Each message stream has a dedicated network stream. The reader grants credit in bytes and the sender
+waits when it runs out, so a slow reader delays only its own stream.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ FABRIC_STREAM_CREDIT_BYTES = 1 * MIB
 
 
 _GRANT_BYTES = FABRIC_STREAM_CREDIT_BYTES // 2
-_NUMBER = 1  # of the request; a stream has no other
+_NUMBER = 1  # the request number; each stream has just one request
 
 
 async def receive_stream(
@@ -93,7 +93,7 @@ class StreamServer:
         self._changed = asyncio.Event()
 
     async def run(self, handler_for: Callable[[type[Message]], StreamHandler[Any] | None]) -> None:
-        """Serves until the reader has everything or closes the stream."""
+        """Serves the request until the reader closes the stream."""
         producer: asyncio.Task[None] | None = None
         try:
             while (frame := await self._stream.read()) is not None:
@@ -118,11 +118,11 @@ class StreamServer:
                 producer.cancel()
                 await asyncio.wait([producer])
                 if not producer.cancelled():
-                    producer.result()  # raises a broken invariant
+                    producer.result()  # Propagate any invariant violation.
 
     def _on_produced(self, producer: "asyncio.Task[None]") -> None:
         if producer.cancelled() or producer.exception() is not None:
-            self._stream.close()  # ends ``run``, which raises a broken invariant
+            self._stream.close()  # This stops ``run``, which re-raises any failure.
 
     async def _produce(self, handler: StreamHandler[Any] | None, request: Message) -> None:
         try:

@@ -1,7 +1,8 @@
-"""Pipes: connections between two nodes that carry the bytes of others, and no messages.
+"""Pipes: raw byte tunnels that carry third-party connections between two nodes.
 
-The dialling node asks for one in its session, where it is known. The response has a ticket, and the
-new connection names that. So a pipe is as safe as the session, with or without certificates.
+A node requests a pipe over its authenticated session, receives a single-use ticket, and presents
+that ticket on a new connection. The pipe thus inherits the session's authentication, with or
+without certificates.
 """
 
 import asyncio
@@ -16,24 +17,24 @@ PROTOCOL = b"perdure-pipe"
 _TICKET_BITS = 128
 
 Take = Callable[[asyncio.Transport], None]
-"""Uses a pipe that another node has opened."""
+"""A callback that takes ownership of an incoming pipe."""
 
 
 class PipeExpected(Message, frozen=True, tag=21):
-    """The response to a request for a pipe: what the new connection has to show."""
+    """The response to a pipe request, with the ticket that the new connection must present."""
 
     ticket: str
 
 
 class ExpectedPipes:
-    """The tickets that other nodes have got and not used yet."""
+    """The tickets that have been issued but not yet redeemed."""
 
     def __init__(self, entropy: Entropy) -> None:
         self._entropy = entropy
         self._takes: dict[str, Take] = {}
 
     def expect(self, take: Take) -> PipeExpected:
-        """Returns a ticket for one pipe, which is valid for some seconds."""
+        """Issues a single-use ticket that expires after ``FABRIC_CONNECT_MS``."""
         ticket = f"{self._entropy.bits(_TICKET_BITS):032x}"
         self._takes[ticket] = take
         loop = asyncio.get_running_loop()
@@ -41,5 +42,5 @@ class ExpectedPipes:
         return PipeExpected(ticket)
 
     def redeem(self, ticket: str) -> Take | None:
-        """Returns what uses the pipe with this ticket; None if the ticket isn't valid."""
+        """Consumes a ticket. Returns its callback, or None if the ticket is invalid."""
         return self._takes.pop(ticket, None)

@@ -1,7 +1,7 @@
-"""Serves single gRPC calls: the methods of the services in proto/cluster, except ``Node``.
+"""Serves unary gRPC calls to the services in proto/cluster, other than ``Node``.
 
-Any gRPC client can make them. They get the same answers as messages that a process sends in a
-session without being a member.
+Any gRPC client can make these calls. They are treated like requests from a guest, a process that
+isn't a cluster member.
 """
 
 import asyncio
@@ -43,10 +43,7 @@ _NOT_FOUND = 404
 
 
 class SingleCalls:
-    """The HTTP application of the cluster port, which also opens pipes.
-
-    ``listener`` answers the requests.
-    """
+    """The cluster port's HTTP application, which passes unary calls and pipes to ``listener``."""
 
     body_bytes_max = limits.FABRIC_FRAME_BYTES_MAX
 
@@ -54,7 +51,7 @@ class SingleCalls:
         self._listener = listener
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Answers a complete call."""
+        """Handles a fully received request."""
         if exchange.target.startswith(tunnels.PATH):
             self._open_pipe(exchange)
             return
@@ -80,7 +77,7 @@ class SingleCalls:
         self._listener.answer(request, names, partial(_respond, exchange))
 
     def _open_pipe(self, exchange: Exchange) -> None:
-        """Gives the connection to what has expected it."""
+        """Redeems the ticket, upgrades the connection and passes it to the ticket's callback."""
         take = self._listener.redeem(exchange.target.removeprefix(tunnels.PATH))
         if take is None:
             exchange.reject(_NOT_FOUND, "the ticket of the pipe isn't valid")
@@ -90,7 +87,7 @@ class SingleCalls:
             take(transport)
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
-        """Refuses a call with a message above the limit."""
+        """Rejects a call whose message exceeds the size limit."""
         reason = f"a request may have {self.body_bytes_max} bytes"
         _end(exchange, trailers(INVALID_ARGUMENT, reason))
 
@@ -105,14 +102,14 @@ def _respond(exchange: Exchange, response: Message | PerdureError) -> None:
 
 
 def _end(exchange: Exchange, status: Headers) -> None:
-    """Ends a call without a response; has no effect if it was answered."""
+    """Finishes a call with only a status. Does nothing if the call has already finished."""
     exchange.begin(200, RESPONSE_HEADERS)
     exchange.end(status)
 
 
 @cache
 def _numbers() -> dict[str, int]:
-    """Returns the number of each method's request, by the method's path."""
+    """Maps each gRPC method path to the tag of its request message."""
     fields = session_pb2.Envelope.DESCRIPTOR.fields
     numbers = {field.message_type.full_name: field.number for field in fields if field.message_type}
     return {

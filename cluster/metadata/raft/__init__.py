@@ -1,1 +1,1 @@
-"""Registers on a Raft quorum of our own processes, around pysyncobj."""
+"""The built-in metadata store: registers replicated with Raft, using pysyncobj."""

@@ -1,12 +1,16 @@
-"""The registers as nodes use them, served by any member of the Raft quorum.
+"""The client through which nodes access the registers in the Raft quorum.
 
-Each write has a number. If its response is lost, the write is repeated under the same number,
-possibly at another member, and is executed only once. After the timeout its outcome is Unknown.
-Hints come from a long poll at one member; a new member hints at every key.
+Every write carries a request number. If the response is lost, the write is retried with the same
+number, possibly on another member, and is still executed at most once. After the timeout, its
+outcome is ``Unknown``.
 
-A request goes first to the node's own member, to one in its zone, or else to the one that answered
-last. If there is no response soon, it is also sent to the next member, and the first result counts.
-So a member that was cut off delays a request only briefly, and a slow one can still answer it.
+Requests are hedged. They go first to the local member, a member in the same zone, or else the
+member that responded last. If no response arrives soon, they are also sent to the next member, and
+the first result wins. An unreachable member therefore delays a request only briefly, and a slow one
+can still respond.
+
+Change notifications come from a long poll on one member. After a switch to another member, every
+key is reported as changed.
 """
 
 import asyncio
@@ -69,8 +73,8 @@ from perdure.core.limits import (
 )
 from perdure.core.task_supervisor import spawn_critical
 
-_RESPONSE_SLACK_MS = 500  # on top of the member's own timeout, for the way to it
-_HEDGE_SHARE = 0.5  # of the member's timeout, after which the next member is asked as well
+_RESPONSE_SLACK_MS = 500  # added to the member's timeout to cover the round trip
+_HEDGE_SHARE = 0.5  # the fraction of the timeout after which the next member is tried too
 
 
 class MemberUnreachable(Exception):
@@ -99,13 +103,14 @@ class RaftMetadata:
         self._connections = list(members)
         self._member_count = len(self._connections)
         self._names: Sequence[str] = ()
-        self._current = 0  # the connection that answered last, and is asked for hints
+        self._current = 0  # the connection that responded last, which also serves the long poll
         self._is_near: IsNear = lambda _: False
         self._clock = clock
         self._client = entropy.bits(62)
         self._number = 0
+        # The highest applied count seen in a response. See ``since`` in ``state_machine``.
         self._since = 0
-        self._last_failure = ""  # of a connection, for error messages
+        self._last_failure = ""  # the latest connection error, for error messages
         self._watchers = Watchers()
         self._watcher: asyncio.Task[None] | None = None
         self.on_redirect: Callable[[bytes], None] = lambda register: None
@@ -120,11 +125,13 @@ class RaftMetadata:
         *,
         is_near: IsNear = lambda _: False,
     ) -> None:
-        """Sends requests to these members from now on.
+        """Replaces the connections that requests are sent to.
 
-        ``fallbacks``: connections to nodes that may have a member. A member of a stopped quorum
-        redirects, and the next one is tried. ``names``: display names of ``members``.
-        ``is_near`` selects the members that are always asked first, in their order.
+        Args:
+            fallbacks: Connections to other nodes that may run a member. They are tried if the
+                members fail, or redirect because their quorum has stopped.
+            names: The display names of ``members``.
+            is_near: Selects the members that are always tried first, in the given order.
         """
         self._connections = [*members, *fallbacks]
         self._member_count = len(members)
@@ -141,10 +148,10 @@ class RaftMetadata:
         return await self._read(prefix, is_prefix=True)
 
     async def cas(self, key: str, expected: int | None, value: bytes) -> CasOutcome:
-        """Writes ``value`` if the version is ``expected`` (None: if the register doesn't exist).
+        """Performs a compare-and-set, as described in ``MetadataStore.cas``.
 
         Raises:
-            MetadataTooLarge: key or value exceed the limit; nothing was sent.
+            MetadataTooLarge: the key, value or store exceeds its limit. Nothing was written.
         """
         check_size(key, value)
         self._number += 1
@@ -168,14 +175,14 @@ class RaftMetadata:
     # --- For operators ----------------------------------------------------------------------------
 
     async def import_registers(self, registers: dict[str, Versioned]) -> None:
-        """Imports registers with their versions into the empty store.
+        """Imports registers into an empty store, preserving their versions.
 
         Raises:
-            MetadataNotEmpty: the store has registers already.
-            MetadataTooLarge: they exceed the size of an import; nothing was imported.
-            MetadataUnavailable: no quorum answered in time. The import may have succeeded.
+            MetadataNotEmpty: the store already has registers.
+            MetadataTooLarge: the registers exceed the import limit. Nothing was imported.
+            MetadataUnavailable: the request timed out. The import may have succeeded.
         """
-        # The quorum in the registers is that of their origin, not this one.
+        # The ``quorum`` register describes the source's members, so it doesn't apply here.
         kept = {key: at for key, at in registers.items() if key != QUORUM_KEY}
         rows = [(key, at.version, at.value) for key, at in sorted(kept.items())]
         for key, _, value in rows:
@@ -200,11 +207,11 @@ class RaftMetadata:
                 )
 
     async def stop_quorum(self, quorum: int, key: str, version: int) -> None:
-        """Stops a quorum for good, if the register ``key`` has this version.
+        """Stops a quorum permanently, provided that the register ``key`` is at ``version``.
 
         Raises:
-            MetadataConflict: the register has another version.
-            MetadataUnavailable: the quorum didn't confirm in time. It may have been stopped.
+            MetadataConflict: the register has a different version.
+            MetadataUnavailable: the request timed out. The quorum may have stopped.
         """
         self._number += 1
         outcome = await self._write(
@@ -220,10 +227,10 @@ class RaftMetadata:
             )
 
     async def export(self, quorum: int) -> bytes:
-        """Returns the encoded state with which a quorum was stopped.
+        """Returns the encoded final state of a stopped quorum.
 
         Raises:
-            MetadataUnavailable: no member of it answers, or it was not stopped.
+            MetadataUnavailable: none of its members responds, or it hasn't been stopped.
         """
         response = await self._request(Export(quorum))
         if isinstance(response, Exported):
@@ -237,7 +244,7 @@ class RaftMetadata:
         return list(await asyncio.gather(*map(self._status_of, range(self._member_count))))
 
     async def aclose(self) -> None:
-        """Ends the task that waits for changes of registers."""
+        """Stops the long poll."""
         if self._watcher is not None:
             self._watcher.cancel()
             await asyncio.wait([self._watcher])
@@ -290,10 +297,7 @@ class RaftMetadata:
         return response.applied.outcome
 
     async def _request(self, request: MemberRequest) -> MemberResponse | None:
-        """Sends a request to the members in turn, while earlier ones may still respond.
-
-        Returns the first result, or None after the timeout.
-        """
+        """Sends a hedged request. Returns the first result, or None on timeout."""
         timeout_ms = getattr(request, "timeout_ms", METADATA_TRY_MS)
         deadline = self._clock.monotonic() + METADATA_CALL_MS / 1000
         queried: list[MemberConnection] = []
@@ -307,6 +311,8 @@ class RaftMetadata:
                     pending[connection] = asyncio.create_task(
                         self._request_from_member(connection, request, try_s)
                     )
+                    # From now on the write may have been executed, so a member must not advance its
+                    # ``since``. That could let it run twice once its outcome is evicted.
                     if isinstance(request, Write | ImportRegisters):
                         request = replace(request, is_first=False)
                 await asyncio.wait(
@@ -319,7 +325,7 @@ class RaftMetadata:
                     if (response := pending.pop(connection).result()) is not None:
                         self._prefer(connection)
                         return response
-                if finished:  # failures may come at once
+                if finished:  # Failures can be immediate, so avoid a busy loop.
                     await asyncio.sleep(METADATA_PAUSE_MS / 1000)
             return None
         finally:
@@ -329,7 +335,7 @@ class RaftMetadata:
     async def _request_from_member(
         self, connection: MemberConnection, request: MemberRequest, timeout_s: float
     ) -> MemberResponse | None:
-        """Returns the result of one member, or None if it has none."""
+        """Sends a request to one member. Returns None if it fails or is redirected."""
         try:
             response = await connection.request(request, timeout_s)
         except MemberUnreachable as failure:
@@ -346,7 +352,7 @@ class RaftMetadata:
         return [*near, *connections[current:], *connections[:current]]
 
     def _prefer(self, connection: MemberConnection) -> None:
-        """Asks this member first from now on, also for hints: the previous one may be cut off."""
+        """Switches requests and the long poll to this member, as the last one may be down."""
         if connection in self._connections and connection is not self._connections[self._current]:
             self._switch_to(self._connections.index(connection))
 
@@ -361,7 +367,7 @@ class RaftMetadata:
                 response = await connection.request(
                     request, (METADATA_WATCH_MS + _RESPONSE_SLACK_MS) / 1000
                 )
-            if not isinstance(response, Changes):  # nodes without a member answer at once
+            if not isinstance(response, Changes):  # A node without a member responds immediately.
                 boot = 0
                 self._current = (self._current + 1) % len(self._connections)
                 await asyncio.sleep(METADATA_PAUSE_MS / 1000)

@@ -1,13 +1,13 @@
-"""The register ``quorum``, which names the members of the metadata quorum, and its edits.
+"""The ``quorum`` register, which lists the members of the metadata quorum.
 
-The members of a quorum never change; a new quorum replaces it as a whole. First the register names
-the new members. Then the old quorum is stopped at that version of the register, and the new one
-starts with its final state. Only one move at a time is possible, and it can't be undone once the
-old quorum was stopped.
+A quorum's membership never changes. Instead, a *move* replaces the whole quorum: the new members
+are written to the register, the old quorum is stopped at that version, and the new quorum starts
+from the old one's final state. Only one move can be in progress, and it can't be undone once the
+old quorum has stopped.
 
-If a majority is lost for good, a new quorum starts with a copy of the registers. The old quorum
-can't be stopped then. So before a node starts its member, it asks other nodes which quorum they
-use.
+If a majority is permanently lost, a new quorum is restored from a copy of the registers. The old
+quorum can't be stopped in that case, so a node asks the other nodes which quorum they use before it
+starts its member.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -23,21 +23,21 @@ _RESTORED_NUMBER_STEP = 1_000
 
 
 class Quorum(msgspec.Struct, frozen=True):
-    """A metadata quorum. Its members are numbered from 1, in the order of ``members``.
-
-    ``members``: node addresses by node name. ``storages``: by member number, the random id of its
-    storage. ``disks``: by member number, the only node disk on which that storage may be created.
-    ``restored_at_ms``: when the registers were last restored from a copy, or 0.
-    ``fenced``: names of nodes that a restore has removed, and that may still run an older quorum.
-    A later restore keeps only those that haven't joined again.
-    """
+    """A metadata quorum. Its members are numbered from 1, in the order of ``members``."""
 
     number: int
     cluster: str
+    # Node addresses, by node name.
     members: dict[str, str]
+    # Each member's random storage id, by member number.
     storages: dict[int, str]
+    # The only disk on which each member's storage may be created. Recreating it on a replacement
+    # disk would let the member vote twice.
     disks: dict[int, str]
+    # When the registers were last restored from a copy, or 0.
     restored_at_ms: int = 0
+    # The names of nodes that a restore removed, which may still be running an older quorum. A later
+    # restore drops the names that have rejoined.
     fenced: tuple[str, ...] = ()
 
     def member_number(self, name: str) -> int | None:
@@ -51,7 +51,7 @@ class Quorum(msgspec.Struct, frozen=True):
 
 
 class Quorums(msgspec.Struct, frozen=True):
-    """Value of the register. ``current`` is None for the first quorum, which has no entry."""
+    """The register's value. ``current`` is None for the initial quorum, which isn't recorded."""
 
     current: Quorum | None = None
     following: Quorum | None = None
@@ -81,9 +81,9 @@ def decode_quorums(value: bytes) -> Quorums:
 
 
 def begin_move(known: Quorums | None, target: Quorum) -> Quorums | None:
-    """Returns the register with ``target`` as the next quorum, which gets the next number.
+    """Returns the register with ``target`` numbered and set as the next quorum.
 
-    Returns None if the metadata is moving there already: the request was repeated.
+    Returns None if that move is already in progress, so the request can be retried safely.
 
     Raises:
         MembershipRefused: another move is in progress, or the number of members is not allowed.
@@ -121,10 +121,10 @@ def finish_move(known: Quorums | None, number: int) -> Quorums | None:
 def make_restored_quorum(
     target: Quorum, seen: Iterable[Quorums], now_ms: int, nodes: Collection[str] = ()
 ) -> Quorum:
-    """Returns ``target`` as a quorum that starts with a copy of the registers.
+    """Turns ``target`` into a quorum that is restored from a copy of the registers.
 
-    Its number is higher than all in ``seen``, with room for moves that ``seen`` doesn't include.
-    ``nodes`` has the names of the cluster's nodes according to the copy, which are never fenced.
+    Its number exceeds all numbers in ``seen``, with a gap for moves that they don't reflect.
+    ``nodes`` lists the cluster's members according to the copy, which are never fenced.
     """
     numbers, restored, fenced = [FIRST], [0], set(target.fenced)
     for known in seen:
@@ -140,9 +140,9 @@ def make_restored_quorum(
 
 
 def find_restored_quorum(mine: Quorums, others: Mapping[str, Quorums]) -> Quorum | None:
-    """Returns the quorum of a restore that this node has missed, or None.
+    """Returns the quorum from a restore that this node has missed, if any.
 
-    ``others``: the registers that running nodes use, by node name.
+    ``others`` maps each running node's name to the ``quorum`` register that it uses.
 
     Raises:
         MetadataForked: nodes that aren't fenced still use registers from before the restore.

@@ -1,9 +1,10 @@
-"""A member of the metadata's Raft quorum, around a hardened pysyncobj.
+"""A member of the metadata Raft quorum, implemented as a hardened wrapper around pysyncobj.
 
-Only this module uses pysyncobj, including its private names. It accepts exactly one version,
-checked by file hashes. A member has no event loop or threads: its owner calls ``tick`` often, and
-``receive`` for each frame. If one of them raises, the process must end. Its supervisor starts it
-again from its disk.
+This is the only module that imports pysyncobj. It relies on the library's private attributes, so it
+accepts exactly one version and verifies the file hashes.
+
+A member has no event loop or threads. Its owner calls ``tick`` frequently, and ``receive`` for each
+frame. If either raises, the process must exit so that its supervisor can restart it from disk.
 """
 
 import hashlib
@@ -39,7 +40,7 @@ from perdure.storage.disk import Disk
 
 log = logger("metadata")
 
-# Log entries after a snapshot that cause the next one.
+# A snapshot is taken when the log exceeds this many entries.
 METADATA_ENTRIES_KEPT = 10_000
 
 
@@ -55,17 +56,17 @@ AUDITED = {
 }
 _SUCCESS = 0
 _NEVER = 10**9
-_ELECTION_JITTER = 0.25  # of a member's part of the range of timeouts
-# Each append message carries all entries up to the log's end. A repeated shorter one would delete
-# entries that its receiver has acknowledged.
+_ELECTION_JITTER = 0.25  # as a fraction of a member's slice of the timeout range
+# Effectively unlimited, so that every append reaches the end of the leader's log. A shorter, resent
+# append would make the follower delete entries that it has already acknowledged.
 _BATCH_BYTES = 2**30
 
 Finished = Callable[[Applied | None], None]
-"""Gets the outcome of a command, or None if it is unknown. The command may not have been sent."""
+"""Receives a command's outcome, or None if it is unknown or the command wasn't sent."""
 
 
 class Timing(msgspec.Struct, frozen=True, kw_only=True):
-    """Raft timing in seconds, for members in one data centre."""
+    """Raft timeouts and intervals, in seconds."""
 
     election_min: float = 0.5
     election_max: float = 1.0
@@ -74,7 +75,7 @@ class Timing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sizes(msgspec.Struct, frozen=True, kw_only=True):
-    """Sizes at which files are rewritten. The simulation uses small ones."""
+    """The thresholds for log rewrites and snapshots. The simulation lowers them."""
 
     journal_bytes: int = METADATA_JOURNAL_BYTES
     entries_kept: int = METADATA_ENTRIES_KEPT
@@ -107,8 +108,8 @@ class RaftMember:
         """Opens the storage that ``provision`` has created.
 
         Raises:
-            DataDirectoryDamaged: the log or the snapshot is damaged, or they don't fit together.
-            UnauditedLibrary: another version of pysyncobj is installed.
+            DataDirectoryDamaged: the log and snapshot are corrupt or inconsistent.
+            UnauditedLibrary: a different version of pysyncobj is installed.
         """
         self.identity = identity
         self.state = RegisterMap()
@@ -131,10 +132,11 @@ class RaftMember:
     # --- Events -----------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Runs what depends on time: elections, heartbeats, commits and snapshots."""
+        """Drives elections, heartbeats, commits and snapshots."""
         now = self._ports.clock.monotonic()
         for connection in self._connections.values():
             connection.tick(now)
+        # A leader counts its own log towards the majority, so sync before it can commit.
         self._barrier()
         if (
             len(self._journal) > self._sizes.entries_kept
@@ -146,7 +148,7 @@ class RaftMember:
         self._call_finished()
 
     def receive(self, peer: int, frame: bytes) -> None:
-        """Handles a frame. The link has authenticated its sender."""
+        """Handles a frame from an authenticated peer."""
         connection = self._connections.get(peer)
         if connection is None:
             log.warning("metadata.peer.unknown", peer=peer)
@@ -165,9 +167,9 @@ class RaftMember:
         request = (command.client, command.number)
 
         def done(result: Any, error: int) -> None:
-            # For a forwarded command the library reports the outcome at a log position. After a
-            # restart it may confuse the command with an earlier one of the same number. So only an
-            # outcome that names this request counts.
+            # For a forwarded command, the library reports the outcome at a log position, and after
+            # a restart it may confuse the command with an earlier one that had the same id. Accept
+            # the outcome only if it identifies this request.
             is_ours = (
                 error == _SUCCESS
                 and isinstance(result, Applied)
@@ -178,7 +180,7 @@ class RaftMember:
         self._core._applyCommand(COMMAND_PREFIX + encode_command(command), done)
 
     def close(self) -> None:
-        """Closes the files without writing."""
+        """Closes the files without flushing pending changes."""
         self._core.destroy()
 
     def status(self) -> RaftStatus:
@@ -195,7 +197,7 @@ class RaftMember:
         )
 
     def leads_alone(self) -> bool:
-        """True if this is the only member, and leads. Then only commands change anything."""
+        """Returns whether this member leads a quorum of one, and so can idle between commands."""
         return not self._connections and bool(self._core._isLeader())
 
     # --- RaftState, for the message filter --------------------------------------------------------
@@ -247,7 +249,7 @@ class RaftMember:
             logCompactionMinEntries=_NEVER,
             logCompactionMinTime=_NEVER,
         )
-        # The library creates these objects itself, by the names that are replaced here.
+        # The library constructs its own journal and serializer, so patch its factories.
 
         def journal(name: object) -> DurableJournal:
             return self._journal
@@ -285,7 +287,7 @@ class RaftMember:
         self._barrier()
 
     def _load_base(self) -> None:
-        """Loads the initial state of a later quorum. All its members start with the same one."""
+        """Loads the state inherited from the previous quorum, if there was one."""
         base = read_base(self._ports.disk)
         if base is None:
             if self.identity.quorum > 1:
@@ -305,6 +307,7 @@ class RaftMember:
             self._transport.on_message(self._nodes[peer], passed)
 
     def on_connected(self, peer: int) -> None:
+        # Chunks may have been lost with the old connection, so restart any snapshot transfer.
         self.cancel_dump(peer)
         assert self._transport.on_connected is not None
         self._transport.on_connected(self._nodes[peer])
@@ -322,9 +325,9 @@ class RaftMember:
         self._journal.barrier()
 
     def _election_timeout(self, timing: Timing) -> float:
-        """Returns a timeout from this member's own part of the range, which rotates by term.
+        """Returns a timeout from this member's slice of the range, which rotates by term.
 
-        Random timeouts are often less than a one-way trip apart, which splits the vote.
+        Fully random timeouts often differ by less than the network latency, which splits the vote.
         """
         members = sorted(self.identity.storages)
         part = (members.index(self.identity.node) + self.term()) % len(members)
@@ -369,10 +372,10 @@ class _LibraryRandom:
 
 @cache
 def load_library() -> Any:
-    """Returns pysyncobj after a check of its files.
+    """Verifies and imports pysyncobj.
 
     Raises:
-        UnauditedLibrary: it is not installed, or its files are not those of the audited version.
+        UnauditedLibrary: it isn't installed, or differs from the audited version.
     """
     spec = importlib.util.find_spec("pysyncobj")
     if spec is None or spec.origin is None:
@@ -384,7 +387,7 @@ def load_library() -> Any:
 
 
 def check_files(folder: Path) -> None:
-    """Raises UnauditedLibrary if the files in ``folder`` are not those of the audited version."""
+    """Raises ``UnauditedLibrary`` if the files in ``folder`` differ from the audited version."""
     for name, expected in AUDITED.items():
         path = folder / name
         actual = hashlib.sha256(path.read_bytes()).hexdigest()[:16] if path.is_file() else "nothing"

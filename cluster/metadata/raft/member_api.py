@@ -1,7 +1,8 @@
-"""Requests of nodes to a metadata member, its responses, and their encoding.
+"""The request and response types of a metadata member's API.
 
-``encode`` is for the pipes between a node and its member. Between nodes they travel in
-``MetadataRequest`` and ``MetadataResponse``. Members exchange ``RaftFrame``.
+On the pipe between a node and its own member, they are serialized with ``encode``. Between nodes,
+they are wrapped in ``MetadataRequest`` and ``MetadataResponse``. Members communicate with each
+other through ``RaftFrame``.
 """
 
 import msgspec
@@ -11,7 +12,7 @@ from perdure.cluster.protocol.message_codec import Message, Request
 
 
 class Read(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """Reads the register ``key``, or with ``is_prefix`` all registers below it."""
+    """Reads one register, or all registers that start with ``key`` if ``is_prefix`` is set."""
 
     key: str
     is_prefix: bool
@@ -19,11 +20,12 @@ class Read(msgspec.Struct, frozen=True, tag=1, array_like=True):
 
 
 class Write(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """A compare-and-set. ``is_first``: it was not sent to any member before."""
+    """A compare-and-set request. See ``state_machine`` for how it is deduplicated."""
 
     client: int
     number: int
     since: int
+    # True if this request hasn't been sent to any member before.
     is_first: bool
     key: str
     expected: int | None
@@ -43,7 +45,7 @@ class ImportRegisters(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class Watch(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """Waits for changes after ``position``, which was reported by the member's run ``boot``."""
+    """Long-polls for changes. ``boot`` and ``position`` come from the previous ``Changes``."""
 
     boot: int
     position: int
@@ -91,6 +93,7 @@ class Done(msgspec.Struct, frozen=True, tag=2, array_like=True):
 class Changes(msgspec.Struct, frozen=True, tag=3, array_like=True):
     """Keys that may have changed, and the position for the next ``Watch``."""
 
+    # Identifies the member's process. Positions from different processes aren't comparable.
     boot: int
     position: int
     keys: list[str]
@@ -107,7 +110,7 @@ class StatusResponse(msgspec.Struct, frozen=True, tag=4, array_like=True):
     entry_count: int
     connected: list[int]
     register_count: int
-    committed_ago_ms: int | None  # the last commit of a command that this member has proposed
+    committed_ago_ms: int | None  # the time since a command proposed by this member committed
 
 
 class Unavailable(msgspec.Struct, frozen=True, tag=5, array_like=True):
@@ -115,8 +118,9 @@ class Unavailable(msgspec.Struct, frozen=True, tag=5, array_like=True):
 
 
 class Redirect(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """The quorum was stopped, and nothing was read or written. ``register`` names its successor."""
+    """The quorum has stopped, and didn't execute the request."""
 
+    # The encoded ``quorum`` register, which lists the successor.
     register: bytes
 
 
@@ -130,19 +134,19 @@ MemberResponse = Registers | Done | Changes | StatusResponse | Unavailable | Red
 
 
 class MetadataResponse(Message, frozen=True, tag=0x0302):
-    """Carries the response of a member."""
+    """Wraps a member's response for transport between nodes."""
 
     response: MemberResponse
 
 
 class MetadataRequest(Request[MetadataResponse], frozen=True, tag=0x0301):
-    """Carries a request for the member beside the receiving node."""
+    """Wraps a request for the receiving node's local member."""
 
     request: MemberRequest
 
 
 class RaftFrame(Message, frozen=True, tag=0x0303):
-    """Carries a frame of ``peer_connection.py`` between members."""
+    """Wraps a ``peer_connection`` frame for transport between members."""
 
     content: bytes
 

@@ -1,6 +1,6 @@
-"""The pipes between a node and the process of its metadata member.
+"""RPC between a node and its metadata member process, over standard input and output.
 
-A frame is a length (u32), the request's number (u64), and the encoded request or response.
+Each frame consists of a length (u32), a request number (u64) and the encoded request or response.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ async def serve_node(
     responses: Output,
     respond: Callable[[MemberRequest], Awaitable[MemberResponse]],
 ) -> None:
-    """Answers the requests of the node, several at a time, until it closes the pipe."""
+    """Serves the node's requests concurrently until it closes the pipe."""
 
     async def serve(number: int, request: MemberRequest) -> None:
         _write(responses, number, encode(await respond(request)))
@@ -57,7 +57,7 @@ class MemberPipe:
         self._number = 0
 
     async def connect(self, requests: Output, responses: asyncio.StreamReader) -> None:
-        """Carries requests to a process until that ends."""
+        """Attaches to a member process and dispatches its responses until it exits."""
         self._requests = requests
         try:
             while True:
@@ -84,7 +84,7 @@ class MemberPipe:
             _write(self._requests, number, encode(request))
             async with asyncio.timeout(timeout_s):
                 return await response
-        except (OSError, RuntimeError) as error:  # uvloop's for a closed pipe
+        except (OSError, RuntimeError) as error:  # uvloop raises RuntimeError on a closed pipe.
             reason = str(error) or "no response in time"
             raise MemberUnreachable(
                 f"the metadata member of this node can't be reached ({reason}): see this node's log"

@@ -1,9 +1,9 @@
-"""The process of a metadata member: ``python -m perdure.cluster.metadata.raft.member_process``.
+"""The metadata member's entry point: ``python -m perdure.cluster.metadata.raft.member_process``.
 
-The first line of its input has its settings, as JSON. The requests of its node follow, and their
-responses are its output. It ends when the input ends. It locks its folder, and connects to the
-other members over a fabric of its own. Any failure inside the member ends the process. Its
-supervisor starts it again from its disk.
+The process reads its settings as one line of JSON from standard input, and then serves its node's
+requests over standard input and output until the input is closed. It locks its folder, and connects
+to the other members over a separate fabric. On any failure it exits, and its supervisor restarts it
+from disk.
 """
 
 import asyncio
@@ -46,7 +46,7 @@ METADATA_STUCK_MS = 15_000
 
 
 def folder_of(quorum: int) -> str:
-    """Returns the folder of a quorum's member, below the node's data directory."""
+    """Returns the member's folder for a quorum, relative to the data directory."""
     return MEMBER_FOLDER if quorum == FIRST else f"metadata-{quorum}"
 
 
@@ -57,10 +57,11 @@ def fingerprint_of(identity: MemberIdentity) -> bytes:
 
 
 class MemberSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings from the supervisor. ``members``: addresses by node."""
+    """The settings that the supervisor passes to the process."""
 
     folder: str
     listen: str
+    # The address of each member, by number.
     members: dict[int, str]
     cluster_name: str
     security: PortSecurity = PortSecurity()
@@ -81,19 +82,18 @@ _SIGNALS_TO_NODE = (
 
 
 def encode_settings(settings: MemberSettings) -> bytes:
-    """Returns the settings as one line."""
+    """Encodes the settings as a single line of JSON."""
     return msgspec.json.encode(settings, enc_hook=str)  # for paths
 
 
 def decode_settings(line: bytes) -> MemberSettings:
-    """Returns the settings that ``encode_settings`` has encoded."""
     return msgspec.json.decode(line, type=MemberSettings, dec_hook=lambda kind, text: kind(text))
 
 
 async def run(
     settings: MemberSettings, requests: asyncio.StreamReader, responses: Output
 ) -> BaseException | None:
-    """Serves until ``requests`` ends. Returns the failure that ended it earlier, if any.
+    """Serves requests until end of input. Returns the failure that stopped it early, if any.
 
     Raises:
         PerdureError: the member can't start.
@@ -149,10 +149,10 @@ async def run(
 
 
 def main() -> None:
-    """Runs the process. Exit codes: 0 stopped, 1 failed, 2 could not start."""
+    """Runs the member. Exits with 0 after a clean stop, 1 on failure, or 2 if it can't start."""
     arm_lifeline()
     queue_stderr()
-    with open(0, "rb", buffering=0, closefd=False) as node:  # unbuffered: requests may follow
+    with open(0, "rb", buffering=0, closefd=False) as node:  # A buffer could swallow requests.
         settings = decode_settings(node.readline())
     structured_logging.configure(settings.log_level, settings.log_format)
     sys.exit(asyncio.run(_main(settings)))
@@ -166,8 +166,8 @@ async def _main(settings: MemberSettings) -> int:
     )
     responses, _ = await loop.connect_write_pipe(asyncio.BaseProtocol, sys.stdout)
     loop.add_signal_handler(signal.SIGTERM, incoming.close)
-    # Terminals and service managers send these to the node's child processes, too. The node needs
-    # the metadata until its own end, which closes stdin.
+    # Terminals and service managers also send these signals to the node's children. Ignore them,
+    # because the node needs its metadata until it has finished shutting down and closes stdin.
     for number in _SIGNALS_TO_NODE:
         signal.signal(number, signal.SIG_IGN)
     _arm_watchdog(loop)
@@ -185,7 +185,7 @@ async def _serve(
     requests: asyncio.StreamReader,
     responses: Output,
 ) -> None:
-    """Answers the node until it closes the pipe, or a part of the member fails."""
+    """Serves the node until it closes the pipe or a component of the member fails."""
     serving = asyncio.create_task(serve_node(requests, responses, service.respond))
     lost = asyncio.create_task(supervisor.wait_failed())
     try:
@@ -219,7 +219,7 @@ def _fabric(
 
 
 def _arm_watchdog(loop: asyncio.AbstractEventLoop) -> None:
-    """Renews a watchdog thread, which kills the process if its event loop blocks."""
+    """Resets the watchdog, which kills the process if the event loop stays blocked."""
     faulthandler.dump_traceback_later(METADATA_STUCK_MS / 1000, exit=True)
     loop.call_later(1.0, _arm_watchdog, loop)
 

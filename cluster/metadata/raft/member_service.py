@@ -1,10 +1,11 @@
-"""Drives a Raft member: runs its ticks, passes frames to it, and answers the requests of nodes.
+"""Drives a Raft member from an event loop, and serves requests from nodes.
 
-Everything runs on one event loop, including disk syncs, because the process does nothing else. The
-first failure of the member is final: ``failed`` gets it, and the process ends.
+Everything runs on that loop, including disk syncs, because the process has no other work. Any
+failure of the member is fatal: it resolves the ``failed`` future, and the process exits.
 
-A read commits a barrier first. After that, the member's own registers are current. Reads that
-arrive together share a barrier. Later ones get their own, unless several are in flight already.
+To be linearizable, a read first commits a *barrier* entry. Once the member has applied it, its
+local registers include every write that completed before the read. Reads that arrive together share
+a barrier, and several barriers can be in flight.
 """
 
 import asyncio
@@ -58,18 +59,18 @@ from perdure.core.timer import Timer
 
 log = logger("metadata")
 
-# Concurrent log entries that a member commits for reads. A read that has to wait for one takes
-# twice as long.
+# The maximum number of read barriers in flight. A read that has to wait for a slot takes twice as
+# long.
 METADATA_BARRIERS_IN_FLIGHT_MAX = 8
 # Changed keys that are remembered for watchers. A watcher further behind is notified of all keys.
 METADATA_CHANGES_KEPT = 1_024
 # How often a member processes its messages and timers.
 METADATA_TICK_MS = 50
-# The same for an only member that awaits no commit.
+# The tick interval of a single-member quorum with no pending commands.
 METADATA_IDLE_TICK_MS = 1_000
-# How often a member commits a test entry. If it is connected to a majority and commits nothing for
-# the second time, its process ends and is restarted.
+# How often a member commits a barrier as a health check.
 METADATA_HEALTH_MS = 2_000
+# A member exits, and is restarted, if it can reach a majority but commits nothing for this long.
 METADATA_STALLED_MS = 30_000
 
 
@@ -77,7 +78,7 @@ _TERMS_PER_MINUTE_MAX = 20
 
 
 class MemberService:
-    """Serves one Raft member. Belongs to the event loop on which it was started."""
+    """Serves one Raft member. It must be used only from the event loop that created it."""
 
     def __init__(self, member: RaftMember, clock: Clock, entropy: Entropy) -> None:
         self._member = member
@@ -130,6 +131,7 @@ class MemberService:
             case Read():
                 return await self._read(request)
             case Write(client, number, _, is_first, key, expected, value, timeout_ms):
+                # A retry can't be rejected here, because the first attempt may have succeeded.
                 if is_first and state.bytes_held + len(value) > METADATA_BYTES_MAX:
                     rejected = CommandRejected("the metadata has reached its size limit")
                     return Done(state.applied_count, Applied(client, number, rejected))
@@ -152,7 +154,8 @@ class MemberService:
                 return Exported(state.encode())
 
     def _since(self, request: Write | ImportRegisters) -> int:
-        # A request that was never sent before can't have been executed yet.
+        # A first attempt can't have been executed yet, so its ``since`` can be advanced. This
+        # prevents the writes of a client that has been idle from expiring.
         return (
             max(request.since, self._member.state.applied_count)
             if request.is_first
@@ -162,10 +165,11 @@ class MemberService:
     async def _read(self, request: Read) -> MemberResponse:
         try:
             async with asyncio.timeout(request.timeout_ms / 1000):
-                if not self._member.state.is_stopped:  # a stopped quorum changes no more
+                if not self._member.state.is_stopped:  # A stopped quorum's state is final.
                     await self._wait_for_barrier()
         except TimeoutError:
             return Unavailable()
+        # Check after the barrier too: the successor may already have accepted newer writes.
         if self._member.state.is_stopped:
             return self._redirect()
         registers = self._member.state.registers
@@ -225,7 +229,7 @@ class MemberService:
     # --- Commands ---------------------------------------------------------------------------------
 
     async def _commit(self, command: Command) -> Applied:
-        """Proposes a command until its outcome is known. ``RegisterMap`` recognises repetitions."""
+        """Proposes a command until its outcome is known. The state machine ignores duplicates."""
         self._commits += 1
         try:
             return await self._propose(command)
@@ -256,7 +260,8 @@ class MemberService:
 
     async def _wait_for_barrier(self) -> None:
         """Waits until this member has applied everything that was committed before the call."""
-        # A barrier that was proposed already may be older than this call. The next one isn't.
+        # Join only a barrier that hasn't been proposed yet. One that is already in the log may
+        # precede a write that completed before this call.
         if self._next_barrier is None:
             self._next_barrier = self._barriers.start(
                 self._commit_barrier(), name="metadata-barrier"
@@ -307,7 +312,7 @@ class MemberService:
             self.failed.set_result(failure)
 
     async def _watch_health(self) -> None:
-        """Commits a barrier at intervals, to check that the quorum works."""
+        """Periodically commits a barrier to check that the quorum is making progress."""
         term, term_at = self._member.term(), self._clock.monotonic()
         while not self.failed.done():
             try:

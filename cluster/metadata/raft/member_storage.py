@@ -1,12 +1,11 @@
-"""Creates and reads the files of a metadata member; encodes backups of the registers.
+"""Provisioning and identity files of a metadata member, and the metadata backup format.
 
-The storage of each member is created once, with a random id that all members know. A member that
-has lost its storage has forgotten its votes, so it never creates a new one by itself. The members
-of a quorum never change. A later quorum starts with the final state of the one before, which is in
-the file ``base``.
+Each member's storage is created exactly once, with a random id that all members know. A member that
+loses its storage has forgotten its votes, so it never recreates the storage automatically. Instead,
+the whole quorum is replaced, and the new members start from its final state in the ``base`` file.
 
-A backup is one file: a line of text as its header, the CRC (u32) of the rest, and the fingerprint
-of the cluster with all registers as msgpack.
+A backup is a single file with a one-line text header, a CRC (u32) of the body, and a MessagePack
+body that holds the cluster's fingerprint and all registers.
 """
 
 import zlib
@@ -46,12 +45,12 @@ def provision(
     journal_bytes: int = METADATA_JOURNAL_BYTES,
     base: bytes | None = None,
 ) -> None:
-    """Creates a member's storage. Does nothing if it exists with the same identity.
+    """Creates a member's storage, unless it already exists with the same identity.
 
-    ``base``: the initial state of a later quorum, the same for all members.
+    ``base`` is the state inherited from the previous quorum, and must be identical on all members.
 
     Raises:
-        DataDirectoryForeign: the folder has the storage of another member.
+        DataDirectoryForeign: the folder contains another member's storage.
     """
     known = read_identity(disk)
     if known is not None:
@@ -64,6 +63,7 @@ def provision(
     if base is not None:
         disk.replace(_BASE, zlib.crc32(base).to_bytes(4, "little") + base)
     create_journal(disk, entropy, journal_bytes)
+    # Write the identity last, since its presence marks the storage as complete.
     disk.replace(_NAME, _checked(msgspec.json.encode(identity)))
 
 
@@ -82,10 +82,10 @@ def read_identity(disk: Disk) -> MemberIdentity | None:
 
 
 def read_base(disk: Disk) -> bytes | None:
-    """Returns the initial state of a later quorum, or None for the first quorum.
+    """Returns the state inherited from the previous quorum, or None for the initial quorum.
 
     Raises:
-        DataDirectoryDamaged: the file is damaged.
+        DataDirectoryDamaged: the file is corrupt.
     """
     if not disk.exists(_BASE):
         return None
@@ -96,7 +96,7 @@ def read_base(disk: Disk) -> bytes | None:
 
 
 def count_start(disk: Disk) -> int:
-    """Stores and returns the number of this start of the member, from 1."""
+    """Durably increments and returns the member's generation, which starts at 1."""
     try:
         known = int(_unchecked(disk.read_file(_STARTS))) if disk.exists(_STARTS) else 0
     except ValueError as error:
@@ -106,10 +106,10 @@ def count_start(disk: Disk) -> int:
 
 
 def read_peers(disk: Disk) -> dict[int, tuple[int, int]]:
-    """Returns the latest start and incarnation of each other member that this one has met.
+    """Returns the latest known generation and incarnation of each peer.
 
     Raises:
-        DataDirectoryDamaged: the file is damaged.
+        DataDirectoryDamaged: the file is corrupt.
     """
     if not disk.exists(_PEERS):
         return {}
@@ -121,12 +121,12 @@ def read_peers(disk: Disk) -> dict[int, tuple[int, int]]:
 
 
 def write_peers(disk: Disk, generations: dict[int, tuple[int, int]]) -> None:
-    """Stores the values that ``read_peers`` returns."""
+    """Durably stores each peer's generation and incarnation."""
     disk.replace(_PEERS, _checked(msgspec.json.encode(generations)))
 
 
 def encode_backup(cluster: str, registers: dict[str, Versioned]) -> bytes:
-    """Encodes a backup. The same registers give the same bytes."""
+    """Encodes a backup. The output is deterministic."""
     rows = [(key, at.version, at.value) for key, at in sorted(registers.items())]
     body = msgspec.msgpack.encode(_Backup(cluster, rows))
     return _BACKUP_HEAD + zlib.crc32(body).to_bytes(4, "little") + body
@@ -159,11 +159,7 @@ def _checked(content: bytes) -> bytes:
 
 
 def _unchecked(content: bytes) -> bytes:
-    """Returns the content of a line with a checksum.
-
-    Raises:
-        ValueError: the line is damaged.
-    """
+    """Verifies and strips a line's checksum."""
     crc, _, rest = content.partition(b" ")
     rest = rest.removesuffix(b"\n")
     if int(crc, 16) != zlib.crc32(rest):

@@ -1,8 +1,8 @@
-"""Runs a node's metadata member as a process of its own, and restarts it whenever it ends.
+"""Runs a node's metadata member as a child process, and restarts it whenever it exits.
 
-Raft elections depend on heartbeats every 50 ms. In its own process, the member keeps its leadership
-when the node's event loop is busy, and its disk syncs don't delay the node. The process stops when
-its standard input is closed, and is killed if the node dies.
+A Raft leader has to send heartbeats every 50 ms. In a separate process, it can do so even while the
+node's event loop is busy, and its disk syncs don't delay the node. The process exits when its
+standard input is closed, and is killed if the node dies.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from perdure.core.structured_logging import logger
 
 log = logger("metadata")
 
-# Pauses before a member's process is restarted.
+# The bounds of the backoff between restarts.
 METADATA_RESTART_FIRST_MS = 100
 METADATA_RESTART_MAX_MS = 10_000
 
@@ -32,9 +32,10 @@ MEMBER_COMMAND = (sys.executable, "-P", "-m", "perdure.cluster.metadata.raft.mem
 
 
 class MemberProcess:
-    """Supervises the process of a metadata member. Cancel ``run`` to stop it.
+    """Supervises a metadata member process.
 
-    ``pipe`` carries requests to it.
+    ``settings`` is written to the process as its first line of input. Send requests through
+    ``pipe``, and cancel ``run`` to stop the process.
     """
 
     def __init__(
@@ -44,7 +45,6 @@ class MemberProcess:
         entropy: Entropy,
         command: Sequence[str] = MEMBER_COMMAND,
     ) -> None:
-        """Creates a supervisor. ``settings`` is the first line of input for the process."""
         self.pipe = MemberPipe()
         self._settings = settings
         self._clock = clock
@@ -54,7 +54,7 @@ class MemberProcess:
         self.process_id: int | None = None
 
     async def run(self) -> None:
-        """Starts the process, and restarts it with growing delays until cancelled."""
+        """Starts the process, and restarts it with exponential backoff until cancelled."""
         backoff = RestartBackoff(METADATA_RESTART_FIRST_MS, METADATA_RESTART_MAX_MS)
         while True:
             started = self._clock.monotonic()
@@ -110,7 +110,8 @@ async def _spawn(command: Sequence[str]) -> _PipedChild:
     with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
 
         async def connect(protocol: asyncio.Protocol) -> tuple[asyncio.Transport, int]:
-            # Not a pipe: uvloop closes a pipe's descriptor twice, which could hit another thread's.
+            # Use a socket pair, because uvloop closes a pipe's descriptor twice, and another thread
+            # may have reused the number in between.
             near, far = socket.socketpair()
             theirs.enter_context(far)
             ours.enter_context(near)

@@ -1,8 +1,8 @@
-"""Makes the Raft library safe: syncs before messages, and filters the messages of other members.
+"""Enforces the Raft safety rules that pysyncobj lacks, by intercepting its messages.
 
-Without these rules the library loses acknowledged writes, or its members diverge. DESIGN.md lists
-them. Each rule is a method of its own, so that a test can disable it and show the damage. Names in
-camel case are the library's.
+Without these rules, which DESIGN.md lists, the library loses acknowledged writes and lets members
+diverge. Each rule is a separate method, so that a test can disable it and demonstrate the failure.
+Camel-case names are dictated by the library.
 """
 
 from collections.abc import Callable, Mapping
@@ -27,7 +27,7 @@ from perdure.core.invariant import invariant
 
 
 class RaftState(Protocol):
-    """State of the Raft library that the rules need."""
+    """The parts of the library's state that the rules depend on."""
 
     def term(self) -> int: ...
     def commit_index(self) -> int: ...
@@ -52,10 +52,10 @@ class MessageFilter:
         self._clock = clock
         self._stickiness_s = stickiness_s
         self._leader_seen_at = -stickiness_s
-        self._conflict_term = 0  # of a leader whose log contradicts this member's, until repaired
+        self._conflict_term = 0  # the leader's term while our logs conflict, and otherwise 0
 
     def outgoing(self, message: dict[str, Any]) -> PeerMessage:
-        """Converts a message of the library, and adds the fields that it lacks."""
+        """Converts a message from the library, adding the fields that it omits."""
         converted = from_library(message, self._raft.term(), self._raft.dump_end())
         return self._skip_conflicts(converted) if isinstance(converted, Position) else converted
 
@@ -91,31 +91,45 @@ class MessageFilter:
     # --- Rules ------------------------------------------------------------------------------------
 
     def _is_of_another_term(self, response: Position) -> bool:
-        """Returns True for a response of another term. Responses count only in their own."""
+        """Returns whether a follower's response was sent in a different term.
+
+        The entries that it acknowledged may have been overwritten since, so a re-elected leader
+        that counted it could commit entries that the follower doesn't have.
+        """
         return response.term != self._raft.term()
 
     def _is_stale_reset(self, peer: int, response: Position) -> bool:
-        """Returns True for an outdated request to resend entries that the peer has."""
+        """Returns whether a resend request is for entries that the peer has since acknowledged."""
         return response.reset and response.next_index <= self._raft.match_index(peer)
 
     def _clamp(self, message: DumpChunk | Heartbeat) -> DumpChunk | Heartbeat:
-        """Limits the commit index, which must not grow without a check of the last entry."""
+        """Prevents a heartbeat or snapshot chunk from advancing the commit index.
+
+        These messages don't verify that our log matches the leader's, so they could commit entries
+        left over from a deposed leader.
+        """
         commit_index = min(message.commit_index, self._raft.commit_index())
         return msgspec.structs.replace(message, commit_index=commit_index)
 
     def _is_dump_known(self, chunk: DumpChunk) -> bool:
-        """Returns True for a snapshot that this member doesn't need: its log has the last entry."""
+        """Returns whether this member already has the snapshot's last entry.
+
+        Installing such a snapshot would discard later entries that it may have acknowledged.
+        """
         newest = max(self._raft.commit_index(), self._raft.applied_index())
         return (
             chunk.last_index <= newest or self._raft.entry_term(chunk.last_index) == chunk.last_term
         )
 
     def _has_a_leader(self) -> bool:
-        """Returns True while there is a leader, to refuse votes. A lost link must not depose it."""
+        """Returns whether a leader was heard from recently, in which case votes are withheld.
+
+        Otherwise, a member that has merely lost its own link to the leader could depose it.
+        """
         return self._clock.monotonic() - self._leader_seen_at < self._stickiness_s
 
     def _check_applied(self, message: Append) -> None:
-        """Ends the member rather than change or delete entries that it has applied."""
+        """Crashes the member rather than let an append change or delete applied entries."""
         if message.term < self._raft.term() or message.previous_index is None:
             return
         if self._raft.entry_term(message.previous_index) != message.previous_term:
@@ -130,7 +144,7 @@ class MessageFilter:
             )
 
     def _skip_known_entries(self, message: Append) -> Append:
-        """Removes entries that the log already has. The library would write them again."""
+        """Strips entries that the log already has, which the library would otherwise rewrite."""
         if message.previous_index is None:
             return message
         if self._raft.entry_term(message.previous_index) != message.previous_term:
@@ -154,9 +168,9 @@ class MessageFilter:
                 self._conflict_term = message.term
 
     def _skip_conflicts(self, response: Position) -> Position:
-        """Asks for all uncommitted entries again, once one of them has contradicted the leader.
+        """After a log conflict, asks the leader to resend everything above our commit index.
 
-        The library goes back by one entry per round trip, and starts over whenever the leader sends
+        The library backs up by one entry per round trip, and starts over whenever the leader sends
         two messages in a row. In a busy quorum, a former leader would never catch up.
         """
         if response.success:
@@ -172,7 +186,7 @@ class MessageFilter:
 
 
 class LibraryTransport:
-    """The transport that the library uses: syncs, filters, then sends to the peer's connection."""
+    """Implements pysyncobj's transport interface on top of the filter and peer connections."""
 
     ready = True
 
@@ -189,7 +203,8 @@ class LibraryTransport:
         self.on_disconnected: Callable[[Any], None] | None = None
 
     def send(self, node: Any, message: dict[str, Any]) -> bool:
-        """Sends a message. Term, vote and log entries are on disk before."""
+        """Syncs the term, vote and log entries, and then sends the message."""
+        # Otherwise, a crash could make this member vote twice or forget acknowledged entries.
         self._barrier()
         assert self.filter is not None
         connection = self._connections[node.id]

@@ -1,8 +1,8 @@
-"""Messages between metadata members: those of the Raft library, as typed structs.
+"""Typed equivalents of the Raft messages that pysyncobj exchanges.
 
-The library sends dictionaries, encoded with pickle. Here each message is a struct that is checked
-when it is decoded. The library's messages for membership changes, versions and leadership transfers
-are not supported.
+The library normally sends pickled dictionaries. These structs replace them on the wire, and are
+validated when they are decoded. The library's messages for membership changes, versions and
+leadership transfer aren't supported.
 """
 
 from typing import Any
@@ -24,7 +24,7 @@ class Vote(msgspec.Struct, frozen=True, tag=2, array_like=True):
 
 
 class Append(msgspec.Struct, frozen=True, tag=3, array_like=True):
-    """Log entries after the previous one. Its index and term are None if the sender lacks it."""
+    """Raft's AppendEntries. The ``previous`` fields are None if the leader lacks that entry."""
 
     term: int
     commit_index: int
@@ -34,7 +34,7 @@ class Append(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class DumpChunk(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """A chunk of a snapshot. ``last_index`` and ``last_term`` name the snapshot's last entry."""
+    """A chunk of the snapshot that ends with the entry at ``last_index`` and ``last_term``."""
 
     term: int
     commit_index: int
@@ -53,7 +53,7 @@ class Heartbeat(msgspec.Struct, frozen=True, tag=5, array_like=True):
 
 
 class Position(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """A follower's response to the leader, with the term in which it was given."""
+    """A follower's response to an append or snapshot, tagged with the follower's term."""
 
     term: int
     next_index: int
@@ -69,7 +69,7 @@ class Forward(msgspec.Struct, frozen=True, tag=7, array_like=True):
 
 
 class Placed(msgspec.Struct, frozen=True, tag=8, array_like=True):
-    """Log position at which the leader has added a forwarded command."""
+    """Reports the log position at which the leader appended a forwarded command."""
 
     request_id: int
     index: int
@@ -98,7 +98,7 @@ _NAMES: dict[type[PeerMessage], _Name] = {
     Placed: ("apply_command_response", {"index": "log_idx", "term": "log_term"}),
     Rejected: ("apply_command_response", {}),
 }
-"""The library's type of each message, and its names of fields, where they differ."""
+"""For each message, the library's type name and any field names that differ from ours."""
 
 
 def to_library(message: PeerMessage) -> dict[str, Any]:
@@ -119,7 +119,7 @@ def to_library(message: PeerMessage) -> dict[str, Any]:
 
 
 def from_library(message: dict[str, Any], term: int, dump_end: tuple[int, int]) -> PeerMessage:
-    """Returns the struct for a library's message, with the fields that the library omits."""
+    """Converts the library's dictionary to a struct, adding the fields that it omits."""
     if "serialized" in message:
         shared = message["term"], message["commit_index"]
         chunk = message["serialized"]

@@ -1,12 +1,12 @@
-"""Reliable connections between metadata members, over a link that may lose messages.
+"""Reliable connections between metadata members, on top of a lossy link.
 
-The library must learn of each loss. Within a connection, messages arrive in order, once, and
-without gaps. If a connection breaks, its messages in flight are dropped, and both ends know. For
-this, each end gives the connection a random number, and each frame has both numbers and a count. A
-frame that doesn't match breaks the connection.
+pysyncobj assumes TCP-like connections: messages arrive in order, exactly once and without gaps, and
+both ends notice when the connection breaks. To provide this, each end picks a random connection id,
+and every data frame carries both ids and a sequence number. Frames with old ids are dropped, and a
+gap in the sequence resets the connection.
 
-Peers first identify themselves by their cluster and storage id. A member with a new storage is
-refused, because it has forgotten its votes.
+Peers first identify themselves by cluster and storage id. A member with new storage is rejected,
+because it has forgotten its votes.
 """
 
 from collections.abc import Callable
@@ -25,17 +25,19 @@ _SILENCE_MAX_S = 2.0
 
 
 class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """Identifies the sender. ``mine`` and ``yours`` are the ends' numbers, 0 if still unknown."""
+    """Identifies the sender, and doubles as a keep-alive."""
 
     cluster: str
     storage: str
+    # The sender's connection id.
     mine: int
+    # The receiver's connection id, or 0 if the sender doesn't know it yet.
     yours: int
     is_connected: bool
 
 
 class Data(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """Carries one message of a connection."""
+    """A Raft message with its connection ids and sequence number."""
 
     mine: int
     yours: int
@@ -50,23 +52,22 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class MemberIdentity(msgspec.Struct, frozen=True):
-    """Identity of a member since its storage was created.
-
-    ``storages``: storage ids of all members. ``quorum``: number of its quorum, from 1.
-    """
+    """A member's identity, which is fixed when its storage is created."""
 
     cluster: str
     node: int
+    # The storage ids of all members.
     storages: dict[int, str]
+    # The quorum's sequence number, starting at 1.
     quorum: int = 1
 
 
 SendFrame = Callable[[int, bytes], object]
-"""Sends a frame to another member. It may be lost."""
+"""Sends a frame to another member, without any delivery guarantee."""
 
 
 class PeerListener(Protocol):
-    """Gets the events of connections."""
+    """Callbacks for connection events."""
 
     def on_connected(self, peer: int) -> None: ...
 
@@ -100,7 +101,7 @@ class PeerConnection:
         self.is_connected = False
 
     def tick(self, now: float) -> None:
-        """Sends Hello at intervals, and breaks a silent connection."""
+        """Sends a periodic Hello, and resets the connection if the peer has gone silent."""
         if self.is_connected and now - self._last_frame_at > _SILENCE_MAX_S:
             self.reset()
         if now >= self._hello_due:
@@ -116,6 +117,7 @@ class PeerConnection:
 
     def reset(self) -> None:
         """Breaks the connection and starts a new one."""
+        # The new id tells the peer about the reset, and invalidates all frames in flight.
         self._mine = self._entropy.bits(62) + 1
         self._theirs = 0
         self._sent_count = self._received_count = 0
@@ -164,12 +166,13 @@ class PeerConnection:
 
     def _on_data(self, now: float, frame: Data) -> None:
         if (frame.mine, frame.yours) != (self._theirs, self._mine):
-            return  # of an earlier connection
+            return  # left over from an earlier connection
         self._last_frame_at = now
+        # The frame echoes our id, so it completes the handshake even if the Hello was lost.
         if not self.is_connected:
             self._connect()
         if frame.count <= self._received_count:
-            return  # a repetition
+            return  # a duplicate
         if frame.count != self._received_count + 1:
             self.reset()
             return

@@ -1,4 +1,4 @@
-"""Receives the frames of other metadata members over the fabric."""
+"""Receives frames from other metadata members, and rejects members with a rolled-back disk."""
 
 from perdure.cluster.metadata.raft.member_api import RaftFrame
 from perdure.cluster.metadata.raft.member_service import MemberService
@@ -12,11 +12,11 @@ log = logger("metadata")
 
 
 class PeerGenerations:
-    """Latest known start of each other member, stored on this member's disk.
+    """A durable record of each peer's latest generation.
 
-    Members count their starts on their own disk. A member that comes back with an earlier start, or
-    with another process of the same start, has an older copy of its disk. It has forgotten votes
-    and entries, so it must not count for any quorum.
+    A member increments the generation on its own disk at every start. If it returns with a lower
+    generation, or a new process reuses one, it must be running on an older copy of its disk. It has
+    then forgotten votes and entries, and must not count towards any quorum.
     """
 
     def __init__(self, disk: Disk) -> None:
@@ -25,9 +25,10 @@ class PeerGenerations:
         self._reported: set[Peer] = set()
 
     def accepts(self, peer: Peer) -> bool:
-        """Returns True if the peer is at its latest known start, or at a later one.
+        """Returns whether the peer is the latest known process or has a higher generation.
 
-        A later start is stored first. If the disk is full, the peer is not accepted yet.
+        A higher generation is accepted only once it is stored, so that a crash can't erase the
+        evidence. While the disk is full, the peer is therefore rejected.
         """
         generation = (peer.generation, peer.incarnation)
         known = self._known.get(peer.node, (0, 0))
@@ -37,8 +38,8 @@ class PeerGenerations:
             try:
                 write_peers(self._disk, {**self._known, peer.node: generation})
             except DiskFullError as full:
-                # The other members still form a quorum, but a member that failed here could not
-                # restart.
+                # Don't crash, because this member couldn't restart on a full disk. The other
+                # members can still form a quorum.
                 if peer not in self._reported:
                     self._reported.add(peer)
                     log.error("metadata.peer.unnoted", peer=peer.node, reason=str(full))
@@ -54,7 +55,7 @@ class PeerGenerations:
 
 
 def serve_peers(transport: Transport, service: MemberService, generations: PeerGenerations) -> None:
-    """Passes the frames of other members to the service."""
+    """Routes frames and disconnections from other members to the service."""
 
     def on_frame(peer: Peer, frame: RaftFrame, respond: Respond) -> None:
         service.receive(peer.node, frame.content, lambda: generations.accepts(peer))

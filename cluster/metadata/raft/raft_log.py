@@ -1,16 +1,16 @@
-"""The Raft log of a metadata member, with its term and vote, in the file ``journal``.
+"""A metadata member's durable Raft log, term and vote, stored in the ``journal`` file.
 
-The library's changes are kept in memory until ``barrier`` writes them as one group and syncs it. A
-group counts as a whole or not at all. The file:
+The library's changes are buffered until ``barrier`` writes and syncs them as one atomic group. The
+file layout is:
 
-    sector 0    magic, salt of this file, CRC
-    then        groups, each from a sector's start: magic u32, payload length u32, sequence u64,
-                CRC u32 of salt, length, sequence and payload, payload (msgpack), zeros
+    header    one sector: magic, per-file salt, CRC
+    groups    each sector-aligned: magic u32, payload length u32, sequence u64,
+              CRC u32 (over salt, length, sequence and payload), MessagePack payload, padding
 
-The first invalid group ends the log: its write was not finished, and nothing was acknowledged for
-it. A valid group after it means damage. A full file is replaced by one with the current content as
-a single group. After a failed write the content of the disk is unknown, and every later barrier
-raises.
+The first invalid group is taken to be a torn write, which was never acknowledged, and marks the end
+of the log. A valid group after it means that the file is corrupt. When the file is full, it is
+replaced by one that holds the current state as a single group. After a failed write, the state on
+disk is unknown, so every later barrier raises.
 """
 
 import struct
@@ -27,7 +27,7 @@ from perdure.core.limits import METADATA_JOURNAL_BYTES, SECTOR_BYTES
 from perdure.storage.disk import Disk
 
 NAME = "journal"
-COMMAND_PREFIX = b"\0"  # the library's type of an entry for the state machine
+COMMAND_PREFIX = b"\0"  # the library's type byte for state machine commands
 _TEMPORARY = "journal.new"
 
 Entry = tuple[bytes, int, int]
@@ -48,11 +48,11 @@ class _Add(msgspec.Struct, frozen=True, tag=1, array_like=True):
 
 
 class _Cut(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    first_index: int  # of the deleted entries, up to the end
+    first_index: int  # This entry and all later ones are deleted.
 
 
 class _Drop(msgspec.Struct, frozen=True, tag=3, array_like=True):
-    first_index: int  # of the remaining entries
+    first_index: int  # All entries before this one are deleted.
 
 
 class _Clear(msgspec.Struct, frozen=True, tag=4, array_like=True):
@@ -83,7 +83,7 @@ def create_journal(disk: Disk, entropy: Entropy, file_bytes: int = METADATA_JOUR
 
 
 class DurableJournal:
-    """Implements the journal interface of the library, including its method names."""
+    """Implements pysyncobj's journal interface, which dictates the camel-case names."""
 
     def __init__(
         self,
@@ -93,10 +93,12 @@ class DurableJournal:
         *,
         is_read_only: bool = False,
     ) -> None:
-        """Reads the log from disk. ``is_read_only``: repairs nothing, as its member may be running.
+        """Loads the log from disk.
+
+        With ``is_read_only``, nothing is repaired, so it is safe while the member is running.
 
         Raises:
-            DataDirectoryDamaged: the file is missing or damaged.
+            DataDirectoryDamaged: the file is missing or corrupt.
         """
         self._disk = disk
         self._entropy = entropy
@@ -114,7 +116,7 @@ class DurableJournal:
             disk.remove(_TEMPORARY)
         self._recover(is_read_only)
 
-    # --- Interface of the library -----------------------------------------------------------------
+    # --- pysyncobj interface ----------------------------------------------------------------------
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         self._stage(_Add(bytes(command), idx, term))
@@ -142,7 +144,7 @@ class DurableJournal:
         return len(self._entries)
 
     def getRaftCommitIndex(self) -> int:
-        return 1  # not restored: a leader reports it again
+        return 1  # The commit index isn't stored, because the leader sends it again.
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
         """Does nothing: the commit index isn't stored."""
@@ -165,7 +167,7 @@ class DurableJournal:
     # --- Durability -------------------------------------------------------------------------------
 
     def close(self) -> None:
-        """Closes the file without writing."""
+        """Closes the file without flushing pending changes."""
         self._file.close()
 
     def barrier(self) -> None:
@@ -264,7 +266,7 @@ class DurableJournal:
             position = rest.find(_GROUP_MAGIC, position + 1)
         if is_read_only:
             return
-        # Parts of a torn group must not be read later.
+        # Erase the torn group, so that a later recovery can't read its remains.
         self._file.write([bytes(len(rest))], self._end)
         self._file.sync_data()
 

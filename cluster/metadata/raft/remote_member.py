@@ -1,7 +1,7 @@
-"""Access to the metadata members of other nodes, through these nodes.
+"""Access to remote metadata members, proxied by the nodes that run them.
 
-A node with a member accepts requests of other nodes over the fabric, and forwards them to its
-member. If that node is blocked, requests are slow, but the Raft quorum is not affected.
+A node accepts requests over the fabric and forwards them to its local member. If that node's event
+loop is blocked, these requests are delayed, but the Raft quorum is unaffected.
 """
 
 from collections.abc import Callable
@@ -21,9 +21,10 @@ from perdure.core.limits import METADATA_CALL_MS
 
 
 class RemoteMember:
-    """Connection to the member of the node at an address.
+    """A connection to the metadata member of the node at ``address``.
 
-    ``transport`` returns the current transport. That of a joining node has no session there.
+    ``transport`` returns the current transport. Requests are sent by address, because a joining
+    node has no sessions yet.
     """
 
     def __init__(self, transport: Callable[[], Transport], address: str) -> None:

@@ -1,13 +1,13 @@
-"""Raft snapshots of the registers, in the file ``dump``. The library calls them dumps.
+"""Raft snapshots of the registers, which pysyncobj calls dumps.
 
-Each member writes its own, and sends it to members that lack older log entries. The file holds
-magic, the CRC (u32) of the rest, and the last two covered log entries with the registers as
-msgpack. It is replaced atomically and synced before the log deletes the entries that it covers. At
-the start, log and snapshot are checked against each other. If they don't match, the member refuses
-to start.
+Each member writes its own snapshot to the ``dump`` file, and a leader sends it to members that need
+entries it has already compacted. The file holds a magic number, a CRC (u32) and a MessagePack body
+with the registers and the last two entries that they cover. It is replaced atomically and synced
+before those entries are dropped from the log. A member refuses to start if there is a gap between
+its snapshot and its log.
 
-The library suppresses exceptions of this class. They are kept in ``failure``, and ``check`` raises
-them before the member sends anything.
+The library swallows exceptions from the serializer. They are therefore saved in ``failure``, and
+``check`` re-raises them before the member sends anything.
 """
 
 import zlib
@@ -21,7 +21,7 @@ from perdure.core.errors import DataDirectoryDamaged
 from perdure.core.limits import KIB
 from perdure.storage.disk import Disk, DiskFullError
 
-# Chunks in which a snapshot is sent to a member that is behind.
+# The chunk size for sending a snapshot to a lagging member.
 METADATA_DUMP_CHUNK_BYTES = 64 * KIB
 
 
@@ -30,7 +30,7 @@ _MAGIC = b"PRDMETAD"
 _HEAD_BYTES = len(_MAGIC) + 4
 
 Chunk = tuple[bytes, bool, bool]
-"""A chunk of a snapshot: its bytes, and flags for the first chunk and for the empty last one."""
+"""A snapshot chunk as ``(content, is_first, is_last)``. The last chunk is empty."""
 
 
 class Dump(msgspec.Struct, frozen=True, array_like=True):
@@ -61,7 +61,11 @@ def decode_dump(content: bytes) -> Dump:
 
 
 class DumpSerializer:
-    """Implements the serializer interface of the library, including its method names."""
+    """Implements pysyncobj's serializer interface, which dictates the camel-case names.
+
+    ``translate`` maps an outcome to the library's constant: True for success, False for failure,
+    and None if no snapshot was attempted.
+    """
 
     def __init__(
         self,
@@ -70,19 +74,15 @@ class DumpSerializer:
         state: RegisterMap,
         translate: Callable[[bool | None], object],
     ) -> None:
-        """Creates a serializer. ``translate`` returns the library's constant for an outcome.
-
-        The outcome is True for written, False for not written, and None if no snapshot was due.
-        """
         self._disk = disk
         self._journal = journal
         self._state = state
         self._translate = translate
-        self._written: bool | None = None  # until the library asks for it
+        self._written: bool | None = None  # the outcome that the library has yet to poll
         self._current_id = 0
         self._written_dump = (b"", (0, 0))
-        # The latest snapshot that the library knows. There must always be one to send: without it,
-        # the library's tick retries until its time limit.
+        # The latest snapshot that the library has been told about. One must always be available to
+        # send, or the library's tick spins until its time limit.
         self._content = b""
         self.end = (0, 0)  # index and term of its last entry
         self._sent: dict[object, int] = {}
@@ -97,12 +97,13 @@ class DumpSerializer:
     def has_dump(self) -> bool:
         return self._disk.exists(NAME)
 
-    # --- Interface of the library -----------------------------------------------------------------
+    # --- pysyncobj interface ----------------------------------------------------------------------
 
     def checkSerializing(self) -> tuple[object, int]:
         written, self._written = self._written, None
         if written:
             self._content, self.end = self._written_dump
+            # Restart transfers in progress, or they would mix chunks from two snapshots.
             self._sent.clear()
         return self._translate(written), self._current_id
 
@@ -118,7 +119,7 @@ class DumpSerializer:
         except DiskFullError:
             # The log keeps growing within the space that its file has reserved.
             self._written = False
-        except BaseException as error:  # bulkhead: kept for check
+        except BaseException as error:  # bulkhead: saved so that ``check`` can re-raise it
             self.failure = error
             raise
 
@@ -131,7 +132,7 @@ class DumpSerializer:
             self._state.load(dump.state)
             self.end = (dump.last[1], dump.last[2])
             return None, dump.last, dump.previous, frozenset()
-        except BaseException as error:  # bulkhead: kept for check
+        except BaseException as error:  # bulkhead: saved so that ``check`` can re-raise it
             self.failure = error
             raise
 
@@ -146,14 +147,14 @@ class DumpSerializer:
         return chunk, start == 0, not chunk
 
     def setTransmissionData(self, data: Chunk | None) -> bool:
-        """Takes a chunk. Returns True once a complete snapshot has replaced this member's own."""
+        """Receives a chunk. Returns True once the complete snapshot has been stored."""
         if data is None:
             return False
         chunk, is_first, is_last = data
         if is_first:
             self._received = bytearray()
         if self._received is None:
-            return False  # the first chunks were lost with another connection
+            return False  # The first chunks were lost with an earlier connection.
         self._received += chunk
         if not is_last:
             return False
@@ -161,16 +162,16 @@ class DumpSerializer:
         try:
             decode_dump(content)
         except DataDirectoryDamaged:
-            return False  # damaged, or mixed from two snapshots: keep our own
+            return False  # It is corrupt or mixes two snapshots, so don't overwrite ours.
         try:
             self._disk.replace(NAME, content)
-        except BaseException as error:  # bulkhead: kept for check
+        except BaseException as error:  # bulkhead: saved so that ``check`` can re-raise it
             self.failure = error
             raise
         return True
 
     def cancelTransmisstion(self, id: object) -> None:
-        """Restarts the transmission to a member. The spelling is the library's."""
+        """Restarts the transfer to a member. The misspelled name comes from the library."""
         self._sent.pop(id, None)
 
     # --- Helpers ----------------------------------------------------------------------------------

@@ -1,14 +1,15 @@
-"""The replicated state machine of the metadata: registers, and the outcomes of recent requests.
+"""The replicated state machine: the registers, and the outcomes of recent requests.
 
-``apply`` depends only on the state and the entry, and never raises. An invalid entry is refused
-with the same outcome on all members.
+``apply`` is deterministic and never raises, so all members reject an invalid entry in the same way.
 
-A request has the number of its client, its own number, and ``since``: how many entries had been
-applied when it was first sent. A repeated request gets its original outcome. If that outcome may
-have been deleted, the request is answered with ``Expired`` and is not executed.
+Requests are deduplicated by client id and request number, and a retry receives the original
+outcome. Only recent outcomes are retained, so each request also carries ``since``, a lower bound on
+the number of entries applied before it was first sent. If its outcome might have been evicted, the
+request fails with ``Expired`` rather than risk running twice.
 
-A register map can be stopped for good. Its final state is the initial state of the next quorum. A
-stopped map still answers repeated requests, and all others with ``Moved``.
+A register map can be stopped permanently, and its final state becomes the initial state of the next
+quorum. A stopped map still returns the outcomes of retried requests, and responds to new ones with
+``Moved``.
 """
 
 from collections import deque
@@ -18,12 +19,12 @@ import msgspec
 
 from perdure.cluster.metadata.register_store import Versioned
 
-# Results of requests that are remembered, so that a repeated request isn't executed twice.
+# The number of outcomes retained for deduplication.
 METADATA_OUTCOMES_KEPT = 4_096
 
 
 class Cas(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """Writes ``value`` if the version is ``expected`` (None: if the register doesn't exist)."""
+    """Writes ``value`` if the version is ``expected``, where None means that there is none."""
 
     client: int
     number: int
@@ -34,7 +35,7 @@ class Cas(msgspec.Struct, frozen=True, tag=1, array_like=True):
 
 
 class Barrier(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """Changes nothing. A member that has applied it has applied everything committed before."""
+    """A no-op for reads. A member that has applied it has also applied all earlier commits."""
 
     client: int
     number: int
@@ -50,7 +51,7 @@ class Import(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class Stop(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """Stops the map for good, if the register ``key`` has this version."""
+    """Stops the map permanently, provided that the register ``key`` is at ``version``."""
 
     client: int
     number: int
@@ -62,13 +63,13 @@ Command = Cas | Barrier | Import | Stop
 
 
 class Written(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """The write succeeded. ``version``: the register's new version."""
+    """The write succeeded, and the register is now at ``version``."""
 
     version: int
 
 
 class Conflicting(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """Nothing was written. ``version``: the register's version, None if it doesn't exist."""
+    """The comparison failed. ``version`` is the actual one, or None if there is no register."""
 
     version: int | None
 
@@ -78,7 +79,7 @@ class Passed(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class Expired(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """The request is so old that its outcome was deleted. It may have been executed."""
+    """The request is too old to be deduplicated. An earlier attempt may have been executed."""
 
 
 class CommandRejected(msgspec.Struct, frozen=True, tag=5, array_like=True):
@@ -95,7 +96,7 @@ Outcome = Written | Conflicting | Passed | Expired | CommandRejected | Moved
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
-    """An outcome and its request. Callers must check that it is their own."""
+    """An outcome tagged with its request's id, which callers must check against their own."""
 
     client: int
     number: int
@@ -133,13 +134,14 @@ class RegisterMap:
         self.is_stopped = False
         self.registers: dict[str, Versioned] = {}
         self.applied_count = 0
-        self.bytes_held = 0  # of keys and values
-        self._dropped_count = 0  # outcomes of this many entries may be deleted
+        self.bytes_held = 0  # the total size of all keys and values
+        self._dropped_count = 0  # the applied count of the most recently evicted outcome
         self._outcomes: dict[tuple[int, int], Applied] = {}
         self._order: deque[tuple[int, tuple[int, int]]] = deque()
 
     def apply(self, blob: bytes) -> Applied:
-        """Applies an entry. The same entries in the same order always give the same state."""
+        """Applies a log entry deterministically."""
+        # The final state must be identical on all members, however many later entries they apply.
         if not self.is_stopped:
             self.applied_count += 1
         try:
@@ -151,7 +153,7 @@ class RegisterMap:
             return Applied(0, 0, CommandRejected(type(error).__name__))
 
     def encode(self) -> bytes:
-        """Encodes the whole state. Equal states give equal bytes."""
+        """Encodes the entire state. Equal states produce identical bytes."""
         registers = sorted((key, at.version, at.value) for key, at in self.registers.items())
         outcomes = [(count, self._outcomes[request]) for count, request in self._order]
         return _encoder.encode(
@@ -159,10 +161,10 @@ class RegisterMap:
         )
 
     def load(self, content: bytes) -> None:
-        """Replaces the state by an encoded one. Keys with another value count as changed.
+        """Replaces the state with an encoded one, and marks the keys that differ as changed.
 
         Raises:
-            msgspec.MsgspecError: the content is invalid; the state is unchanged.
+            msgspec.MsgspecError: the content is invalid. The state is left unchanged.
         """
         encoded = _state_decoder.decode(content)
         before = self.registers
@@ -178,7 +180,7 @@ class RegisterMap:
         )
 
     def begin(self, content: bytes) -> None:
-        """Starts with the final state of the previous quorum. Raises: as ``load``."""
+        """Loads the final state of the previous quorum, and resumes accepting requests."""
         self.load(content)
         self.is_stopped = False
 
@@ -220,6 +222,7 @@ class RegisterMap:
         if version != command.version:
             return Conflicting(version)
         self.is_stopped = True
+        # Wake the watchers, so that nodes find out about the move.
         self._changed.add(command.key)
         return Passed()
 

@@ -20,18 +20,18 @@ class StoredCopy(msgspec.Struct, frozen=True):
 
 
 def read_stored_registers(disk: Disk, entropy: Entropy) -> dict[str, Versioned]:
-    """Returns the registers of ``read_stored_copy``."""
+    """Like ``read_stored_copy``, but returns only the registers."""
     return read_stored_copy(disk, entropy).registers
 
 
 def read_stored_copy(disk: Disk, entropy: Entropy) -> StoredCopy:
-    """Returns the registers after the last entry of the member's log.
+    """Rebuilds the registers by replaying the member's entire log.
 
-    A member doesn't store which entries are committed. So the result may lack the latest writes,
-    and may include writes that the quorum never committed.
+    The result may lack the quorum's latest writes. It may also include writes that were never
+    committed, because a member doesn't store its commit index.
 
     Raises:
-        DataDirectoryDamaged: the log or the snapshot is damaged.
+        DataDirectoryDamaged: the log or the snapshot is corrupt.
     """
     journal = DurableJournal(disk, entropy, is_read_only=True)
     entries = journal[:]
