@@ -38,7 +38,7 @@ class BlockDamaged(Exception):
 
 
 class _Zstandard(threading.local):
-    """Each thread needs its own contexts, and creating one takes longer than using it."""
+    """Per-thread Zstandard contexts, which are costly to create and can't be shared."""
 
     def __init__(self) -> None:
         self.compress = zstandard.ZstdCompressor(_LEVEL, write_checksum=True).compress

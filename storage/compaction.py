@@ -52,7 +52,7 @@ class Compaction(Protocol):
         ...
 
     def rewrite(self) -> None:
-        """Like ``copy``, but slower. Leaves no trace of deleted keys, and completes a migration."""
+        """A slower ``copy`` that leaves no trace of deleted keys and completes a migration."""
         ...
 
     def cancel(self, reason: str) -> None:

@@ -50,7 +50,7 @@ class File(Protocol):
     def size(self) -> int: ...
 
     def truncate(self, size: int) -> None:
-        """Shortens the file durably."""
+        """Truncates and syncs the file."""
         ...
 
     def sync_data(self) -> None:

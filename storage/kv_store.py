@@ -75,7 +75,7 @@ class Snapshot(Protocol):
     def scan(
         self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
-        """Returns the first entries with keys in ``[lower, upper)``, at least one if there are any.
+        """Returns the first entries in ``[lower, upper)``. The limits always allow at least one.
 
         Raises:
             PartitionUnavailable: the store was closed.

@@ -59,7 +59,7 @@ T = TypeVar("T")
 
 
 class _Missing(ConditionFailed):
-    """Raised if the object doesn't exist. Such an object can't match a condition either."""
+    """Raised if the object doesn't exist, which also fails a ``Match`` condition."""
 
 
 class S3Options(msgspec.Struct, frozen=True, kw_only=True):

@@ -266,7 +266,7 @@ class Wal:
         return bool(self._spares)
 
     def must_roll(self, size: int) -> bool:
-        """Returns whether a group of ``size`` bytes needs a new file. That takes several syncs."""
+        """Returns whether a group of this size needs a new file, which costs several syncs."""
         file = self._files[-1]
         return self._tail.position + size > file.size or file.seq == self._ended_seq
 

@@ -326,7 +326,7 @@ class ControlPlane:
         self.controller.wake()
 
     def _update_peers(self) -> None:
-        """Sets the nodes to talk to: the members, and drained nodes that haven't stopped yet.
+        """Connects to all members, and to removed nodes that are still shutting down.
 
         A drained node needs its sessions to learn of its removal, and to finish its requests.
         """

@@ -36,7 +36,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """A plan, with the situation that it was made for."""
+    """A plan and the cluster state that it was derived from."""
 
     seen: Situation
     quorums: Quorums

@@ -240,7 +240,7 @@ class PartitionLeaderships:
         ]
 
     def core(self, partition: int) -> LeadershipCore | None:
-        """Returns the leadership of a partition, or None if this node isn't one of its replicas."""
+        """Returns a partition's state machine, or None if this node isn't one of its replicas."""
         slot = self._slots.get(partition)
         return slot.core if slot is not None else None
 
@@ -262,7 +262,7 @@ class PartitionLeaderships:
             await self._is_settled.wait()
 
     async def aclose(self) -> None:
-        """Cancels takeovers and hand-overs."""
+        """Cancels any takeovers and handovers in progress."""
         tasks = [slot.task for slot in self._slots.values() if slot.task is not None]
         await cancel_and_wait(*tasks)
 
@@ -280,7 +280,7 @@ class PartitionLeaderships:
             self._detector.send_report_soon()
 
     def _notify(self, partition: int, event: Callable[[LeadershipCore], list[Effect]]) -> None:
-        """Passes an event to a partition's leadership, if this node has a replica."""
+        """Passes an event to a partition's state machine, if this node has a replica."""
         if (slot := self._slots.get(partition)) is not None:
             self._perform(slot, event(slot.core))
 

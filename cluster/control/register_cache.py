@@ -60,7 +60,7 @@ class RegisterCache:
         self._has_changes = asyncio.Event()
 
     def on_register(self, key: str, register: Versioned) -> None:
-        """Called with each new value, in the order of versions per key."""
+        """Called with each new value of a register, in version order."""
         raise NotImplementedError
 
     def get(self, key: str) -> Versioned | None:

@@ -79,7 +79,7 @@ class WalWriter:
         on_failure: Callable[[BaseException], None],
         checkpoint: Callable[[], Frame],
     ) -> None:
-        self.wal = wal  # for readers; only this class writes
+        self.wal = wal  # exposed for reading only
         self._wal = wal
         self._clock = clock
         self._writing = writing

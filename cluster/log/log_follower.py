@@ -89,7 +89,7 @@ class _Wakeup:
             self._batch_timer = self._loop.call_later(self._delay_s, self.wake)
 
     def wake(self) -> None:
-        """Ends the wait, or the next one if the follower is busy."""
+        """Wakes the follower. If it is busy, its next wait returns immediately."""
         self._has_news = True
         self.stop()
         _finish(self._waiting)

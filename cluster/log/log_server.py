@@ -54,7 +54,7 @@ class LogServer:
     """Runs ``ReplicaCore`` against the disk, holding back each response until its sync (I-3)."""
 
     def __init__(self, replicas: ReplicaCore, writer: WalWriter) -> None:
-        self.replicas = replicas  # for readers; changes go through this class
+        self.replicas = replicas  # exposed for reading only
         self._writer = writer
         # Dicts keep the order of registration, which makes simulations repeatable.
         self._watchers: dict[SegmentKey, dict[Callable[[], None], None]] = {}
@@ -272,7 +272,7 @@ class LogServer:
         return segment.kgt
 
     def digest(self, key: SegmentKey, lower: int, upper: int, step: int) -> Iterator[Extent | None]:
-        """Yields the records in ``[lower, upper)`` as checksums, cut at multiples of ``step``.
+        """Yields checksums of the records in ``[lower, upper)``, split at multiples of ``step``.
 
         Yields None after each chunk that was read, so that the caller can let the event loop run.
 

@@ -130,7 +130,7 @@ class ReplicationSender:
             del self._written[key]
 
     def put(self, node: NodeId, store: Store) -> None:
-        """Adds a store to the next ``flush``."""
+        """Queues a store for the next ``flush``."""
         if (outgoing := self._outgoing.get(node)) is None:
             outgoing = self._outgoing[node] = _Outgoing()
         outgoing.add(store)
@@ -142,7 +142,7 @@ class ReplicationSender:
         return put + self.transport.queued_bytes(node)
 
     def flush(self) -> None:
-        """Sends the added stores, in one message per node if they fit."""
+        """Sends the queued stores, in one message per node if they fit."""
         if not self._outgoing:
             return
         outgoing, self._outgoing = self._outgoing, {}

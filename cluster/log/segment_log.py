@@ -56,7 +56,7 @@ SYNC_DEFERRAL_MS_MAX = 10
 
 
 ReplicaProblem = ReplicaSealed | ReplicaLost | Stalled
-"""Problems with replicas that a leader may react to while its log continues."""
+"""A replica problem that doesn't stop the log, but that the leader may want to react to."""
 
 C = TypeVar("C")
 

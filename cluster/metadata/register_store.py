@@ -17,7 +17,7 @@ METADATA_KEY_BYTES_MAX = 512
 
 
 class Versioned(msgspec.Struct, frozen=True):
-    """Value and version of a register."""
+    """A register's value and version."""
 
     version: int
     value: bytes

@@ -99,7 +99,7 @@ Decision = Nominate | MoveLeader | SetReplicas | SetNode | SetCluster
 
 
 def controller(view: View) -> NodeId | None:
-    """Returns the node that is the controller from this node's point of view, or None."""
+    """Returns the node that this node considers to be the controller, if any."""
     for node in view.detector.alive():
         known = view.nodes.get(node)
         if known is not None and not known.is_removed and NodeRole.ADMIN in known.roles:

@@ -174,7 +174,7 @@ class Handshake:
         )
 
     def accept_welcome(self, frame: bytes) -> tuple[bytes, Peer]:
-        """Checks the listener's response. Returns the next message to send, and the listener.
+        """Checks the listener's response. Returns the next message and the listener's identity.
 
         Raises:
             RejectedByPeer: close the stream.

@@ -82,7 +82,7 @@ class HandOver(Message, frozen=True, tag=0x0203):
 
 
 class Offered(Message, frozen=True, tag=0x0204):
-    """The leader of ``epoch`` to its successor: my segment is sealed, claim the partition now."""
+    """Tells the successor to claim now, because the leader of ``epoch`` has sealed its segment."""
 
     partition: int
     epoch: int
@@ -105,7 +105,7 @@ class Retire(msgspec.Struct, frozen=True):
 
 
 class TakeOver(msgspec.Struct, frozen=True):
-    """Take over, if the register still shows ``seen_epoch``: claim, seal, repair, extend the chain.
+    """Run a takeover, provided that the register is still at ``seen_epoch``.
 
     Then call ``on_claimed`` and ``on_opened``, or ``on_takeover_failed`` at any point.
     """
@@ -137,7 +137,7 @@ class Pause(msgspec.Struct, frozen=True):
 
 
 class Drain(msgspec.Struct, frozen=True):
-    """Accept no proposals, wait until the accepted ones are committed, and seal the segment.
+    """Stop accepting proposals, wait for the pending ones to commit, and seal the segment.
 
     Then call ``on_drained``.
     """
@@ -352,7 +352,7 @@ class LeadershipCore:
         return [Announce(epoch)]
 
     def on_announced(self, epoch: int) -> list[Effect]:
-        """Starts to lead: the announcement of ``epoch`` was read from the log and applied."""
+        """Starts leading once the announcement of ``epoch`` has been applied."""
         # The node may have stepped down since, or be replaying an earlier epoch's announcement.
         # Only the current announcement proves that all earlier records have been applied (I-14).
         if self.state is not ReplicaState.CANDIDATE or epoch != self.epoch:
@@ -421,7 +421,7 @@ class LeadershipCore:
         return is_named and all(self._detector.state(node).is_gone for node in current)
 
     def _rank(self) -> int:
-        """Counts the live replicas that come before this node."""
+        """Counts the live replicas ahead of this node in the order of succession."""
         rank = 0
         for node in succession(self._nodes, self.meta):
             if node == self._me.node:
@@ -470,7 +470,7 @@ class LeadershipCore:
         self._stalled_ms = stalled_ms
 
     def on_log_stopped(self, reason: str) -> list[Effect]:
-        """Steps down: the segment was sealed, or its replicas refuse this writer."""
+        """Steps down because the segment was sealed or its replicas reject this writer."""
         if self.state not in _WRITING:
             return []
         return [*self._step_down(reason), *self._match_replica_sets()]
@@ -485,7 +485,7 @@ class LeadershipCore:
         return [Drain(to)]
 
     def on_drained(self, now: int) -> list[Effect]:
-        """Steps down and offers the partition: its segment is sealed and applied completely."""
+        """Completes a handover once the segment is sealed and fully applied."""
         if self.state is not ReplicaState.DRAINING:
             return []
         to, epoch = self._draining_to, self.epoch

@@ -234,7 +234,7 @@ class ReaderCore:
         return Fetch(segment, available[0], lower, min([upper, *ends]))
 
     def _ordered(self, segment: SegmentMeta) -> list[Member]:
-        """Returns the segment's replicas: the local one, then the writer's, then by id.
+        """Orders a segment's replicas for reading: local first, then the writer's, then by id.
 
         The writer of a closed segment comes last, after the rest of its zone. It may have lost its
         leadership by hanging, or by being cut off together with that zone.

@@ -168,7 +168,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
         return Writer(node, self.generation, self.incarnation)
 
     def member(self, node: NodeId) -> Member:
-        """Returns the node with its current disk."""
+        """Returns the replica identity formed by the node and its current disk."""
         return Member(node, bytes.fromhex(self.storage_uuid))
 
     @property
@@ -233,7 +233,7 @@ def find(nodes: Nodes, name: str) -> NodeId | None:
 
 
 def lose_storage(value: NodeMeta, storage_uuid: str) -> NodeMeta:
-    """Returns the value with a disk marked lost."""
+    """Returns the node's register with the given disk marked as lost."""
     lost = tuple(sorted({*value.lost_uuids, storage_uuid}))
     return msgspec.structs.replace(value, storage=StorageState.DATA_LOSS, lost_uuids=lost)
 

@@ -49,7 +49,7 @@ class QuorumState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Situation(msgspec.Struct, frozen=True, kw_only=True):
-    """The input of a plan. A node that has only just fallen silent is neither running nor dead."""
+    """The planner's input. A node that has only just fallen silent is neither running nor dead."""
 
     view: View
     quorum: QuorumState

@@ -87,7 +87,7 @@ class _Source:
         return name
 
     def compile(self, read: str) -> Converter:
-        """Returns the converter; ``read`` is the expression for the value in the message."""
+        """Compiles the converter. ``read`` is the expression that extracts the value."""
         fills = "\n    ".join(self._fills) or "pass"
         source = f"def fill(m, value):\n    {fills}\ndef read(m):\n    return {read}"
         functions = dict(self._names)

@@ -80,7 +80,7 @@ def partitions_at_risk(nodes: Nodes, partitions: Partitions) -> list[int]:
 
 
 def describe_loss(partitions: Collection[int]) -> str:
-    """Describes for an operator what these partitions may lose."""
+    """Returns an operator-facing warning about the data that these partitions may lose."""
     numbers = f"partition{'s' * (len(partitions) > 1)} {', '.join(map(str, partitions))}"
     return (
         f"the lost nodes may have had the only copies of the latest acknowledged records of "

@@ -123,7 +123,7 @@ class PartitionMeta(msgspec.Struct, frozen=True, array_like=True):
 
 
 def empty() -> PartitionMeta:
-    """Returns the value for a partition that never had a leader."""
+    """Returns the initial register of a partition that has never had a leader."""
     return PartitionMeta(0, None, FIRST_LSN, ())
 
 

@@ -94,7 +94,7 @@ class Stopped(msgspec.Struct, frozen=True):
 
 
 class ReplicaSealed(msgspec.Struct, frozen=True):
-    """One replica is sealed. The leader should read the chain: another node may be taking over."""
+    """One replica is sealed, which suggests that another node is taking over."""
 
     node: NodeId
     reason: str

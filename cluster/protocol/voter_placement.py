@@ -172,7 +172,7 @@ def voters_without(
 def spread_voters(
     nodes: Nodes, voters: frozenset[NodeId], spare: Collection[NodeId]
 ) -> frozenset[NodeId] | None:
-    """Returns the voters with one replaced so that fewer share a host or a zone, or None."""
+    """Swaps one voter to improve the spread over hosts and zones, or returns None."""
     options = (
         voters - {old} | {new}
         for old in sorted(voters, reverse=True)

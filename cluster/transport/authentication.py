@@ -15,7 +15,7 @@ from perdure.core.secret import Secret
 from perdure.core.text_files import read_bytes, to_utf8
 from perdure.web.tls_files import explaining_failures, load_authority, load_pair, read_stamps
 
-# The most that is used of a secret file. Real keys and secrets are only a few hundred bytes.
+# Secret files are truncated to this size. Even a private key is only a few hundred bytes.
 KEY_FILE_BYTES_MAX = 64 * KIB
 
 

@@ -51,7 +51,7 @@ def folder_of(quorum: int) -> str:
 
 
 def fingerprint_of(identity: MemberIdentity) -> bytes:
-    """Returns the fingerprint that lets only members of the same quorum connect."""
+    """Returns a per-quorum fingerprint, so that members of different quorums can't connect."""
     suffix = "" if identity.quorum == FIRST else f"/{identity.quorum}"
     return f"{identity.cluster}{suffix}".encode()
 

@@ -279,7 +279,7 @@ def _frame(salt: int, sequence: int, changes: list[_Change]) -> bytes:
 
 
 def _parse(content: bytes, position: int, salt: int) -> tuple[int, bytes] | None:
-    """Returns sequence and payload of the group at ``position``, or None if it is invalid."""
+    """Returns the sequence number and payload of a group, or None if it is invalid."""
     if position + _GROUP.size > len(content):
         return None
     magic, length, sequence, crc = _GROUP.unpack_from(content, position)

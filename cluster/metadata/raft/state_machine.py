@@ -24,7 +24,7 @@ METADATA_OUTCOMES_KEPT = 4_096
 
 
 class Cas(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """Writes ``value`` if the version is ``expected``, where None means that there is none."""
+    """A compare-and-set. ``expected`` is None if the register must not exist yet."""
 
     client: int
     number: int
