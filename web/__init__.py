@@ -1,1 +1,1 @@
-"""HTTP client and server: codecs without I/O, and asyncio connections on top of them."""
+"""An HTTP client and server, built from sans-I/O codecs and asyncio connections."""

@@ -1,4 +1,4 @@
-"""An HTTP/1.1 client that blocks, for programs without an event loop.
+"""A blocking HTTP/1.1 client for programs without an event loop.
 
 It uses only ordinary sockets, so it also works under gevent and while an event loop is running.
 """
@@ -19,18 +19,19 @@ from perdure.web.codec_interface import Headers
 from perdure.web.request_stream import Origin, StreamFailure
 from perdure.web.tls_files import CurrentContext
 
-# Idle connections that a SyncClient keeps open. Further threads reconnect for each request.
+# The number of idle connections that a SyncClient keeps open. Any further ones are closed.
 BLOCKING_IDLE_CONNECTIONS_MAX = 32
 
 
 _Idle = deque[tuple[int, http.client.HTTPConnection]]
-"""Connections, each with the id of the process that opened it."""
+"""Idle connections, each paired with the pid of the process that opened it."""
 
 
 class BlockingHttpClient:
-    """Pooled connections to one server. Threads may share it, and a forked child may use it.
+    """A thread-safe and fork-safe connection pool for one server.
 
-    It has no lock, which a fork could copy while it is held: ``deque`` is thread-safe.
+    It relies on the atomic operations of ``deque`` instead of a lock, which a fork could copy while
+    it is held.
     """
 
     def __init__(self, origin: Origin) -> None:
@@ -49,9 +50,9 @@ class BlockingHttpClient:
         timeout_s: float | None,
         tls: CurrentContext | None = None,
     ) -> WholeResponse | StreamFailure:
-        """Sends a request, and returns the response or the reason why there is none.
+        """Sends a request, and returns the response or a failure.
 
-        ``timeout_s`` limits sending the request, and each wait for more of the response. ``tls``
+        ``timeout_s`` applies to sending the request and to each read of the response. ``tls``
         replaces the default TLS context if a new connection is needed.
         """
         try:
@@ -133,7 +134,7 @@ def _exchange(
 
 
 def _is_open(sock: socket.socket) -> bool:
-    """Returns whether an idle connection is usable: the server has neither closed nor written."""
+    """Returns whether an idle connection is still open and has no unexpected data to read."""
     sock.settimeout(0)
     try:
         sock.recv(1)

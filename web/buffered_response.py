@@ -1,4 +1,4 @@
-"""Waits for a whole response, for callers that don't need its parts as they arrive."""
+"""Buffers a complete response, for callers that don't need to stream it."""
 
 import asyncio
 from collections.abc import Callable
@@ -38,9 +38,10 @@ async def fetch(
     bytes_max: int | None = None,
     silence: Timeout | None = None,
 ) -> WholeResponse | StreamFailure:
-    """Sends a request with its body, and returns what came back, up to ``bytes_max``.
+    """Sends a request, and returns the complete response or a failure.
 
-    If the caller is cancelled, the request is, too. ``silence`` limits waiting for the server.
+    The request fails if the response body exceeds ``bytes_max``, or if there is no progress within
+    the ``silence`` timeout. Cancelling the caller also cancels the request.
     """
     collector = _Collector(bytes_max)
     stream = collector.stream = open_stream(collector)
@@ -53,12 +54,12 @@ async def fetch(
     finally:
         if collector.timer is not None:
             collector.timer.cancel()
-        stream.reset()  # has no effect after the end
-        del collector.stream  # which refers to the collector
+        stream.reset()  # Does nothing if the stream has already ended.
+        del collector.stream  # Break the reference cycle.
 
 
 class _Collector:
-    """Completes a future with the response; implements ``StreamListener``."""
+    """A ``StreamListener`` that resolves a future with the complete response."""
 
     stream: RequestStream
     timer: asyncio.TimerHandle | None = None
@@ -107,7 +108,7 @@ class _Collector:
         self._finish(failure)
 
     def on_writable(self) -> None:
-        """The body is written at once."""
+        """Does nothing, because the whole request body is written up front."""
 
     def _finish(self, result: WholeResponse | StreamFailure) -> None:
         if not self.done.done():

@@ -1,8 +1,8 @@
-"""The client's end of an HTTP connection, and its streams.
+"""The client side of an HTTP connection.
 
-Output is written once per turn of the event loop. Reading pauses while listeners are behind with
-the data they got. Writing is limited by ``is_writable``. Pings detect a peer that no longer
-responds, and an idle connection is closed.
+Output is batched and written once per event loop iteration. Backpressure works in both directions:
+reading pauses while listeners have too much unprocessed data, and writers check ``is_writable``.
+Pings detect unresponsive peers, and idle connections are closed.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from perdure.web.read_coalescing import ReadRests
 from perdure.web.request_stream import RequestStream, StreamFailure
 from perdure.web.socket_options import acknowledgement_of, configure, do_nothing, is_host_alive
 
-if TYPE_CHECKING:  # only clusters have one
+if TYPE_CHECKING:  # Imported lazily, because only clusters need it.
     from perdure.web.delivery_deadline import DeliveryDeadline
 
 _KEEP_ALIVE_JITTER = 0.2
@@ -59,7 +59,8 @@ class ClientConnection(asyncio.Protocol):
         self._delivery_deadline: DeliveryDeadline | None = None
         self._streams: dict[int, RequestStream] = {}
         self._blocked: dict[int, RequestStream] = {}
-        self._is_flush_due = False  # scheduled, or events are being handled
+        # True if a flush is scheduled or will follow the current events.
+        self._is_flush_due = False
         self._queued_since: float | None = None  # when the oldest queued output was queued
         self._is_write_paused = False
         self._is_read_paused = False
@@ -74,9 +75,9 @@ class ClientConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._ping_timer: asyncio.TimerHandle | None = None
         self._resume_timer: asyncio.TimerHandle | None = None
-        self.is_responsive = True  # False while a ping waits too long for its response
+        self.is_responsive = True  # False while a ping is overdue.
         self.is_closed = False
-        # The process that has opened the connection, if it wasn't this one: see ``Arrival``.
+        # These describe the worker if it opened the connection to us. See ``Arrival``.
         self.process = ""
         self.is_reserve = self.is_draining = self.is_distant = False
         self.close_reason = "the peer closed the connection"
@@ -91,7 +92,7 @@ class ClientConnection(asyncio.Protocol):
         return len(self._streams)
 
     def unsent_bytes(self) -> int:
-        """Returns the bytes that flow control or the transport holds back."""
+        """Returns the number of bytes buffered by flow control and the transport."""
         buffered = self._transport.get_write_buffer_size() if self._transport is not None else 0
         return buffered + sum(map(self.codec.pending_bytes, self._streams))
 
@@ -103,7 +104,7 @@ class ClientConnection(asyncio.Protocol):
         return not self.is_retired() and self.codec.can_open()
 
     def is_retired(self) -> bool:
-        """Returns whether the connection will never take another stream."""
+        """Returns whether the connection has permanently stopped accepting new streams."""
         return (
             self.is_closed
             or self.opened_count >= self._limits.requests_per_connection_max
@@ -198,16 +199,16 @@ class ClientConnection(asyncio.Protocol):
         self._handle(self.codec.receive(data))
         if self._rests is not None and self._rests.is_due(self._streams):
             self._rest()
-        # A peer that uses Nagle's algorithm sends nothing more until it gets a TCP ACK. Any data
-        # written above has carried one. Otherwise, send it now instead of after the kernel's delay.
+        # A peer that uses Nagle's algorithm waits for a TCP ACK before sending more. If we wrote
+        # anything above, it carried the ACK. Otherwise, bypass the kernel's delayed ACK.
         if not self._limits.is_peer_delaying or self.sent_bytes != sent_before:
             return
         if self._streams and self._transport is not None and not self._transport.is_closing():
             self._acknowledge()
 
     def eof_received(self) -> bool:
-        # An incomplete message is a lost connection, not a violation of HTTP. ``connection_lost``
-        # reports it.
+        # A truncated message is a connection failure rather than a protocol error, so leave it to
+        # ``connection_lost`` to report.
         events = self.codec.receive(b"")
         self._handle([event for event in events if not isinstance(event, Broken)])
         return False
@@ -233,14 +234,14 @@ class ClientConnection(asyncio.Protocol):
         self._unblock()
 
     def close(self) -> None:
-        """Closes the connection; open streams fail."""
+        """Closes the connection, and fails its open streams."""
         self.is_closed = True
         self._fail_streams(StreamFailure("lost", "the connection was closed"))
         self._close_transport()
 
     @property
     def is_reading(self) -> bool:
-        """False while backpressure keeps the peer's data, and its responses to pings, unread."""
+        """False while reading is paused for backpressure, which also delays ping responses."""
         return not self._is_read_paused
 
     def ping(self) -> None:
@@ -260,7 +261,7 @@ class ClientConnection(asyncio.Protocol):
     # --- Private --------------------------------------------------------------------------------
 
     def _handle(self, events: list[Event]) -> None:
-        """Passes events to the listeners, then writes the output at once."""
+        """Dispatches events to the listeners, and then flushes all output in one write."""
         self._is_flush_due = True
         if self._limits.pause_ms_max is not None:
             self._mark_queued()
@@ -366,8 +367,9 @@ class ClientConnection(asyncio.Protocol):
             self._fail_streams(StreamFailure("lost", reason))
             self._close_transport()
             return
-        # Some peers drop even the streams that their GOAWAY accepts (hypercorn, after its limit of
-        # requests). A ping shows it: a working peer responds, another one closes the connection.
+        # Some peers drop even the streams that their GOAWAY accepts, as Hypercorn does at its
+        # request limit. A ping detects this: such a peer closes the connection instead of
+        # responding.
         if self._streams and self.codec.ping():
             self._expect_response()
 
@@ -382,7 +384,7 @@ class ClientConnection(asyncio.Protocol):
             self.consumed(left)
 
     def _resume(self) -> None:
-        """Queues what flow control held back, unless its sender must first make sure of it."""
+        """Sends data that flow control has held back, for the streams that still permit it."""
         is_denied = False
         for number in list(self.codec.held):
             stream = self._streams.get(number)
@@ -436,7 +438,7 @@ class ClientConnection(asyncio.Protocol):
             try:
                 self._transport.write(data)
             except RuntimeError as error:
-                # uvloop closes the socket of a cancelled attempt to connect without notice.
+                # uvloop silently closes the socket if the connection attempt is cancelled.
                 self.close_reason = str(error)
                 self._abort()
                 return
@@ -495,10 +497,11 @@ class ClientConnection(asyncio.Protocol):
         )
 
     def _check_response(self, read_count_before: int, pinged_at: float) -> None:
-        """Fails the streams if the peer is gone; called when the time to respond to a ping is over.
+        """Handles a ping timeout, and fails the streams if the peer is gone.
 
-        If the peer's machine still acknowledges data, its process is only busy: synchronous code
-        blocks its event loop. Then the streams continue, and new ones use other connections.
+        If the peer's kernel is still acknowledging data, its process is merely busy, typically
+        because synchronous code is blocking its event loop. Existing streams then continue, and new
+        streams use other connections.
         """
         self._ping_timer = None
         if self._read_count > read_count_before:

@@ -1,10 +1,10 @@
-"""Limits of an HTTP client."""
+"""Limits and timeouts for the HTTP client."""
 
 import msgspec
 
 from perdure.core import limits
 
-# If all connections are in use and one more can't be opened, it is tried again after this time.
+# The retry delay if all connections are in use and opening another one has failed.
 CONNECT_RETRY_MS = 1_000
 # A connection without requests is closed after this time.
 CONNECTION_IDLE_MS = 300_000
@@ -13,7 +13,7 @@ CONNECTIONS_PER_ORIGIN_MAX = 1_024
 
 
 class ClientLimits(msgspec.Struct, frozen=True):
-    """Limits of a client; tests lower them."""
+    """A client's limits and timeouts. Tests use lower values."""
 
     connections_per_origin_max: int = CONNECTIONS_PER_ORIGIN_MAX
     requests_per_connection_max: int = limits.REQUESTS_PER_CONNECTION_MAX
@@ -22,16 +22,15 @@ class ClientLimits(msgspec.Struct, frozen=True):
     idle_ms: int = CONNECTION_IDLE_MS
     connect_retry_ms: int = CONNECT_RETRY_MS
     pause_ms_max: int | None = None
-    """Limit for a pause of this process, in clusters only.
+    """The longest process pause after which queued output is still sent. Only clusters set this.
 
-    Output that was queued before a longer pause is not sent: another node may have taken over
-    meanwhile.
+    After a longer pause, another node may have taken over.
     """
     is_kept: bool = False
-    """Whether connections stay open, and are pinged, without requests."""
+    """Whether idle connections are kept open and pinged."""
     is_peer_delaying: bool = True
-    """Whether the peer may use Nagle's algorithm: see ``acknowledgement_of``."""
+    """Whether the peer may use Nagle's algorithm. See ``acknowledgement_of``."""
     delivery_ms_max: int | None = None
-    """How long after sending data may reach the peer: see ``DeliveryDeadline``."""
+    """The maximum time for sent data to reach the peer. See ``DeliveryDeadline``."""
     read_rest_ms: int = 0
-    """Pause between two reads of a busy connection: see ``ReadRests``. 0: none."""
+    """The delay between reads of a busy connection, or 0 for none. See ``ReadRests``."""

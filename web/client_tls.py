@@ -10,9 +10,10 @@ _ALPN = {"HTTP/1.1": ["http/1.1"], "HTTP/2.0": ["h2"], None: ["h2", "http/1.1"]}
 
 
 class ClientTls:
-    """Has a context for each HTTP version that a connection may ask for.
+    """Caches one TLS context per HTTP version.
 
-    All connections share them, because the authorities of the system take a megabyte.
+    Connections share the contexts, because each copy of the system's CA certificates uses about a
+    megabyte.
     """
 
     def __init__(self, make: Callable[[], ssl.SSLContext], version: Callable[[], object]) -> None:
@@ -21,10 +22,12 @@ class ClientTls:
         self._contexts: dict[str | None, CurrentContext] = {}
 
     def get(self, http_version: str | None) -> ssl.SSLContext:
-        """Returns the context for a new connection. None: the server chooses the HTTP version.
+        """Returns the context for a new connection.
+
+        If ``http_version`` is None, the server chooses the version through ALPN.
 
         Raises:
-            InvalidConfiguration: the first files can't be used.
+            InvalidConfiguration: The files are unusable, and there is no earlier context.
         """
         context = self._contexts.get(http_version)
         if context is None:

@@ -1,8 +1,8 @@
-"""The interface of HTTP codecs, and the events that they return.
+"""The sans-I/O interface for HTTP codecs, and the events that they produce.
 
-A codec parses and serializes one connection and does no I/O: bytes in, events out, bytes out. There
-are two families: ``zttp`` (native, the default), and ``h11`` with ``h2`` (pure Python). One test
-suite holds for both.
+A codec parses and serializes the traffic of one connection without performing any I/O. There are
+two implementations, which share a test suite: the native ``zttp`` (the default), and the
+pure-Python ``h11`` and ``h2``.
 """
 
 from collections.abc import Collection, Sequence
@@ -12,14 +12,14 @@ from typing import Protocol
 import msgspec
 
 Headers = list[tuple[bytes, bytes]]
-"""Pairs in the order received: names in lower case, values unchanged."""
+"""(name, value) pairs in the order received. Names are lowercased, and values are unchanged."""
 
 
 BODILESS = frozenset((b"GET", b"HEAD"))
 """Methods that have no request body over HTTP/1.1."""
 
 _FIELD_OVERHEAD_BYTES = 32  # RFC 9113, 6.5.2
-# RFC 9113, 7: the index is the code.
+# Error names indexed by code (RFC 9113, section 7).
 _ERROR_CODES = (
     *("NO_ERROR", "PROTOCOL_ERROR", "INTERNAL_ERROR", "FLOW_CONTROL_ERROR", "SETTINGS_TIMEOUT"),
     *("STREAM_CLOSED", "FRAME_SIZE_ERROR", "REFUSED_STREAM", "CANCEL", "COMPRESSION_ERROR"),
@@ -28,17 +28,18 @@ _ERROR_CODES = (
 
 
 def has_length(headers: Headers) -> bool:
-    """Returns whether the headers state the length of the body."""
+    """Returns whether the headers include Content-Length."""
     return any(name == b"content-length" for name, _ in headers)
 
 
 def check_size(headers: Headers, size_max: int | None) -> None:
-    """Rejects headers that are larger than the peer's SETTINGS_MAX_HEADER_LIST_SIZE, if it has one.
+    """Checks headers against the peer's SETTINGS_MAX_HEADER_LIST_SIZE, if it has set one.
 
-    A server may end the whole connection because of them, and with it all other requests.
+    A server may respond to oversized headers by closing the connection, which would also fail every
+    other request on it.
 
     Raises:
-        ValueError: the headers are too large.
+        ValueError: The headers are too large.
     """
     if size_max is None:
         return
@@ -48,10 +49,10 @@ def check_size(headers: Headers, size_max: int | None) -> None:
 
 
 def check_fields(headers: Headers) -> None:
-    """Rejects headers that a peer could read as more than one field.
+    """Guards against header injection.
 
     Raises:
-        ValueError: a name or value contains control characters.
+        ValueError: A name or value contains control characters.
     """
     for name, value in headers:
         if any(byte < 0x20 and byte != 0x09 for byte in name + value):
@@ -84,7 +85,7 @@ class Body(msgspec.Struct, frozen=True):
 
 
 class End(msgspec.Struct, frozen=True):
-    """The end of a request or response, over HTTP/2 with its trailers."""
+    """The end of a request or response. Trailers are reported only for HTTP/2."""
 
     stream: int
     trailers: Sequence[tuple[bytes, bytes]] = ()
@@ -98,18 +99,16 @@ class Reset(msgspec.Struct, frozen=True):
 
 
 def describe_code(code: int) -> str:
-    """Returns the name and number of an error code of HTTP/2."""
+    """Formats an HTTP/2 error code with its name."""
     name = _ERROR_CODES[code] if code < len(_ERROR_CODES) else "unknown error"
     return f"{name}, code {code}"
 
 
 class GoAway(msgspec.Struct, frozen=True):
-    """The peer's notice that it serves no streams above ``last_stream`` on this connection.
-
-    ``code``: the error because of which it ends the connection, or 0.
-    """
+    """The peer won't process streams above ``last_stream`` on this connection."""
 
     last_stream: int
+    # The HTTP/2 error code, or 0 for a graceful shutdown.
     code: int = 0
 
 
@@ -118,26 +117,27 @@ class Pong(msgspec.Struct, frozen=True):
 
 
 class Writable(msgspec.Struct, frozen=True):
-    """A hint that flow control may allow more.
+    """A hint that the flow control window may have grown.
 
-    A client then calls ``resume``, and checks ``pending_bytes`` again.
+    The client should call ``resume`` and check ``pending_bytes`` again.
     """
 
 
 class Broken(msgspec.Struct, frozen=True):
-    """A violation of HTTP by the peer: write the queued output, then close the connection.
+    """The peer has violated the protocol. This is always the last event.
 
-    No event follows it. ``status`` is what a server may still respond over HTTP/1.1.
+    The caller should write any queued output and close the connection.
     """
 
     reason: str
+    # The status that an HTTP/1.1 server can still respond with.
     status: int
 
 
 class HandOver(msgspec.Struct, frozen=True):
-    """A request that this codec can't parse: ``codec`` continues the connection with ``data``.
+    """This codec can't parse a request, so the caller should feed ``data`` to ``codec``.
 
-    No event follows it, and the codec that returned it has no open requests.
+    This is always the last event, and the old codec has no open requests.
     """
 
     codec: "ServerCodec"
@@ -150,15 +150,13 @@ Event = (
 
 
 class ClientCodec(Protocol):
-    """The client's side of one connection. The codec numbers the streams.
-
-    ``streams_max``: how many may be open at a time. An HTTP/2 server announces it. ``held``:
-    contains all streams with bytes that flow control holds back.
-    """
+    """The client side of one connection. The codec assigns the stream ids."""
 
     http_version: str
+    # The maximum number of concurrent streams, which an HTTP/2 server advertises.
     streams_max: int
 
+    # The streams that have data waiting for the flow control window.
     @property
     def held(self) -> Collection[int]: ...
 
@@ -171,10 +169,10 @@ class ClientCodec(Protocol):
         ...
 
     def open(self, method: bytes, target: bytes, authority: bytes, headers: Headers) -> int:
-        """Queues the head of a request, and returns its stream's number. The body follows.
+        """Queues a request's headers, and returns the new stream's id.
 
         Raises:
-            ValueError: the method, the target or a header can't be sent; nothing is queued.
+            ValueError: The method, the target or a header is invalid. Nothing is queued.
         """
         ...
 
@@ -187,34 +185,35 @@ class ClientCodec(Protocol):
         ...
 
     def reset(self, stream: int) -> None:
-        """Cancels a stream, whatever its state.
+        """Cancels a stream in any state.
 
-        HTTP/2 sends RST_STREAM with CANCEL. HTTP/1.1 has no such message: the connection can't be
-        used again.
+        HTTP/2 sends RST_STREAM with CANCEL. HTTP/1.1 has no equivalent, so the connection can't be
+        reused.
         """
         ...
 
     def pending_bytes(self, stream: int) -> int:
-        """Returns the bytes of the request body that flow control holds back."""
+        """Returns the number of request body bytes waiting for the flow control window."""
         ...
 
     def resume(self, stream: int) -> None:
-        """Queues what flow control held back, as far as it allows that now.
+        """Queues as much held-back data as the flow control window now allows.
 
-        Nothing else does, so that the caller decides whether these bytes are still to be sent.
+        The codec never does this automatically, so that the caller can decide whether the data
+        should still be sent.
         """
         ...
 
     def receive(self, data: bytes) -> list[Event]:
-        """Parses ``data`` into events. Empty data is the end of the byte stream."""
+        """Parses ``data`` into events. Pass empty bytes to signal EOF."""
         ...
 
     def is_reusable(self) -> bool:
-        """Returns whether the connection can still take new streams, now or later."""
+        """Returns whether the connection can accept new streams, now or later."""
         ...
 
     def ping(self) -> bool:
-        """Queues a ping; returns False if the protocol has none."""
+        """Queues a ping. Returns False if the protocol doesn't support pings."""
         ...
 
     def output(self) -> bytes:
@@ -223,7 +222,7 @@ class ClientCodec(Protocol):
 
 
 class ServerCodec(Protocol):
-    """The server's side of one connection."""
+    """The server side of one connection."""
 
     http_version: str
 
@@ -232,7 +231,7 @@ class ServerCodec(Protocol):
         ...
 
     def receive(self, data: bytes) -> list[Event]:
-        """Parses ``data`` into events. Empty data is the end of the byte stream."""
+        """Parses ``data`` into events. Pass empty bytes to signal EOF."""
         ...
 
     def send_continue(self, stream: int) -> None:
@@ -240,21 +239,21 @@ class ServerCodec(Protocol):
         ...
 
     def respond(self, stream: int, status: int, headers: Headers, body: bytes) -> list[Event]:
-        """Queues a complete response; returns the events of the next pipelined request.
+        """Queues a complete response, and returns the events of the next pipelined request.
 
-        A response may precede the end of its request. The rest of the request is then dropped:
-        HTTP/2 resets the stream after the response, HTTP/1.1 closes the connection.
+        If the request is still arriving, the remainder is discarded. HTTP/2 then resets the stream
+        after the response, and HTTP/1.1 closes the connection.
 
         Raises:
-            ValueError: a header can't be sent; nothing is queued.
+            ValueError: A header is invalid. Nothing is queued.
         """
         ...
 
     def begin(self, stream: int, status: int, headers: Headers) -> None:
-        """Queues the head of a streamed response, without a content-length.
+        """Queues the headers of a streamed response, without a Content-Length.
 
         Raises:
-            ValueError: a header can't be sent; nothing is queued.
+            ValueError: A header is invalid. Nothing is queued.
         """
         ...
 
@@ -263,31 +262,31 @@ class ServerCodec(Protocol):
         ...
 
     def end(self, stream: int, trailers: Headers | None = None) -> list[Event]:
-        """Ends a streamed response; returns the events of the next pipelined request.
+        """Ends a streamed response, and returns the events of the next pipelined request.
 
         Only HTTP/2 sends the trailers.
         """
         ...
 
     def abort_response(self, stream: int) -> bool:
-        """Aborts a streamed response, so that the client can't take it for a complete one.
+        """Aborts a streamed response, so that the client can't mistake it for a complete one.
 
-        HTTP/2 resets the stream. HTTP/1.1 closes the connection before the last chunk. Over
-        HTTP/1.0 the end of the connection is the end of the body, so only a TCP reset shows the
-        difference: returns True if one is needed.
+        HTTP/2 resets the stream, and HTTP/1.1 closes the connection before the last chunk. In
+        HTTP/1.0, a normal close marks the end of the body, so this returns True to tell the caller
+        to send a TCP reset.
         """
         ...
 
     def pending_bytes(self, stream: int) -> int:
-        """Returns the bytes of the stream's response that flow control holds back."""
+        """Returns the number of response bytes waiting for the flow control window."""
         ...
 
     def unsent_bytes(self) -> int:
-        """Returns the bytes of all responses that flow control holds back."""
+        """Returns the total of ``pending_bytes`` over all streams."""
         ...
 
     def is_closing(self) -> bool:
-        """Returns whether the connection ends after its output and open streams."""
+        """Returns whether the connection should be closed once its output has been written."""
         ...
 
     def ping(self) -> None:
@@ -295,10 +294,10 @@ class ServerCodec(Protocol):
         ...
 
     def shut_down(self) -> None:
-        """Asks the client to send no further requests; requests already on the way are served.
+        """Starts a graceful shutdown. Requests that are already in flight are still served.
 
-        HTTP/2 names the last stream only after a ping has returned. So a request that isn't
-        processed is always reported to the client as such.
+        HTTP/2 announces the last stream id only after a ping round trip, so the client can always
+        tell which requests weren't processed.
         """
         ...
 

@@ -1,7 +1,7 @@
-"""Selects the HTTP codecs by the name in the configuration.
+"""Selects an HTTP codec by its configured name.
 
-``auto`` is the native codec if it is installed, else the pure-Python one (reasons in DESIGN.md). A
-codec's module is imported when it is first used.
+``auto`` selects the native codec if it is installed, and the pure-Python one otherwise (see
+DESIGN.md). Codec modules are imported on first use.
 """
 
 import importlib
@@ -32,15 +32,15 @@ class _CodecModule(Protocol):
 
 
 def make_client_codec(name: str, version: str, is_secure: bool) -> ClientCodec:
-    """Returns a codec for a client's connection; ``version``: HTTP/1.1 or HTTP/2.0."""
+    """Returns a client codec for ``version``, which is "HTTP/1.1" or "HTTP/2.0"."""
     return _load(name, version).Client(is_secure)
 
 
 def make_server_codec(name: str, version: str, streams_max: int | None = None) -> ServerCodec:
-    """Returns a codec for a server's connection.
+    """Returns a server codec for ``version``, which is "HTTP/1.1" or "HTTP/2.0".
 
-    ``version``: HTTP/1.1 or HTTP/2.0. The former includes HTTP/1.0. ``streams_max``: how many
-    requests at a time clients are asked to send over one connection, if not the usual number.
+    The HTTP/1.1 codec also handles HTTP/1.0. For HTTP/2, ``streams_max`` overrides the advertised
+    limit on concurrent streams.
     """
     codec = _load(name, version)
     if version != "HTTP/2.0" or streams_max is None:
@@ -49,20 +49,17 @@ def make_server_codec(name: str, version: str, streams_max: int | None = None) -
 
 
 def detect_version(start: bytes) -> str | None:
-    """Returns the version that a client speaks, by the first bytes of its connection.
-
-    None: they are too few.
-    """
+    """Detects the HTTP version from a connection's first bytes, or returns None if too few."""
     if start.startswith(_HTTP2_PREFACE):
         return "HTTP/2.0"
     return None if _HTTP2_PREFACE.startswith(start) else "HTTP/1.1"
 
 
 def load_native_codec() -> None:
-    """Makes ``import zttp`` load only the native module of the package.
+    """Makes ``import zttp`` load only the package's native module.
 
-    The others are for QUIC, and would take a tenth of a node's start. Call this in processes in
-    which nothing else uses the package.
+    The other modules implement QUIC, and would add a tenth to a node's startup time. Call this only
+    if nothing else in the process uses the package.
     """
     package = find_spec("zttp")
     if package is None or "zttp" in sys.modules:

@@ -1,6 +1,7 @@
-"""The HTTP client: a pool of connections per origin.
+"""The HTTP client, which maintains a connection pool for each origin.
 
-``HttpClient.open`` returns a stream at once. If no connection has room, the stream waits for one.
+``HttpClient.open`` returns a stream immediately. If no connection has capacity, the stream is
+queued until one does.
 """
 
 import asyncio
@@ -22,12 +23,16 @@ from perdure.web.request_stream import Origin, RequestStream, StreamListener
 
 __all__ = ["ClientLimits", "ClientStatistics", "CodecFactory", "HttpClient"]
 
-if TYPE_CHECKING:  # no start needs it
+if TYPE_CHECKING:  # Imported lazily to speed up startup.
     from perdure.web.reverse_pool import Arrival, ArrivingPool, WorkerPresence
 
 
 class HttpClient:
-    """All HTTP connections of a node to services."""
+    """Manages all of a node's HTTP connections to services.
+
+    ``in_process`` maps host names to applications in this process, which are called without a
+    socket. ``make_tls`` is called again whenever the result of ``tls_version`` changes.
+    """
 
     def __init__(
         self,
@@ -41,10 +46,6 @@ class HttpClient:
         in_process: Mapping[str, InProcessServer] | None = None,
         tls_version: Callable[[], object] = lambda: None,
     ) -> None:
-        """``in_process``: applications of this process, by the host of their URLs.
-
-        ``make_tls`` is called again if ``tls_version`` returns another value.
-        """
         bounds = limits or ClientLimits()
         self.ping_timeout_ms = bounds.keep_alive_timeout_ms
         self._in_process = in_process or {}
@@ -59,7 +60,7 @@ class HttpClient:
         )
         self._pools: dict[Origin, Pool] = {}
         self.on_workers_changed: Callable[[Origin, WorkerPresence], None] = _ignore
-        """As for ``ArrivingPool``."""
+        """Called when an origin's connected workers change. See ``ArrivingPool``."""
 
     def open(
         self,
@@ -71,10 +72,10 @@ class HttpClient:
         may_resume: Callable[[], bool] | None = None,
         worker_id: str = "",
     ) -> RequestStream:
-        """Begins a request; its body may be written until ``end``.
+        """Starts a request, and returns a stream to write its body to.
 
-        ``may_resume``: as for ``RequestStream``. ``worker_id``: the only one that may receive the
-        request, among those that have connected for this origin.
+        If ``worker_id`` is given, only that connected worker may receive the request. See
+        ``RequestStream`` for ``may_resume``.
         """
         server = self._in_process.get(origin.host)
         if server is not None:
@@ -96,8 +97,8 @@ class HttpClient:
     def take(
         self, origin: Origin, arrival: "Arrival", transport: asyncio.Transport
     ) -> ClientConnection:
-        """Uses a connection that a process of ``origin`` has opened."""
-        from perdure.web.reverse_pool import ArrivingPool  # no start needs it
+        """Adds a connection opened by a worker to the pool for ``origin``."""
+        from perdure.web.reverse_pool import ArrivingPool  # deferred to speed up startup
 
         pool = self._pools.get(origin) or self._add_pool(origin)
         assert isinstance(pool, ArrivingPool)
@@ -115,7 +116,7 @@ class HttpClient:
         return pool
 
     def unsent_bytes(self, origin: Origin) -> int:
-        """Returns the bytes written to streams of an origin that have not left this node."""
+        """Returns the number of bytes written for an origin that haven't been sent yet."""
         pool = self._pools.get(origin)
         return pool.unsent_bytes() if pool is not None else 0
 
@@ -123,10 +124,10 @@ class HttpClient:
         return sum((pool.statistics() for pool in self._pools.values()), ClientStatistics())
 
     def close(self) -> None:
-        """Closes every connection; open and waiting streams fail."""
+        """Closes every connection, and fails all open and queued streams."""
         for pool in self._pools.values():
             pool.close()
 
 
 def _ignore(origin: Origin, now: "WorkerPresence") -> None:
-    """Does nothing: the processes of services are not counted."""
+    """The default ``on_workers_changed`` callback, which does nothing."""

@@ -1,13 +1,13 @@
-"""Closes a connection if the peer doesn't acknowledge sent data in time.
+"""Resets a connection if the peer doesn't acknowledge sent data in time.
 
-TCP retransmits for minutes. So what a node sent right before its network failed could reach a
-service after the repair, when another node has long taken over. While sent data is unacknowledged,
-the peer's machine must acknowledge something within the limit. If it doesn't, the connection is
-reset, and the data in flight is dropped. A peer that reads slowly still acknowledges, so it keeps
-its connection. If the process is killed, the system resets the connection in the same way.
+TCP retransmits for minutes, so a request sent just before a network failure could be delivered long
+after another node has taken over. To prevent this, the connection is reset if data is outstanding
+and no ACK arrives within the limit, which discards the data in flight. A slow reader still sends
+ACKs, so it isn't affected. If this process is killed, the kernel resets the connection in the same
+way.
 
-The system doesn't count the time for which the machine was suspended. Data that was unacknowledged
-before is sent again soon after, so this module looks at the clock too.
+The kernel's timers stop while the machine is suspended, and it retransmits old data soon after
+waking. This module therefore also checks the clock to detect a suspension.
 """
 
 import asyncio
@@ -16,11 +16,15 @@ from collections.abc import Callable
 from perdure.core.clock import Clock
 from perdure.web.socket_options import ack_silence, deliver_on_close, reset_on_close
 
-_CHECKS = 10  # within the limit
+_CHECKS = 10  # The number of checks per deadline period.
 
 
 class DeliveryDeadline:
-    """The limit of one connection. ``on_timeout`` must close the connection's transport."""
+    """Ensures that data on a connection arrives within ``limit_ms`` or not at all.
+
+    Two round trips are added to the limit to allow for distant peers. ``on_timeout`` must close the
+    transport.
+    """
 
     def __init__(
         self,
@@ -29,10 +33,6 @@ class DeliveryDeadline:
         on_timeout: Callable[[], None],
         clock: Clock,
     ) -> None:
-        """Sets the limit: data may arrive up to ``limit_ms`` after it was sent.
-
-        Distant peers have two round trips more.
-        """
         self._transport = transport
         self._interval = limit_ms / 1000 / _CHECKS
         # Unacknowledged data may be an interval old when it is found, and the last check may be an
@@ -40,30 +40,29 @@ class DeliveryDeadline:
         self._timeout = limit_ms / 1000 - 2 * self._interval
         self._on_timeout = on_timeout
         self._clock = clock
-        self._offset = (
-            0.0  # between the clock and the loop's time, which stands still in suspension
-        )
+        # The offset between our clock and the loop's, which stops while the machine is suspended.
+        self._offset = 0.0
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._unacknowledged_since: float | None = None
-        reset_on_close(transport)  # without it, the system would keep retransmitting
+        reset_on_close(transport)  # Otherwise, the kernel would keep retransmitting.
 
     def on_sent(self) -> None:
-        """Starts the checks; called after each write to the transport."""
+        """Starts monitoring. Call this after each write to the transport."""
         if self._timer is None:
             self._unacknowledged_since = None
             self._arm()
 
     def on_close(self) -> None:
-        """Lets the last bytes arrive; called before the transport is closed in good order.
+        """Allows the final bytes to be delivered. Call this before a graceful close.
 
-        If earlier data is still unacknowledged, the connection is reset all the same.
+        If earlier data is still unacknowledged, the connection is reset anyway.
         """
         if ack_silence(self._transport) is None:
             deliver_on_close(self._transport)
 
     def stop(self) -> None:
-        """Stops the checks; called when the connection is lost."""
+        """Stops monitoring. Call this when the connection is lost."""
         if self._timer is not None:
             self._timer.cancel()
 
@@ -74,6 +73,7 @@ class DeliveryDeadline:
             return
         silence, round_trip = timings
         now, since = self._loop.time(), self._unacknowledged_since
+        # A jump in the offset means that the machine was suspended.
         if self._clock.monotonic() - now - self._offset > self._timeout:
             self._on_timeout()
             return

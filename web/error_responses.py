@@ -1,6 +1,6 @@
-"""Responses to requests that no codec can parse, as bytes.
+"""Serializes error responses for malformed requests.
 
-The parser has given up the connection, so these responses don't pass through it.
+The codec is unusable after a parse error, so these responses are built by hand.
 """
 
 import json
@@ -17,7 +17,7 @@ HEAD_TOO_LARGE = Broken(
 JSON_TYPE = (b"content-type", b"application/json")
 _HEADERS, _DATA = 1, 0
 _END_HEADERS, _END_STREAM = 4, 1
-# HPACK, literals without indexing: names 8 (:status) and 31 (content-type) of the static table.
+# HPACK literals without indexing, using static table names 8 (:status) and 31 (content-type).
 _STATUS = b"\x08\x03%d"
 _TYPE = b"\x0f\x10\x10application/json"
 
@@ -43,7 +43,7 @@ def http2_rejection(broken: Broken, stream: int) -> bytes:
 
 
 def rejection_body(broken: Broken) -> bytes:
-    """Returns the JSON document that says what is wrong."""
+    """Returns a JSON body that describes the error."""
     return json.dumps({"code": broken.status, "message": broken.reason}).encode()
 
 

@@ -1,4 +1,4 @@
-"""A request with the means to respond to it, and the application that does."""
+"""The interface between the HTTP server and its applications."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,7 +11,7 @@ _DIGITS_MAX = 18  # more than any limit; Python refuses to parse thousands of di
 
 
 def address_of(peername: Any) -> str:
-    """Returns the text for a socket's address as a transport reports it."""
+    """Formats a transport's peer name as ``host:port``."""
     return f"{peername[0]}:{peername[1]}" if peername else ""
 
 
@@ -43,20 +43,15 @@ class Responder(Protocol):
 
 
 class Exchange:
-    """A complete request, and the means to respond to it once.
+    """An HTTP request, with methods for sending a single response.
 
-    A response is sent whole (``respond``) or streamed: ``begin``, ``write`` while ``is_writable``,
-    then ``end``. A streamed response that can't be completed is ended by ``abort``. Calls after the
-    end have no effect.
+    Send a complete response with ``respond``. To stream one instead, call ``begin``, ``write``
+    while ``is_writable`` is true, and finish with ``end`` or ``abort``. Further calls after the
+    response has finished are ignored.
 
-    The body is complete, unless the server's ``on_head`` has called ``stream_body``. If it has
-    called ``hold``, the application gets the request after ``resume``.
-
-    ``caller`` and ``client_address`` belong to the application: ``on_head`` can keep the identity
-    of the client there, and its address if the connection is that of a proxy.
-
-    ``on_disconnect`` is called if the client disconnects before the response is complete.
-    ``on_writable`` is called when ``is_writable`` has returned False and may return True again.
+    By default, the application receives the request once its body is complete. The server's
+    ``on_head`` callback can call ``stream_body`` to receive the body incrementally, or ``hold`` to
+    delay the request until ``resume`` is called.
     """
 
     __slots__ = (
@@ -85,13 +80,16 @@ class Exchange:
         self.target = head.target.decode("latin-1")
         self.headers = head.headers
         self.body = b""
+        # For the application's use: the client's identity, and its address if it is behind a proxy.
         self.caller: Any = None
         self.client_address = ""
         self.is_finished = self.is_started = self.is_held = False
         self.on_resume: Callable[[], None] | None = None
         self.on_data: Callable[[bytes], None] | None = None
         self.on_body_end: Callable[[], None] | None = None
+        # Called if the client disconnects before the response is complete.
         self.on_disconnect: Callable[[], None] | None = None
+        # Called when writing can resume after ``is_writable`` was false.
         self.on_writable: Callable[[], None] | None = None
 
     @property
@@ -101,46 +99,46 @@ class Exchange:
 
     @property
     def remote(self) -> str:
-        """Address of the client, for log messages."""
+        """The client's address, for log messages."""
         return address_of(self.get_extra_info("peername"))
 
     def header(self, name: bytes) -> bytes | None:
-        """Returns the first value of a header; ``name`` is in lower case."""
+        """Returns the first value of a header. ``name`` must be lowercase."""
         for known, value in self.headers:
             if known == name:
                 return value
         return None
 
     def content_length(self) -> int:
-        """Returns the body's length as the request declares it, or 0."""
+        """Returns the declared Content-Length, or 0 if it is missing or invalid."""
         digits = (self.header(b"content-length") or b"").lstrip(b"0")[:_DIGITS_MAX]
         return int(digits) if digits.isdigit() else 0
 
     @property
     def is_http2(self) -> bool:
-        """True if both sides can send at the same time."""
+        """True for HTTP/2, which supports full-duplex streaming."""
         return self._connection.is_http2
 
     def stream_body(self, on_data: Callable[[bytes], None], on_end: Callable[[], None]) -> None:
-        """Makes the body arrive in pieces. Call this from the server's ``on_head``.
+        """Streams the request body to callbacks. Call this from the server's ``on_head``.
 
-        Each piece must be reported to ``consumed`` once it is processed: the connection isn't read
-        while too much is outstanding.
+        Call ``consumed`` after processing each chunk. The server stops reading while too much data
+        is unprocessed.
         """
         self.on_data, self.on_body_end = on_data, on_end
 
     def hold(self) -> None:
-        """Keeps the request from the application. Call this from the server's ``on_head``."""
+        """Withholds the request from the application. Call this from ``on_head``."""
         self.is_held = True
 
     def resume(self) -> None:
-        """Passes a held request on, as soon as its body is complete."""
+        """Releases a held request to the application as soon as its body is complete."""
         self.is_held = False
         if self.on_resume is not None and not self.is_finished:
             self.on_resume()
 
     def get_extra_info(self, name: str) -> Any:
-        """Returns a detail of the connection, as ``asyncio.BaseTransport.get_extra_info``."""
+        """Returns connection details, like ``asyncio.BaseTransport.get_extra_info``."""
         return self._connection.get_extra_info(name)
 
     def consumed(self, size: int) -> None:
@@ -148,26 +146,27 @@ class Exchange:
         self._connection.consumed(size)
 
     def respond(self, status: int, headers: Headers, body: bytes = b"") -> None:
-        """Sends a complete response; the headers for length and date are added."""
+        """Sends a complete response, adding the Content-Length and Date headers."""
         if not self.is_finished and not self.is_started:
             self.release()
             self._connection.respond(self._stream, status, headers, body)
 
     def reject(self, status: int, message: str) -> None:
-        """Responds with an error to a request that the application never sees."""
+        """Sends a JSON error on behalf of the server. ``message`` isn't escaped."""
         body = f'{{"code":{status},"message":"{message}"}}'.encode()
         self.respond(status, [_JSON], body)
 
     @property
     def is_writable(self) -> bool:
-        """True while the client keeps up with the response.
+        """True while the client is keeping up with the response.
 
-        More may be written all the same. It is buffered, and counts towards the server's limit.
+        Writing is allowed regardless, but the data is buffered and counts towards the server's
+        memory limit.
         """
         return self._connection.is_writable(self._stream)
 
     def begin(self, status: int, headers: Headers) -> None:
-        """Begins a streamed response; the header for the date is added.
+        """Starts a streamed response, adding the Date header.
 
         The status must be one that allows a body.
         """
@@ -181,7 +180,7 @@ class Exchange:
             self._connection.write(self._stream, data)
 
     def write_at_once(self, data: bytes) -> None:
-        """Like ``write``, but the system has the data before this returns, if it takes it."""
+        """Like ``write``, but tries to pass the data to the kernel before returning."""
         if self.is_started and not self.is_finished and data:
             self._connection.write_at_once(self._stream, data)
 
@@ -192,15 +191,16 @@ class Exchange:
             self._connection.end(self._stream, trailers)
 
     def abort(self) -> None:
-        """Aborts a streamed response, so that the client can't take it for a complete one."""
+        """Aborts a streamed response, so that the client can't mistake it for a complete one."""
         if self.is_started and not self.is_finished:
             self.release()
             self._connection.abort_response(self._stream)
 
     def upgrade(self, headers: Headers) -> asyncio.Transport | None:
-        """Answers with 101, and returns the connection for another protocol.
+        """Responds with 101 Switching Protocols, and returns the detached transport.
 
-        The client waits for the first bytes of that. None: it has gone, or speaks HTTP/2.
+        The client is expected to wait for the server to speak first in the new protocol. Returns
+        None if the client has disconnected or is using HTTP/2.
         """
         if self.is_finished or self.is_started or self.is_http2:
             return None
@@ -214,14 +214,15 @@ class Exchange:
     def release(self) -> None:
         """Marks the exchange as finished, and drops its callbacks.
 
-        They usually refer back to it, and the cycle would keep its payloads in memory.
+        The callbacks usually reference the exchange, and the cycle would keep its payloads in
+        memory.
         """
         self.is_finished = True
         self.on_data = self.on_body_end = self.on_disconnect = self.on_writable = None
         self.on_resume = None
 
     def disconnect(self) -> None:
-        """Called when the client has disconnected: notifies the application."""
+        """Notifies the application that the client has disconnected."""
         if not self.is_finished:
             on_disconnect = self.on_disconnect
             self.release()
@@ -230,11 +231,11 @@ class Exchange:
 
 
 class Application(Protocol):
-    """Responds to exchanges, at once or later, on the event loop."""
+    """Handles requests on the event loop. It may respond immediately or later."""
 
     @property
     def body_bytes_max(self) -> int:
-        """The limit for the body of a request."""
+        """The maximum size of a request body."""
         ...
 
     def on_exchange(self, exchange: Exchange) -> None:
@@ -242,8 +243,8 @@ class Application(Protocol):
         ...
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
-        """Called when a body exceeds ``body_bytes_max``.
+        """Called when a request body exceeds ``body_bytes_max``.
 
-        ``is_declared``: by its declared length, before it arrived.
+        ``is_declared`` is true if Content-Length revealed this before the body arrived.
         """
         ...

@@ -1,4 +1,4 @@
-"""HTTP/1 codec over ``h11``: pure Python, slow, and mature."""
+"""An HTTP/1 codec based on ``h11``, which is pure Python and slow, but mature."""
 
 import h11
 
@@ -19,7 +19,7 @@ from perdure.web.error_responses import HEAD_TOO_LARGE
 
 
 class Client:
-    """The client's side of HTTP/1.1: one stream at a time, with ascending numbers."""
+    """An HTTP/1.1 client codec. It handles one request at a time, each with a new stream id."""
 
     http_version = "HTTP/1.1"
 
@@ -121,13 +121,13 @@ class Client:
 
     def _finish_cycle(self) -> None:
         if self._connection.our_state is h11.DONE and self._connection.their_state is h11.DONE:
-            # Trailing bytes would be taken for the response to the next request.
+            # Trailing bytes would be mistaken for the response to the next request.
             self._is_broken = self._is_broken or bool(self._connection.trailing_data[0])
             self._connection.start_next_cycle()
 
 
 class Server:
-    """The server's side of HTTP/1.0 and 1.1: one request at a time, with ascending numbers."""
+    """An HTTP/1.x server codec. It handles one request at a time, each with a new stream id."""
 
     http_version = "HTTP/1.1"
 
@@ -146,7 +146,7 @@ class Server:
         try:
             self._connection.receive_data(data)
         except RuntimeError:
-            return []  # bytes after the end of the byte stream
+            return []  # Data arrived after EOF.
         if not self._is_busy:
             self._skip_empty_lines()
         return self._events()
@@ -273,9 +273,9 @@ def _connect() -> h11.Connection:
 
 
 def _has_two_lengths(request: h11.Request) -> bool:
-    """Returns whether a proxy may see another end of the body than h11, which ignores the length.
+    """Returns whether a request has both Content-Length and Transfer-Encoding.
 
-    The rest of the body would then pass for another request.
+    h11 ignores the length but a proxy may not, which would allow request smuggling.
     """
     return {b"content-length", b"transfer-encoding"} <= {name for name, _ in request.headers}
 

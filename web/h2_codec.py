@@ -1,4 +1,4 @@
-"""HTTP/2 codec over ``h2``: pure Python, slow, and mature."""
+"""An HTTP/2 codec based on ``h2``, which is pure Python and slow, but mature."""
 
 from collections.abc import Collection
 
@@ -37,7 +37,7 @@ from perdure.web.send_buffer import SendBuffer
 
 _STREAM_MAX = 2**31 - 1
 _PING_DATA = b"perdure!"
-_PROBE_DATA = b"perdure?"  # its response must not pass for that to the ping of a shutdown
+_PROBE_DATA = b"perdure?"  # Distinguishes keep-alive pings from the shutdown ping.
 _GOAWAY = b"\x00\x00\x08\x07\x00\x00\x00\x00\x00"
 _PREFACE_BYTES = 24
 _FRAME_HEADER_BYTES = 9
@@ -49,9 +49,9 @@ _RECV_GOAWAY = h2.connection.ConnectionInputs.RECV_GOAWAY
 
 
 class _StateMachine(h2.connection.H2ConnectionStateMachine):
-    """h2's connection states, without the end at a GOAWAY.
+    """An h2 state machine that stays open after receiving GOAWAY.
 
-    Streams up to the last one that the GOAWAY names continue; h2 would refuse them.
+    Streams up to the frame's last stream id must be able to finish, which h2 doesn't allow.
     """
 
     def process_input(self, input_: h2.connection.ConnectionInputs) -> list[h2.events.Event]:
@@ -61,9 +61,9 @@ class _StateMachine(h2.connection.H2ConnectionStateMachine):
 
 
 class _H2Connection(h2.connection.H2Connection):
-    """A connection of h2 that keeps its output at a GOAWAY.
+    """An h2 connection that preserves its queued output after receiving GOAWAY.
 
-    h2 would drop what is queued, and with it acknowledgements and window updates.
+    By default, h2 discards the output, including acknowledgements and window updates.
     """
 
     def clear_outbound_data_buffer(self) -> None:
@@ -71,7 +71,7 @@ class _H2Connection(h2.connection.H2Connection):
 
 
 class _Http2:
-    """The common part of client and server: flow control and bodies."""
+    """Flow control and body handling shared by the client and the server."""
 
     http_version = "HTTP/2.0"
 
@@ -127,7 +127,8 @@ class _Http2:
                 del self._send_buffers[stream]
                 self._on_sent(stream)
         except h2.exceptions.ProtocolError:
-            self._send_buffers.pop(stream, None)  # the stream is closed: its event follows
+            # The stream is closed, and an event will report that.
+            self._send_buffers.pop(stream, None)
 
     def _on_sent(self, stream: int) -> None:
         """Called when the last byte of a stream was handed to h2."""
@@ -151,7 +152,8 @@ class _Http2:
     def _is_http2(self, data: bytes) -> bool:
         """Returns False if the peer's first frame isn't SETTINGS.
 
-        h2 alone would wait for as many bytes as the first frame's length field announces.
+        Without this check, h2 would read arbitrary bytes as a frame length and wait for that much
+        data.
         """
         self._first_bytes += data
         start = 0 if self._connection.config.client_side else _PREFACE_BYTES
@@ -179,7 +181,7 @@ class _Http2:
 
 
 class Client(_Http2):
-    """The client's side of HTTP/2."""
+    """An HTTP/2 client codec."""
 
     def __init__(self, is_secure: bool) -> None:
         super().__init__(is_client=True)
@@ -295,12 +297,13 @@ class Client(_Http2):
 
 
 class Server(_Http2):
-    """The server's side of HTTP/2. ``_open`` holds streams until their response is sent."""
+    """An HTTP/2 server codec."""
 
     def __init__(self, streams_max: int = STREAMS_PER_CONNECTION_MAX) -> None:
         super().__init__(False, streams_max)
-        # Larger heads are read up to this size, so that the client gets a response.
+        # Decode oversized headers up to this size, so that we can respond with an error.
         self._connection.decoder.max_header_list_size = 4 * HEADER_LIST_BYTES_MAX
+        # Streams whose response hasn't been completely sent.
         self._open: set[int] = set()
         self._receiving: set[int] = set()
         self._highest = 0
@@ -419,7 +422,7 @@ class Server(_Http2):
             self._go_away(self._highest)
 
     def _go_away(self, last_stream: int) -> None:
-        # After h2's own close_connection, open streams could get no response.
+        # Write the frame by hand, because h2's close_connection prevents further responses.
         self._output.append(self._connection.data_to_send())
         self._output.append(_GOAWAY + last_stream.to_bytes(4) + _NO_ERROR)
 
@@ -433,7 +436,7 @@ class Server(_Http2):
 
     def _on_sent(self, stream: int) -> None:
         if stream in self._receiving:
-            # The response came before the end of the request: the client may stop sending.
+            # We responded before the request was complete, so tell the client to stop sending.
             self._connection.reset_stream(stream, h2.errors.ErrorCodes.NO_ERROR)
         self._remove_stream(stream)
 

@@ -1,7 +1,6 @@
-"""Connects to a host that may have several addresses: Happy Eyeballs (RFC 8305).
+"""Happy Eyeballs (RFC 8305), for connecting to a host that has several addresses.
 
-If an address is silent, the next one is tried after a moment, and the first that answers wins.
-uvloop has no option for that.
+Connection attempts are staggered, and the first to succeed wins. uvloop doesn't implement this.
 """
 
 import asyncio
@@ -21,10 +20,10 @@ Endpoint = tuple[str, int]
 async def connect(
     endpoints: list[Endpoint], delay_ms: int = CONNECT_NEXT_ADDRESS_MS
 ) -> socket.socket:
-    """Returns a socket that is connected to the first endpoint that answers.
+    """Returns a socket connected to the first endpoint that accepts.
 
     Raises:
-        OSError: none answers; the error is that of the endpoint that failed last.
+        OSError: All attempts failed. The error is from the last one to fail.
     """
     left = deque(alternate(endpoints))
     running: set[asyncio.Task[socket.socket]] = set()
@@ -48,7 +47,7 @@ async def connect(
 
 
 def alternate(endpoints: list[Endpoint]) -> list[Endpoint]:
-    """Returns the endpoints in the same order, but with alternating families of addresses."""
+    """Interleaves IPv4 and IPv6 endpoints, preserving the order within each family."""
     families: dict[socket.AddressFamily, list[Endpoint]] = {}
     for endpoint in endpoints:
         families.setdefault(_family(endpoint), []).append(endpoint)
@@ -70,7 +69,7 @@ async def _connect(endpoint: Endpoint) -> socket.socket:
 
 
 async def _close(attempts: set[asyncio.Task[socket.socket]]) -> None:
-    """Ends the attempts that are not needed, and closes those that have succeeded."""
+    """Cancels the losing attempts, and closes any sockets that they have connected."""
     for attempt in attempts:
         attempt.cancel()
     ends: list[Awaitable[Any]] = list(attempts)

@@ -1,11 +1,11 @@
-"""Request headers as text, each name once.
+"""Converts request headers to a dictionary of strings.
 
-Clients and proxies may send a header in several lines, and text beyond ASCII in them.
+Clients and proxies may repeat a header, and may send non-ASCII values.
 """
 
 from perdure.web.codec_interface import Headers
 
-# Headers with one value. If there are several lines, the first one counts.
+# Single-valued headers. If one is repeated, only its first value is used.
 _SINGLE = frozenset(
     {
         "access-control-request-method",
@@ -29,7 +29,7 @@ _SINGLE = frozenset(
 
 
 def decode_text(value: bytes) -> str:
-    """Returns a header's value as text: UTF-8, or else ISO 8859-1, which has any byte."""
+    """Decodes a header value as UTF-8, falling back to ISO 8859-1, which never fails."""
     try:
         return value.decode()
     except UnicodeDecodeError:
@@ -37,10 +37,10 @@ def decode_text(value: bytes) -> str:
 
 
 def combine(headers: Headers) -> dict[str, str]:
-    """Returns each header once, in the order received.
+    """Merges repeated headers, preserving the order in which they were received.
 
-    The values of several lines are a list with commas (RFC 9110, 5.3). Cookies are separated by
-    semicolons: HTTP/2 may split them (RFC 9113, 8.2.3).
+    Values are joined with commas (RFC 9110, 5.3). Cookies, which HTTP/2 may split, are joined with
+    semicolons (RFC 9113, 8.2.3).
     """
     fields: dict[str, str] = {}
     for raw_name, raw_value in headers:

@@ -1,7 +1,7 @@
-"""Connects an HTTP client with an application in the same process, without a network.
+"""An in-memory transport between an HTTP client and an application in the same process.
 
-Both sides use it as they use a connection: the client gets a ``RequestStream``, the application an
-``Exchange``. Each side is called by the event loop, never from within a call of the other one.
+As with a real connection, the client gets a ``RequestStream`` and the application gets an
+``Exchange``. Events are delivered through the event loop, so neither side is called reentrantly.
 """
 
 import asyncio
@@ -13,12 +13,16 @@ from perdure.web.codec_interface import Headers, RequestHead
 from perdure.web.exchange import Application, Exchange
 from perdure.web.request_stream import RequestStream, StreamFailure, StreamListener
 
-_STREAM = 1  # each request has a connection of its own
+_STREAM = 1  # Each request has its own virtual connection.
 _ENDED = StreamFailure("lost", "the application has ended")
 
 
 class InProcessServer:
-    """An application that clients of this process can call."""
+    """Serves an application to clients in the same process.
+
+    ``on_head`` works as in ``HttpServer``. Without it, exchanges are half-duplex. ``caller`` is the
+    identity to assign to every exchange, if known.
+    """
 
     def __init__(
         self,
@@ -26,10 +30,6 @@ class InProcessServer:
         on_head: Callable[[Exchange], None] | None = None,
         caller: object = None,
     ) -> None:
-        """``on_head`` is called as in ``HttpServer``. Without it, the sides send in turn.
-
-        ``caller``: the identity that all exchanges have, if it is known.
-        """
         self.application = application
         self.caller = caller
         self.on_head = on_head
@@ -39,7 +39,7 @@ class InProcessServer:
     def open(
         self, method: str, target: str, headers: Headers, listener: StreamListener
     ) -> RequestStream:
-        """Begins a request; its body may be written until ``end``."""
+        """Starts a request, and returns a stream to write its body to."""
         stream = RequestStream((method.encode(), target.encode(), headers), listener)
         if self._is_closed:
             asyncio.get_running_loop().call_soon(stream.fail, _ENDED)
@@ -49,29 +49,29 @@ class InProcessServer:
         return stream
 
     def close(self) -> None:
-        """Fails all open requests and all further ones, because the application ends."""
+        """Fails all current and future requests, because the application is shutting down."""
         self._is_closed = True
         for stream in [*self._open]:
             self.forget(stream)
             stream.fail(_ENDED)
 
     def disconnect(self) -> None:
-        """Breaks all open requests. Further ones are possible."""
+        """Fails all current requests, but continues to accept new ones."""
         for stream, client in [*self._open.items()]:
             client.disconnect()
             stream.fail(_ENDED)
 
     def pass_on(self, client: "ClientSide", event: Callable[[], None], data: bytes = b"") -> None:
-        """Gives a part of a response to the client. ``data``: what it has of the body."""
+        """Schedules a response event for the client. ``data`` is its body chunk, if any."""
         client.call_soon(event)
 
     def forget(self, stream: RequestStream) -> None:
-        """Called when a stream has ended."""
+        """Stops tracking a stream that has ended."""
         self._open.pop(stream, None)
 
 
 class _Flow:
-    """The bytes that one side has sent, and the other one has not processed yet."""
+    """Flow control for one direction, based on the bytes sent but not yet processed."""
 
     def __init__(self) -> None:
         self.on_writable: Callable[[], None] | None = None
@@ -79,7 +79,10 @@ class _Flow:
         self._is_blocked = False
 
     def is_writable(self, _: object = None) -> bool:
-        """Returns whether the side should send more. Both sides have this as their own method."""
+        """Returns whether the sender should write more.
+
+        The unused argument lets both sides expose this directly as their ``is_writable`` method.
+        """
         self._is_blocked = self.unread >= STREAM_PENDING_BYTES_HIGH
         return not self._is_blocked
 
@@ -92,7 +95,7 @@ class _Flow:
 
 
 class ClientSide:
-    """The client's end of a request; implements ``StreamConnection``."""
+    """The ``StreamConnection`` for the client side of an in-process request."""
 
     def __init__(self, server: InProcessServer, stream: RequestStream) -> None:
         self.requests, self.responses = _Flow(), _Flow()
@@ -117,7 +120,7 @@ class ClientSide:
         self.disconnect()
 
     def disconnect(self) -> None:
-        """Ends the request for the application."""
+        """Notifies the application that the client has disconnected."""
         self._in_process.forget(self._stream)
         self.call_soon(self._server.disconnect)
 
@@ -149,13 +152,13 @@ class ClientSide:
         self._stream.fail(StreamFailure("lost", "the application aborted its response"))
 
     def _release(self) -> None:
-        """Ends the ties to the other side, so that no cycle is left for the collector."""
+        """Breaks the reference cycle with the server side."""
         self._server.release()
         del self._server
 
 
 class _ServerSide:
-    """The application's end of a request; implements ``Responder``."""
+    """The ``Responder`` for the application side of an in-process request."""
 
     def __init__(self, server: InProcessServer, client: ClientSide, stream: RequestStream) -> None:
         method, target, headers = stream.head
@@ -213,7 +216,7 @@ class _ServerSide:
             self.release()
 
     def release(self) -> None:
-        """Forgets the exchange: the response has ended."""
+        """Releases the exchange once the response has ended."""
         if self._exchange is not None:
             self._exchange.release()
             self._exchange = None
@@ -250,7 +253,7 @@ class _ServerSide:
         self._server.pass_on(self._client, self._client.on_aborted)
 
     def detach(self) -> None:
-        """Returns None: there is no transport."""
+        """Returns None, because there is no transport."""
 
     def get_extra_info(self, name: str) -> None:
-        """Returns None for each detail: there is no transport."""
+        """Returns None, because there is no transport."""

@@ -1,4 +1,4 @@
-"""Resolves host names, for the HTTP client."""
+"""Host name resolution for the HTTP client."""
 
 import asyncio
 import socket
@@ -6,11 +6,11 @@ from collections.abc import Awaitable, Callable
 from ipaddress import ip_address
 
 Resolve = Callable[[str, int], Awaitable[list[str]]]
-"""Returns the IP addresses of a host. Raises OSError if it has none that may be used."""
+"""Returns a host's IP addresses, or raises OSError if it has no usable ones."""
 
 
 async def resolve_host(host: str, port: int) -> list[str]:
-    """Returns all IP addresses that the system knows for a host."""
+    """Resolves a host name with the system resolver. IP addresses are returned unchanged."""
     try:
         ip_address(host)
     except ValueError:

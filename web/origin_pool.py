@@ -1,4 +1,4 @@
-"""The connections to one origin, and the requests that wait for one."""
+"""The connection pool for a single origin."""
 
 import asyncio
 from collections import deque
@@ -20,25 +20,25 @@ from perdure.web.name_resolution import Resolve
 from perdure.web.request_stream import Origin, RequestStream, StreamFailure
 
 CodecFactory = Callable[[str, bool], ClientCodec]
-"""Makes a codec for an HTTP version (``HTTP/1.1`` or ``HTTP/2.0``); the flag: over TLS."""
+"""Creates a codec, given the HTTP version and whether the connection uses TLS."""
 
-_PAUSE_CHECKS = 4  # within the limit for a pause
+_PAUSE_CHECKS = 4  # The number of checks per ``pause_ms_max``.
 
 
 class ClientStatistics(msgspec.Struct, frozen=True):
-    """Counters of a client.
+    """A client's connection and traffic statistics."""
 
-    Now: connections, streams open on them, and streams waiting for a connection. Since the start:
-    connections made, lost and not made, streams opened, bytes sent and received with their framing.
-    """
-
+    # The current numbers of connections, open streams, and streams waiting for a connection.
     connections: int = 0
     streams: int = 0
     waiting: int = 0
+    # The total numbers of connections established, connections lost, and failed attempts.
     connected: int = 0
     lost: int = 0
     failed: int = 0
+    # The total number of streams opened.
     opened: int = 0
+    # Total traffic, including HTTP framing.
     sent_bytes: int = 0
     received_bytes: int = 0
 
@@ -48,7 +48,7 @@ class ClientStatistics(msgspec.Struct, frozen=True):
 
 
 class PoolContext(msgspec.Struct, frozen=True):
-    """Limits, and the means to make connections, shared by all pools of a client."""
+    """The settings and dependencies shared by all of a client's pools."""
 
     make_codec: CodecFactory
     entropy: Entropy
@@ -60,11 +60,7 @@ class PoolContext(msgspec.Struct, frozen=True):
 
 
 class Pool:
-    """The connections to one origin, and the streams that wait for one.
-
-    ``_ready`` holds the connections that may have room for another stream, in the order of their
-    use. Each is checked again before it gets one.
-    """
+    """Manages the connections to one origin, and queues streams until one is available."""
 
     def __init__(self, origin: Origin, context: PoolContext) -> None:
         self.origin = origin
@@ -73,18 +69,19 @@ class Pool:
         self._authority = origin.authority
         self._version = origin.http_version
         self._connections: set[ClientConnection] = set()
+        # An ordered set of connections that may have capacity. Each is rechecked before use.
         self._ready: dict[ClientConnection, None] = {}
-        self._waiting: deque[tuple[RequestStream, float]] = deque()  # with the time of arrival
+        self._waiting: deque[tuple[RequestStream, float]] = deque()  # (stream, time queued)
         self._connecting: set[asyncio.Task[ClientConnection | str]] = set()
         self._connected = self._failed = 0
-        self._closed_statistics = ClientStatistics()  # of closed connections
-        self._streams_max = STREAMS_BEFORE_SETTINGS_MAX  # what the server has announced
+        self._closed_statistics = ClientStatistics()  # Totals for closed connections.
+        self._streams_max = STREAMS_BEFORE_SETTINGS_MAX  # The server's last advertised limit.
         self._running_at = 0.0  # when this process was last seen running
         self._pause_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
 
     def submit(self, stream: RequestStream) -> None:
-        """Opens the stream on a connection, now or as soon as one has room."""
+        """Opens a stream as soon as a connection has capacity."""
         connection = self._choose_connection() if not self._waiting else None
         if connection is not None:
             connection.open(stream, self._authority)
@@ -94,9 +91,9 @@ class Pool:
             self._add_connections()
 
     def on_capacity(self, connection: ClientConnection) -> None:
-        """Opens waiting streams; called when the connection may have room.
+        """Opens queued streams when a connection may have gained capacity.
 
-        A retired connection is closed after its last stream.
+        A retired connection is instead closed once its last stream has finished.
         """
         if connection.is_closed:
             return
@@ -111,13 +108,13 @@ class Pool:
             self._open_waiting()
 
     def on_closed(self, connection: ClientConnection) -> None:
-        """Removes a lost connection, and replaces it if streams wait."""
+        """Removes a lost connection, and replaces it if streams are queued."""
         if connection in self._connections:
             self._connections.discard(connection)
             self._closed_statistics += _statistics_of(connection, lost=1)
         self._ready.pop(connection, None)
         if connection.is_unused:
-            # Retrying at once would overload a peer that closes every new connection.
+            # Reconnecting immediately would overload a peer that closes every new connection.
             self._on_connect_failed(connection.close_reason)
         else:
             self._open_waiting()
@@ -153,7 +150,7 @@ class Pool:
     def add(self, connection: ClientConnection) -> None:
         """Adds a new connection to the pool.
 
-        Its first streams observe the limit that the server has announced on others.
+        Until its SETTINGS arrive, it observes the stream limit from earlier connections.
         """
         connection.codec.streams_max = min(connection.codec.streams_max, self._streams_max)
         self._connections.add(connection)
@@ -161,7 +158,7 @@ class Pool:
         self._version = connection.codec.http_version
 
     def _watch_for_pause(self) -> None:
-        """Starts the timer that detects a pause of this process while streams wait."""
+        """Starts the timer that detects process pauses while streams are queued."""
         limit_ms = self._context.limits.pause_ms_max
         if limit_ms is not None and self._pause_timer is None:
             self._running_at = self._context.clock.monotonic()
@@ -177,9 +174,9 @@ class Pool:
             self._watch_for_pause()
 
     def _fail_if_paused(self) -> None:
-        """Fails the waiting streams if this process was paused for too long.
+        """Fails the queued streams if this process was paused for too long.
 
-        Another node may have taken over meanwhile, so their requests must not be sent.
+        Another node may have taken over in the meantime, so their requests must not be sent.
         """
         limit_ms = self._context.limits.pause_ms_max
         if limit_ms is None or self._pause_timer is None:
@@ -224,7 +221,7 @@ class Pool:
         return None
 
     def _add_connections(self) -> None:
-        # One connection at a time carries many HTTP/2 streams; HTTP/1.1 needs one per request.
+        # HTTP/1.1 needs a connection per request. HTTP/2 multiplexes, so open one at a time.
         needed = len(self._waiting) if self._version == "HTTP/1.1" else 1
         open_count = len(self._connections) + len(self._connecting)
         capacity = self._context.limits.connections_per_origin_max - open_count
@@ -239,15 +236,15 @@ class Pool:
             return
         connection = task.result()
         if isinstance(connection, str):
-            # Only now: streams that come after this failure need another try.
+            # The task must be discarded first, so that new streams trigger another attempt.
             self._on_connect_failed(connection)
         elif connection.is_closed:
-            self._open_waiting()  # those that came after the peer had closed it
+            self._open_waiting()  # Streams may have been queued since the peer closed it.
         else:
-            self.on_capacity(connection)  # it may be full already, so that streams need another one
+            self.on_capacity(connection)  # This opens another connection if the new one fills up.
 
     async def _connect(self) -> ClientConnection | str:
-        """Returns a new connection, or why there is none."""
+        """Returns a new connection, or an error message."""
         timeout_ms = self._context.connect_timeout_ms
         try:
             async with asyncio.timeout(timeout_ms / 1000):
@@ -256,7 +253,7 @@ class Pool:
             return f"connecting took longer than {timeout_ms} ms"
         except (OSError, ValueError, OverflowError) as error:  # an invalid name or port
             return str(error) or type(error).__name__
-        except InvalidConfiguration as error:  # of files for TLS
+        except InvalidConfiguration as error:  # unusable TLS files
             return error.message
 
     async def _open_connection(self) -> ClientConnection:
@@ -264,12 +261,12 @@ class Pool:
         is_secure = origin.scheme == "https"
         tls = context.tls.get(origin.http_version) if is_secure else None
         addresses = await context.resolve(origin.host, origin.port)
-        from perdure.web.happy_eyeballs import connect  # no start needs it
+        from perdure.web.happy_eyeballs import connect  # deferred to speed up startup
 
         sock = await connect([(address, origin.port) for address in addresses])
         protocol = NegotiatingProtocol(self, context, origin.http_version, is_secure)
-        # If this were cancelled, uvloop would neither report the end of the connection nor free the
-        # socket.
+        # Shield this call: if it were cancelled, uvloop would neither report the lost connection
+        # nor close the socket.
         opening = asyncio.get_running_loop().create_connection(
             lambda: protocol,
             sock=sock,
@@ -287,7 +284,7 @@ class Pool:
     def _on_connect_failed(self, reason: str) -> None:
         self._failed += 1
         if any(not connection.is_retired() for connection in self._connections):
-            # Waiting streams get a connection when others end, but that may take hours.
+            # The existing connections may stay full for hours, so keep trying to open another.
             if self._retry_timer is None:
                 pause = self._context.limits.connect_retry_ms / 1000
                 self._retry_timer = asyncio.get_running_loop().call_later(pause, self._retry)
@@ -315,7 +312,7 @@ def _statistics_of(connection: ClientConnection, lost: int = 0) -> ClientStatist
 
 
 class NegotiatingProtocol(asyncio.Protocol):
-    """Learns the HTTP version from the TLS handshake, then hands over to a connection."""
+    """Determines the HTTP version through ALPN, and hands over to a ``ClientConnection``."""
 
     def __init__(
         self, pool: Pool, context: PoolContext, version: str | None, is_secure: bool

@@ -7,12 +7,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-_CHECKS = 12  # within the limit
+_CHECKS = 12  # The number of checks per timeout period.
 _CHECKS_BEFORE_PING = 4
 
 
 class Pingable(Protocol):
-    """A connection. ``read_count`` changes whenever the peer shows a sign of life."""
+    """A connection that can be pinged. ``read_count`` changes whenever data arrives."""
 
     @property
     def read_count(self) -> int: ...

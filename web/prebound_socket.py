@@ -1,4 +1,4 @@
-"""A port to which clients can connect before its server is ready."""
+"""Binds a port early, so that clients can connect before the server is ready."""
 
 import asyncio
 import os
@@ -9,17 +9,17 @@ BACKLOG = 1024
 
 
 class HeldPort:
-    """Listens at a port. The system keeps the connections until ``serve`` is called."""
+    """A listening port whose connections wait in the kernel's backlog until ``serve``."""
 
     def __init__(self) -> None:
         self._make_protocol: Callable[[], asyncio.BaseProtocol]
         self._listener: asyncio.Server
 
     async def listen(self, host: str, port: int, *, is_shared: bool) -> None:
-        """Begins to listen. ``is_shared``: other processes may listen there, too.
+        """Starts listening. If ``is_shared`` is true, other processes can bind the same port.
 
         Raises:
-            OSError: the address is in use, or isn't one of this machine.
+            OSError: The address is in use, or doesn't belong to this machine.
         """
         self._listener = await asyncio.get_running_loop().create_server(
             lambda: self._make_protocol(),
@@ -29,6 +29,7 @@ class HeldPort:
             reuse_port=is_shared or None,
             start_serving=False,
         )
+        # With start_serving=False, the event loop binds the sockets but doesn't call listen().
         try:
             for sock in self._listener.sockets:
                 with socket.socket(fileno=os.dup(sock.fileno())) as same:
@@ -38,22 +39,22 @@ class HeldPort:
             raise
 
     async def share(self, bound: socket.socket) -> None:
-        """Uses the port of another process, which keeps it open when this one ends."""
+        """Uses a socket bound by another process, which keeps it open if this one exits."""
         self._listener = await asyncio.get_running_loop().create_server(
             lambda: self._make_protocol(), sock=bound, backlog=BACKLOG, start_serving=False
         )
 
     @property
     def port(self) -> int:
-        """The number of the port, which matters if any was asked for."""
+        """The bound port number, which is useful if port 0 was requested."""
         return int(self._listener.sockets[0].getsockname()[1])
 
     async def serve(self, make_protocol: Callable[[], asyncio.BaseProtocol]) -> asyncio.Server:
-        """Accepts the connections that wait, and all later ones."""
+        """Starts accepting connections, including those in the backlog."""
         self._make_protocol = make_protocol
         await self._listener.start_serving()
         return self._listener
 
     def close(self) -> None:
-        """Closes the port. Clients that wait lose their connections."""
+        """Closes the port, and drops any connections in the backlog."""
         self._listener.close()

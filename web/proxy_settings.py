@@ -1,4 +1,4 @@
-"""Chooses an HTTP proxy from ``HTTPS_PROXY``, ``HTTP_PROXY`` and ``NO_PROXY``. Pure."""
+"""Chooses an HTTP proxy based on ``HTTPS_PROXY``, ``HTTP_PROXY`` and ``NO_PROXY``."""
 
 from base64 import b64encode
 from collections.abc import Mapping

@@ -1,8 +1,9 @@
-"""Decides when a connection rests between two reads, so that more arrives at once. Pure.
+"""Read coalescing, which delays reads on a busy connection so that messages arrive in batches.
 
-A service that works for many callers sends small messages all the time. Each one that is read alone
-wakes the event loop, the log and the service again. A rest costs no throughput, because the service
-has other callers to work for. With few active streams there is none: it would delay each step.
+A busy service sends a constant stream of small messages, and reading each one separately wakes the
+event loop, the log thread and the service. A short delay costs no throughput, because the service
+has other requests to work on. Connections with few active streams aren't delayed, since that would
+add latency to every step.
 """
 
 from collections.abc import Collection
@@ -14,17 +15,18 @@ READS_COUNTED = 128
 
 
 class ReadRests:
-    """``active``: streams that were opened or that received data since the last count."""
+    """Tracks whether a connection is busy enough to delay its reads."""
 
     __slots__ = ("_is_busy", "_reads", "active")
 
     def __init__(self) -> None:
         self._reads = 0
         self._is_busy = False
+        # Streams that were opened or received data in the current sampling period.
         self.active: set[int] = set()
 
     def is_due(self, streams: Collection[int]) -> bool:
-        """Returns whether to rest after a read. ``streams`` are those that are open."""
+        """Counts a read, and returns whether to delay the next, given the open streams."""
         self._reads += 1
         if self._reads == READS_COUNTED:
             self._reads = 0

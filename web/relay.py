@@ -1,8 +1,8 @@
-"""Joins connections in pairs, byte by byte, so that a service reaches a node through this one.
+"""Splices pairs of connections, so that a worker can reach another node through this one.
 
-What a node sends to a service may only arrive while no other node can have taken over. So this node
-has little time to pass it on. If something has arrived while this process was paused, it may be
-outdated: both connections are closed then.
+A node's requests must arrive before any other node can have taken over, so the relay has only a
+short time to forward them. Data that arrived while this process was paused may be stale, and causes
+both connections to be closed.
 """
 
 import asyncio
@@ -15,24 +15,24 @@ from perdure.core.limits import RELAY_DELIVERY_MS_MAX, RELAY_PAUSE_MS_MAX
 from perdure.web.delivery_deadline import DeliveryDeadline
 from perdure.web.socket_options import configure, socket_of
 
-_CHECKS = 4  # within the limit for a pause
+_CHECKS = 4  # The number of checks per ``RELAY_PAUSE_MS_MAX``.
 
 
 class Relay:
-    """Pairs of connections: each has one of a service, and one to another node."""
+    """Forwards bytes between services and other nodes."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._pairs: dict[_ServiceEnd, int] = {}  # with their nodes
+        self._pairs: dict[_ServiceEnd, int] = {}  # The node number of each pair.
         self._running_at = 0.0  # when this process was last seen running
         self._timer: asyncio.TimerHandle | None = None
 
     def join(
         self, service: asyncio.Transport, number: int, node: asyncio.Transport, data: bytes
     ) -> None:
-        """Joins two connections until either ends.
+        """Splices two connections until either one closes.
 
-        ``number`` is that of the node, and ``data`` what has arrived from it.
+        ``number`` identifies the node, and ``data`` contains any bytes already received from it.
         """
         near = _ServiceEnd(service, self._clock, self._pairs.pop)
         far = _NodeEnd(node, self._was_paused)
@@ -51,7 +51,7 @@ class Relay:
             far.data_received(data)
 
     def close(self, number: int | None = None) -> None:
-        """Closes the pairs of a node, or all. What has not arrived is dropped."""
+        """Aborts the connections relayed to one node, or to all nodes if ``number`` is None."""
         for pair, node in list(self._pairs.items()):
             if number in (node, None):
                 pair.abort()
@@ -60,7 +60,7 @@ class Relay:
         return (self._clock.monotonic() - self._running_at) * 1000 > RELAY_PAUSE_MS_MAX
 
     def _poll(self) -> None:
-        """Notes that this process runs. After a pause, closes the pairs with unread data."""
+        """Records that this process is running. After a pause, aborts pairs with unread data."""
         if self._was_paused():
             for pair in list(self._pairs):
                 if has_unread_data(pair.other.transport):
@@ -90,11 +90,11 @@ class _End(asyncio.Protocol):
         self.transport.write(data)
 
     def close(self) -> None:
-        """Closes the connection after what was written to it."""
+        """Closes the connection after flushing its buffered data."""
         self.transport.close()
 
     def abort(self) -> None:
-        """Closes both connections, and drops what has not arrived."""
+        """Closes both connections, and discards undelivered data."""
         self.transport.abort()
         self.other.transport.abort()
 
@@ -118,7 +118,7 @@ class _End(asyncio.Protocol):
 
 
 class _ServiceEnd(_End):
-    """The connection of the service, which must acknowledge in time what it gets."""
+    """The connection to the service, which is subject to a delivery deadline."""
 
     def __init__(
         self, transport: asyncio.Transport, clock: Clock, on_end: "Callable[[_ServiceEnd], object]"
@@ -156,7 +156,7 @@ class _NodeEnd(_End):
 
 
 def has_unread_data(transport: asyncio.Transport) -> bool:
-    """Returns whether the system has received something that the transport hasn't read yet."""
+    """Returns whether the socket's receive buffer contains any data."""
     sock = socket_of(transport)
     if sock is None or transport.is_closing():
         return False

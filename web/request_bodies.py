@@ -1,4 +1,4 @@
-"""Request bodies that a connection is receiving, within the limits of the whole server."""
+"""Buffers incoming request bodies, subject to the server-wide memory limit."""
 
 from functools import partial
 
@@ -20,10 +20,9 @@ class IncomingExchange:
         self._chunks: list[bytes | bytearray] = []
 
     def add(self, data: bytes, now: float) -> None:
-        """Adds a chunk of the body.
+        """Appends a chunk of the body.
 
-        Small chunks are merged: as objects of their own they would take many times their size in
-        memory.
+        Small chunks are merged, because their per-object overhead would far exceed their size.
         """
         self.size += len(data)
         self.progress_at = now
@@ -44,7 +43,7 @@ class IncomingExchange:
 
 
 class IncomingBodies:
-    """The bodies that arrive on one connection, by stream."""
+    """The partially received request bodies on one connection, by stream."""
 
     def __init__(self, server: ServerState) -> None:
         self._server = server
@@ -60,7 +59,7 @@ class IncomingBodies:
         self._incoming[stream] = IncomingExchange(exchange, now)
 
     def add(self, stream: int, data: bytes, now: float) -> None:
-        """Adds a chunk of a body; refuses the request if the body or the server has too much."""
+        """Appends a chunk, and enforces the body size limit and the server's memory limit."""
         server = self._server
         incoming = self._incoming.get(stream)
         if incoming is None:
@@ -74,9 +73,9 @@ class IncomingBodies:
             server.shed_request_bodies()
 
     def finish(self, stream: int) -> bool:
-        """Passes a complete request to the application, now or when it is no longer held.
+        """Passes a complete request to the application, or defers that if it is held.
 
-        Returns False if the body was streamed, or refused.
+        Returns False if the body was streamed or rejected.
         """
         incoming = self.remove(stream)
         if incoming is None:
@@ -90,7 +89,8 @@ class IncomingBodies:
         return True
 
     def _pass_on(self, exchange: Exchange) -> None:
-        self._server.application.on_exchange(exchange)  # it may be another one after a while
+        # Look up the application now, because it may have been replaced while the request was held.
+        self._server.application.on_exchange(exchange)
 
     def remove(self, stream: int) -> IncomingExchange | None:
         incoming = self._incoming.pop(stream, None)
@@ -103,7 +103,7 @@ class IncomingBodies:
             self.remove(stream)
 
     def reject_stalled(self, since: float) -> None:
-        """Refuses the requests whose body has not grown since this time."""
+        """Rejects the requests whose bodies have made no progress since the given time."""
         for incoming in self.all():
             if incoming.progress_at < since:
                 incoming.exchange.reject(408, "timeout while receiving the request's body")

@@ -1,7 +1,7 @@
-"""A request and its response, as the HTTP client's caller sees them.
+"""The caller's handle for an HTTP request and its response.
 
-Events reach a listener as callbacks on the event loop, so a stream needs neither a task nor a
-future. A stream may exist before its connection: until then it buffers what is written to it.
+Events are delivered as callbacks on the event loop, so a stream needs neither a task nor a future.
+Writes are buffered until the stream has been assigned a connection.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,25 +13,26 @@ from perdure.core.limits import STREAM_PENDING_BYTES_HIGH
 from perdure.web.codec_interface import Headers
 
 CONNECTED_DOMAIN = ".connected.invalid"
-"""How hosts end whose processes open the connections. No name below ``.invalid`` ever exists."""
+"""The host suffix for origins whose workers connect to us. ``.invalid`` names never resolve."""
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The server to connect to. ``http_version`` None: as TLS negotiates it."""
+    """The server to connect to."""
 
     scheme: str
     host: str
     port: int
+    # None to negotiate the version through ALPN.
     http_version: str | None
 
     @property
     def is_connected(self) -> bool:
-        """True if the processes of this origin open the connections."""
+        """True if this origin's workers connect to us, rather than the other way round."""
         return self.host.endswith(CONNECTED_DOMAIN)
 
     @property
     def authority(self) -> bytes:
-        """Host and port as the request states them; a default port is left out."""
+        """The host and port for the Host header, omitting a default port."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         if self.port == (443 if self.scheme == "https" else 80):
             return host.encode()
@@ -39,21 +40,20 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 class StreamFailure(msgspec.Struct, frozen=True):
-    """The reason why a stream failed. ``kind`` is one of:
+    """The reason why a stream failed."""
 
-    - ``connect``: no connection could be made
-    - ``refused``: the peer certainly didn't process the request, so it can be sent again
-    - ``lost``: the stream was reset or its connection closed; the request may have been processed
-    - ``timeout``: the peer didn't respond in time; the request may have been processed
-    - ``broken``: the peer violated HTTP, or the request can't be sent
-    """
-
+    # One of the following:
+    # - "connect": No connection could be established.
+    # - "refused": The peer definitely didn't process the request, so it is safe to retry.
+    # - "lost": The stream or connection was closed. The request may have been processed.
+    # - "timeout": The peer didn't respond in time. The request may have been processed.
+    # - "broken": The peer violated the protocol, or the request is invalid.
     kind: str
     message: str
 
 
 class StreamListener(Protocol):
-    """The receiver of a stream's events. None follows ``on_end`` or ``on_failed``."""
+    """Receives a stream's events. The last event is either ``on_end`` or ``on_failed``."""
 
     def on_response(self, status: int, headers: Headers) -> None: ...
 
@@ -66,7 +66,7 @@ class StreamListener(Protocol):
     def on_failed(self, failure: StreamFailure) -> None: ...
 
     def on_writable(self) -> None:
-        """Called when ``is_writable`` has returned False and may return True again."""
+        """Called when writing can resume after ``is_writable`` returned False."""
         ...
 
 
@@ -85,6 +85,12 @@ class StreamConnection(Protocol):
 
 
 class RequestStream:
+    """An outgoing request, whose response is delivered to ``listener``.
+
+    If ``may_resume`` is given, it is called to check whether data that flow control has held back
+    may still be sent.
+    """
+
     __slots__ = (
         "_buffer",
         "_connection",
@@ -107,21 +113,17 @@ class RequestStream:
         listener: StreamListener,
         may_resume: Callable[[], bool] | None = None,
     ) -> None:
-        """``may_resume``: returns whether bytes that flow control held back may still be sent.
-
-        None: always.
-        """
         self.head = head
         self.listener = listener
         self.may_resume = may_resume
         self.number = 0
-        self.process = ""  # that opened the connection, if it wasn't this one
+        self.process = ""  # The worker that opened the connection, if any.
         self.http_version = ""
-        self.trailers: Sequence[tuple[bytes, bytes]] = ()  # of the response, from ``on_end`` on
+        self.trailers: Sequence[tuple[bytes, bytes]] = ()  # Set just before ``on_end``.
         self._connection: StreamConnection | None = None
         self._buffer: list[bytes] = []
         self._is_blocked = False
-        self.is_ended = False  # nothing more is written
+        self.is_ended = False  # True once the request body is complete.
         self._is_closed = False
         self.unconsumed = 0  # bytes of the response that the listener has not processed
 
@@ -148,7 +150,7 @@ class RequestStream:
             self._connection.end(self.number)
 
     def reset(self) -> None:
-        """Cancels the request; the listener receives no more events."""
+        """Cancels the request. The listener receives no further events."""
         if not self._is_closed:
             self._is_closed = True
             if self._connection is not None:
@@ -195,18 +197,18 @@ class RequestStream:
             self.listener.on_failed(failure)
 
     def finish(self) -> int:
-        """Ends the stream; returns the received bytes that were not reported as processed.
+        """Closes the stream, and returns the number of received bytes not yet consumed.
 
-        The listener will never report them.
+        The caller must release these bytes, because the listener no longer can.
         """
         self._is_closed = True
-        self._connection = None  # which may refer to this: no cycle for the collector
+        self._connection = None  # Break the reference cycle.
         left, self.unconsumed = self.unconsumed, 0
         return left
 
     @property
     def buffered_bytes(self) -> int:
-        """The size of what waits for a connection."""
+        """The number of bytes buffered while waiting for a connection."""
         return sum(map(len, self._buffer))
 
     @property

@@ -1,6 +1,7 @@
-"""The connections that the processes of a service have opened to this one.
+"""A pool of reverse connections, which workers open to this node.
 
-They are used as if this process had dialled. So everything above works as with any other service.
+The node acts as the HTTP client on these connections, so higher layers can treat workers like any
+other service.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from perdure.web.client_connection import ClientConnection
 from perdure.web.origin_pool import NegotiatingProtocol, Pool, PoolContext
 from perdure.web.request_stream import Origin, RequestStream, StreamFailure
 
-# Pings on connections that services have opened. Proxies cut those without data after a minute.
+# The ping interval for reverse connections. Proxies often close idle connections after a minute.
 CONNECTED_PING_MS = 20_000
 # Once a worker has opened a new connection, its older ones have this long to answer overdue pings.
 OVERDUE_PING_MS = 5_000
@@ -24,36 +25,34 @@ WORKERS_COMPARED_MAX = 16
 
 
 class Arrival(msgspec.Struct, frozen=True):
-    """The process that has opened a connection.
-
-    ``is_relayed``: another node passes it on, and needs a part of the time to deliver.
-    ``is_reserve``: it gets requests only while no other process has room.
-    ``is_draining``: it gets only the requests that are addressed to it.
-    ``is_distant``: it is in another zone, so the other processes are preferred.
-    """
+    """Describes the worker that has opened a connection."""
 
     process: str
+    # Another node relays the connection, and uses up part of the delivery deadline.
     is_relayed: bool = False
+    # The worker is a fallback, and receives requests only if no other worker has capacity.
     is_reserve: bool = False
+    # The worker receives only requests that are addressed to it specifically.
     is_draining: bool = False
+    # The worker is in another zone, so local workers are preferred.
     is_distant: bool = False
 
 
 class WorkerPresence(msgspec.Struct, frozen=True):
-    """The processes of an origin that get requests: the reserve, if there are no others.
+    """Summarizes the workers that are available for an origin."""
 
-    ``is_lost``: the last one has gone without a notice.
-    """
-
+    # The number of regular workers or, if there are none, of fallback workers.
     count: int
+    # True if only fallback workers are connected.
     is_reserve: bool = False
+    # True if the last worker has just disconnected without a graceful shutdown.
     is_lost: bool = False
 
 
 class ArrivingPool(Pool):
-    """The connections that the processes of an origin have opened.
+    """Balances requests across the connections that an origin's workers have opened.
 
-    ``on_workers_changed`` is called with the origin and its processes when they change.
+    ``on_workers_changed`` is called whenever the origin's ``WorkerPresence`` changes.
     """
 
     def __init__(
@@ -73,7 +72,7 @@ class ArrivingPool(Pool):
         self._preferred = (False, False)  # the lowest (is_reserve, is_distant) among them
 
     def take(self, arrival: Arrival, transport: asyncio.Transport) -> ClientConnection:
-        """Uses a connection that a process has opened."""
+        """Adds a connection that a worker has opened."""
         for task in self._connecting:
             task.cancel()
         self._connecting.clear()
@@ -86,13 +85,13 @@ class ArrivingPool(Pool):
         connection.is_draining, connection.is_distant = arrival.is_draining, arrival.is_distant
         self._arrived.append(connection)
         self._group_by_worker()
-        # Announcing the process starts attempts, so the caller has to register it first.
+        # Announcing the worker starts attempts, so let the caller register it first.
         asyncio.get_running_loop().call_soon(self._count_workers)
         self.on_capacity(connection)
         return connection
 
     def submit_to(self, worker_id: str, stream: RequestStream) -> None:
-        """Opens the stream on a connection of one particular process, or fails it."""
+        """Opens a stream to a specific worker, or fails it if the worker has no capacity."""
         for connection in self._ready:
             if connection.process == worker_id and connection.has_capacity():
                 connection.open(stream, self._authority)
@@ -102,7 +101,7 @@ class ArrivingPool(Pool):
 
     def on_capacity(self, connection: ClientConnection) -> None:
         super().on_capacity(connection)
-        if not connection.codec.is_reusable():  # the process takes nothing new on it
+        if not connection.codec.is_reusable():  # The worker has sent GOAWAY.
             self._count_workers()
 
     def on_closed(self, connection: ClientConnection) -> None:
@@ -114,7 +113,8 @@ class ArrivingPool(Pool):
     def _drop_silent(self, worker_id: str) -> None:
         """Drops a worker's connections that still miss pings after it has opened a new one.
 
-        Its event loop is evidently running, so they are broken, even if a proxy keeps them open.
+        The worker's event loop is evidently running, so these connections must be broken, even if a
+        proxy is keeping them open.
         """
         delay, loop = OVERDUE_PING_MS / 1000, asyncio.get_running_loop()
         for connection in self._connections:
@@ -145,10 +145,10 @@ class ArrivingPool(Pool):
         self._preferred = min(ranks, default=(False, False))
 
     def _choose_connection(self) -> ClientConnection | None:
-        """Returns the oldest connection with room of the process that has the fewest streams.
+        """Returns the least busy worker's oldest connection that has capacity.
 
-        Spread over several connections, the same streams would take an eighth more CPU time.
-        If there are many processes, each call compares only the next few in the rotation.
+        Spreading a worker's streams over its connections would use an eighth more CPU time. If
+        there are many workers, each call compares only the next few in the rotation.
         """
         best, lowest = None, ((True, True), 0)
         compared = passed = 0
@@ -176,10 +176,10 @@ class ArrivingPool(Pool):
         return best
 
     async def _open_connection(self) -> ClientConnection:
-        """Waits until a connection arrives, or the time for it is over."""
+        """Waits until it is cancelled, either by ``take`` or by the connect timeout."""
         arrived: asyncio.Future[ClientConnection] = asyncio.get_running_loop().create_future()
         return await arrived
 
     def _on_connect_failed(self, reason: str) -> None:
-        """Lets the invoker send waiting requests again, once there is a process."""
+        """Fails queued requests as refused, so that they are retried once a worker connects."""
         self._fail_waiting(StreamFailure("refused", "no process of the service is connected"))

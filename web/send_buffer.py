@@ -1,8 +1,8 @@
-"""Send buffer of an HTTP/2 stream: bytes that flow control holds back.
+"""Buffers an HTTP/2 stream's data until the flow control window allows it to be sent.
 
-HTTP libraries are given only what they can send soon. A library that buffers a large body moves the
-rest of it with every window update, which takes quadratic time. This buffer cuts a body without
-copying it.
+An HTTP library that buffers a large body copies the remainder on every window update, which takes
+quadratic time. This buffer slices the body without copying, so that the library only gets what it
+can send.
 """
 
 from collections import deque
@@ -11,13 +11,14 @@ from perdure.web.codec_interface import Headers
 
 
 class SendBuffer:
-    """A queue of body chunks; ``is_ended``: the body and its trailers end after them."""
+    """A queue of body chunks."""
 
     __slots__ = ("_chunks", "is_ended", "size", "trailers")
 
     def __init__(self) -> None:
         self._chunks: deque[memoryview] = deque()
         self.size = 0
+        # If true, the stream is ended with ``trailers`` once the queue is empty.
         self.is_ended = False
         self.trailers: Headers | None = None
 
@@ -27,10 +28,7 @@ class SendBuffer:
             self.size += len(data)
 
     def take(self, size_max: int) -> memoryview:
-        """Removes and returns the next chunk, cut to ``size_max`` bytes.
-
-        The buffer must not be empty.
-        """
+        """Removes and returns up to ``size_max`` bytes. The buffer must not be empty."""
         chunk = self._chunks.popleft()
         if len(chunk) > size_max:
             self._chunks.appendleft(chunk[size_max:])

@@ -1,8 +1,8 @@
-"""HTTP server over asyncio: HTTP/1.0, 1.1 and cleartext HTTP/2 on one port.
+"""An asyncio HTTP server that serves HTTP/1.0, HTTP/1.1 and HTTP/2 on one port.
 
-The first bytes of a connection show its version. The application gets a request when its body is
-complete. Closing drains the server: the listener closes first, then each connection as its requests
-end. After a time limit the remaining connections are dropped.
+The version is detected from a connection's first bytes, and requests are passed to the application
+once their bodies are complete. Shutdown is graceful: the listener closes first, and then each
+connection closes as its requests finish. Connections that remain after a timeout are dropped.
 """
 
 import asyncio
@@ -37,25 +37,30 @@ CodecFactory = Callable[[str], ServerCodec]
 
 
 class ServerStatistics(msgspec.Struct, frozen=True):
-    """Counters of a server.
-
-    ``exchanges`` have no complete response yet. ``receiving_bytes`` are bodies that are arriving,
-    ``unsent_bytes`` responses that clients have not read. ``accepted`` and ``lost`` connections and
-    ``aborted`` responses count since the start. ``streaming`` responses are being sent now.
-    """
+    """A server's connection and request statistics."""
 
     connections: int
+    # Requests whose response isn't complete yet.
     exchanges: int
+    # The size of all partially received request bodies.
     receiving_bytes: int
+    # The size of all buffered responses that clients haven't read.
     unsent_bytes: int
+    # The total numbers of connections accepted and closed.
     accepted: int
     lost: int
+    # The total number of aborted responses.
     aborted: int
+    # Responses that are currently being streamed.
     streaming: int
 
 
 class HttpServer:
-    """Serves an application on one port."""
+    """Serves an application on one port.
+
+    ``on_head`` is called for each request before its body arrives. It may respond immediately, or
+    stream the body with ``Exchange.stream_body``.
+    """
 
     def __init__(
         self,
@@ -65,10 +70,6 @@ class HttpServer:
         limits: ServerLimits | None = None,
         on_head: Callable[[Exchange], None] | None = None,
     ) -> None:
-        """``on_head`` is called with each request before its body arrives.
-
-        It may respond at once, or take the body in pieces (``Exchange.stream_body``).
-        """
         self.application = application
         self.on_head = on_head
         self._clock = clock
@@ -92,13 +93,13 @@ class HttpServer:
     async def listen(
         self, host: str, port: int, *, is_shared: bool = False, tls: ServerTls | None = None
     ) -> int:
-        """Starts to accept connections; returns the port, which matters if ``port`` is 0.
+        """Starts accepting connections, and returns the bound port.
 
-        ``is_shared``: other processes may listen on the same port, and the kernel distributes the
-        connections.
+        If ``is_shared`` is true, other processes can listen on the same port, and the kernel
+        distributes connections among them.
 
         Raises:
-            OSError: the address is in use, or isn't one of this machine.
+            OSError: The address is in use, or doesn't belong to this machine.
         """
         loop = asyncio.get_running_loop()
         if tls is not None:
@@ -114,7 +115,7 @@ class HttpServer:
         return int(self._listener.sockets[0].getsockname()[1])
 
     async def take(self, held: HeldPort, tls: ServerTls | None) -> int:
-        """Serves a port that was held for it, and returns its number."""
+        """Starts serving on a port that is already bound, and returns its number."""
         if tls is not None:
             self._make_protocol = lambda: TlsProtocol(tls, self._accept())
         self._listener = await held.serve(self._make_protocol)
@@ -122,7 +123,7 @@ class HttpServer:
         return held.port
 
     async def listen_unix(self, bound: socket.socket) -> None:
-        """Starts to accept connections on a Unix socket that is bound to a file."""
+        """Starts accepting connections on a bound Unix socket."""
         loop = asyncio.get_running_loop()
         self._listener = await loop.create_unix_server(self._accept, sock=bound, backlog=BACKLOG)
         self._begin_checks()
@@ -139,7 +140,7 @@ class HttpServer:
                 self.on_lost()
 
     def serve(self, transport: asyncio.Transport, data: bytes) -> ServerConnection:
-        """Serves a connection that this process has opened. ``data``: what has arrived on it."""
+        """Serves an outbound connection. ``data`` contains any bytes already received."""
         self._begin_checks()
         connection = self._accept()
         transport.set_protocol(connection)
@@ -149,7 +150,7 @@ class HttpServer:
         return connection
 
     def date(self) -> tuple[bytes, bytes]:
-        """Returns the header for the date, which is formatted once a second."""
+        """Returns the Date header, which is formatted at most once per second."""
         now = self._clock.now_ms() // 1000
         if now != self._date_at:
             self._date_at = now
@@ -170,7 +171,7 @@ class HttpServer:
         )
 
     def remove(self, connection: ServerConnection) -> None:
-        """Removes a connection that is lost."""
+        """Unregisters a closed connection."""
         self._lost += 1
         self.connections.discard(connection)
         if not self.connections:
@@ -190,9 +191,9 @@ class HttpServer:
             connection.abort()
 
     def shed_request_bodies(self) -> None:
-        """Refuses the largest arriving bodies until the rest fits the limit.
+        """Rejects the largest incoming bodies until the total is within the memory limit.
 
-        So a client that sends much and then stalls can't block the others.
+        This prevents a client that uploads a lot and then stalls from blocking other clients.
         """
         coming = [one for connection in self.connections for one in connection.incoming.all()]
         for incoming in sorted(coming, key=lambda one: one.size, reverse=True):
@@ -201,10 +202,10 @@ class HttpServer:
             incoming.exchange.reject(503, "the server is receiving too much data: try again later")
 
     def stop_accepting(self) -> None:
-        """Closes the listener; open connections go on.
+        """Closes the listener, but keeps serving existing connections.
 
-        That includes those that the kernel has accepted. It would reset them, and their clients
-        couldn't know whether a request has arrived.
+        This includes connections in the kernel's backlog. They would otherwise be reset, and their
+        clients couldn't tell whether a request had been processed.
         """
         if self._listener is None:
             return
@@ -213,11 +214,11 @@ class HttpServer:
         self._adopting.start(self._close_listener(listener))
 
     async def retire(self, idle_seconds: float) -> None:
-        """Lets clients move to another server, without the loss of a request.
+        """Lets clients move to another server without losing any requests.
 
-        Each response is the last one on its connection. HTTP/1.1 connections without a request are
-        closed after ``idle_seconds``: before, a request may be on its way. A client that has just
-        connected is about to send one and won't retry it, so it gets at least ``LAST_REQUEST_MS``.
+        Each connection closes after its next response. Idle HTTP/1.1 connections stay open for
+        ``idle_seconds``, because a request may be in flight. A client that has just connected is
+        about to send a request and won't retry it, so it gets at least ``LAST_REQUEST_MS``.
         """
         self.stop_accepting()
         self.is_retiring = True
@@ -234,13 +235,13 @@ class HttpServer:
         self.drain()
 
     def drain(self) -> None:
-        """Takes no further requests. Connections close after those that are open."""
+        """Stops accepting requests. Each connection closes once its open requests finish."""
         self.stop_accepting()
         for connection in list(self.connections):
             connection.drain()
 
     async def aclose(self, drain_seconds: float) -> None:
-        """Closes the server; exchanges have ``drain_seconds`` to end."""
+        """Closes the server, giving open requests up to ``drain_seconds`` to finish."""
         self.stop_accepting()
         await asyncio.gather(*self._adopting)
         self.drain()
@@ -257,10 +258,10 @@ class HttpServer:
             connection.abort()
 
     async def _close_listener(self, listener: asyncio.Server) -> None:
-        """Runs one iteration after ``_pause``.
+        """Closes the listener, and serves the connections in its backlog.
 
-        By then asyncio has made transports for the connections that it had accepted. It drops them
-        if the listener is closed first.
+        This must run one loop iteration after ``_pause``, so that asyncio has created transports
+        for the connections that it already accepted. It drops them if the listener closes first.
         """
         with closing(listener):
             waiting = _accept_waiting(listener)
@@ -283,14 +284,14 @@ class HttpServer:
 
 
 def _format_date(seconds: int) -> str:
-    """Returns a date as HTTP has it, in English whatever the locale is."""
+    """Formats a timestamp as an HTTP date, independently of the locale."""
     at = datetime.fromtimestamp(seconds, UTC)
     day, month = _DAYS[at.weekday()], _MONTHS[at.month - 1]
     return f"{day}, {at.day:02} {month} {at.year} {at:%H:%M:%S} GMT"
 
 
 def _pause(listener: asyncio.Server) -> None:
-    """Stops asyncio from accepting. uvloop sets a connection up in one go, and needs no pause."""
+    """Stops asyncio from accepting. uvloop sets up connections in one step, so it's exempt."""
     loop = listener.get_loop()
     if isinstance(loop, asyncio.SelectorEventLoop):
         for sock in listener.sockets:
@@ -303,7 +304,7 @@ def _accept_waiting(listener: asyncio.Server) -> list[socket.socket]:
     for sock in listener.sockets:
         with socket.socket(fileno=os.dup(sock.fileno())) as listening:
             listening.setblocking(False)
-            with suppress(OSError):  # none is left, or too many files are open
+            with suppress(OSError):  # The backlog is empty, or too many files are open.
                 while True:
                     with suppress(ConnectionAbortedError):  # reset while it was waiting
                         accepted.append(listening.accept()[0])

@@ -1,8 +1,8 @@
-"""The server's end of an HTTP connection.
+"""The server side of an HTTP connection.
 
-It detects the HTTP version, collects request bodies, writes responses and checks timeouts. Memory
-is bounded: arriving bodies and unread responses count towards limits of the whole server, a
-connection with too many pipelined requests isn't read, and a client that stalls is disconnected.
+A connection detects the HTTP version, collects request bodies, writes responses and enforces
+timeouts. Its memory use is bounded: incoming bodies and unread responses count towards server-wide
+limits, reading pauses if too many requests are pipelined, and stalled clients are disconnected.
 """
 
 import asyncio
@@ -32,15 +32,15 @@ from perdure.web.socket_options import acknowledge, configure, dont_delay, reset
 
 log = logger("http")
 
-# A client has to connect again after this many responses that refuse its credentials.
+# A connection is closed after this many 401 responses.
 REJECTED_PER_CONNECTION_MAX = 10
-# Requests that an HTTP/1.1 client sends before it gets the response. Beyond it, reading pauses.
+# Reading pauses once an HTTP/1.1 client has pipelined more than this many bytes.
 PIPELINED_BYTES_MAX = 64 * KIB
 
 
 _UNAUTHORIZED = 401
 _BODILESS = frozenset((204, 304))
-# Lower numbers are interim responses, higher ones no status.
+# The range of valid final status codes.
 _STATUS_MIN, _STATUS_MAX = 200, 999
 
 
@@ -56,7 +56,7 @@ class ServerConnection(asyncio.Protocol):
         self.incoming = IncomingBodies(server)
         self.exchanges: dict[int, Exchange] = {}
         self.streaming: dict[int, Exchange] = {}
-        self.request_count = self.reset_count = self.read_count = 0  # since the start
+        self.request_count = self.reset_count = self.read_count = 0
         self._blocked: set[int] = set()
         self._deferred_events: list[Event] = []
         self._is_handling = False
@@ -65,8 +65,8 @@ class ServerConnection(asyncio.Protocol):
         self._is_write_paused = False
         self._is_read_paused = False
         self._is_lingering = False
-        self._pipelined_bytes = 0  # of HTTP/1 requests that arrived ahead of their turn
-        self._unconsumed_bytes = 0  # of streamed bodies that the application hasn't processed
+        self._pipelined_bytes = 0  # HTTP/1 data received ahead of the current response.
+        self._unconsumed_bytes = 0  # Streamed body data that the application hasn't processed.
         self._unsent = _UnsentBytes(server)
         self._unflushed_bytes = 0  # given to the codec, but not yet to the transport
         self._rejected_count = 0  # responses with status 401
@@ -79,7 +79,7 @@ class ServerConnection(asyncio.Protocol):
 
     @property
     def may_get_streams(self) -> bool:
-        """True if an HTTP/2 request may still arrive, which ``drain`` doesn't stop immediately."""
+        """True if HTTP/2 requests may still arrive, as they can for a while after ``drain``."""
         return self.is_http2 and self._transport is not None and not self._is_lingering
 
     @property
@@ -90,7 +90,7 @@ class ServerConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         transport = cast(asyncio.Transport, transport)  # uvloop doesn't subclass Transport
-        if self._transport is not None:  # replaced, because the client speaks no TLS
+        if self._transport is not None:  # ``TlsProtocol`` has detected a plaintext client.
             self._transport = transport
             return
         if len(self._server.connections) >= self._limits.connections_max:
@@ -123,15 +123,15 @@ class ServerConnection(asyncio.Protocol):
             self._on_http1_bytes(len(data))
         self._handle(codec.receive(data))
         if (self.incoming or self._head_since is not None) and self._transport is not None:
-            acknowledge(self._transport)  # the rest of the request may wait for that
+            acknowledge(self._transport)  # Nagle's algorithm may be delaying the remainder.
         if self._is_write_paused:
             self._server.shed_slow_readers(0)  # responses to pings take memory too
         if self._blocked:
             self._notify_writable()
 
     def eof_received(self) -> bool:
-        # A client that disconnected looks like one that only closed its sending side, which hardly
-        # any client does. Waiting for either would keep connections of clients that are gone.
+        # A half-close is indistinguishable from a disconnect, and few clients use it. Treat both as
+        # a disconnect, so that dead connections don't accumulate.
         if self._codec is not None and not self._is_lingering:
             self._handle(self._codec.receive(b""))
         return False
@@ -192,7 +192,7 @@ class ServerConnection(asyncio.Protocol):
         self._continue(events)
 
     def begin(self, stream: int, status: int, headers: Headers) -> None:
-        """Begins a streamed response."""
+        """Starts a streamed response."""
         codec = self._codec
         exchange = self.exchanges.get(stream)
         assert status not in _BODILESS, "a streamed response has a body"
@@ -222,7 +222,7 @@ class ServerConnection(asyncio.Protocol):
                 self._schedule_flush()
 
     def write_at_once(self, stream: int, data: bytes) -> None:
-        """Sends a chunk of a streamed response before this returns."""
+        """Like ``write``, but flushes before returning."""
         self._server.shed_slow_readers(len(data))
         if stream in self.streaming and self._codec is not None and self._transport is not None:
             self._codec.send(stream, data)
@@ -241,7 +241,7 @@ class ServerConnection(asyncio.Protocol):
         return self._transport.get_extra_info(name) if self._transport is not None else None
 
     def detach(self) -> asyncio.Transport | None:
-        """Gives the connection up for another protocol; None if the client has gone."""
+        """Releases the transport for another protocol. Returns None if it has closed."""
         self._flush()
         transport, self._transport = self._transport, None
         if transport is None or transport.is_closing():
@@ -259,7 +259,7 @@ class ServerConnection(asyncio.Protocol):
             self._update_reading()
 
     def abort_response(self, stream: int) -> None:
-        """Aborts a streamed response, so that the client can't take it for a complete one."""
+        """Aborts a streamed response, so that the client can't mistake it for a complete one."""
         if not self._remove_streamed(stream) or self._codec is None or self._transport is None:
             return
         self._server.aborted_count += 1
@@ -271,21 +271,22 @@ class ServerConnection(asyncio.Protocol):
             self._schedule_flush()
 
     def is_writable(self, stream: int) -> bool:
-        """Returns whether the client keeps up with a streamed response."""
+        """Returns whether the client is keeping up with a streamed response."""
         if stream not in self.streaming or self._codec is None:
             return False
         size = self._unsent.size + self._unflushed_bytes
         high = limits.RESPONSE_PENDING_BYTES_HIGH
-        # The codec needn't be asked if all streams together have less.
+        # Skip the per-stream check if the whole connection is below the high-water mark.
         if not self._is_write_paused and (size < high or self._codec.pending_bytes(stream) < high):
             return True
         self._blocked.add(stream)
         return False
 
     def drain(self, idle_since: float = inf) -> bool:
-        """Accepts no further requests; the connection closes after those that are open.
+        """Stops accepting requests, and closes the connection once the open ones finish.
 
-        True: it stays open, as it had a request after ``idle_since``, and may get one right now.
+        An idle HTTP/1 connection that was active after ``idle_since`` is left open instead, because
+        a request may be in flight. Returns True in that case.
         """
         has_http2 = self._codec is not None and self.is_http2
         if self._idle_since > idle_since and not (has_http2 or self.exchanges):
@@ -298,25 +299,25 @@ class ServerConnection(asyncio.Protocol):
         return False
 
     def ping(self) -> None:
-        """Asks an HTTP/2 peer for a sign of life."""
+        """Sends a ping if the connection uses HTTP/2."""
         if self._codec is not None and not self._is_lingering:
             self._codec.ping()
             self._schedule_flush()
 
     def abort(self) -> None:
-        """Drops the connection, and at once frees what it buffers."""
+        """Drops the connection, and frees its buffers immediately."""
         transport, self._transport = self._transport, None
         if transport is not None:
             transport.abort()
             self._release()
 
     def measure(self) -> int:
-        """Writes what it can; returns the bytes that the client has not read yet."""
+        """Flushes the output, and returns the number of bytes that are still buffered."""
         self._flush()
         return self._unsent.size
 
     def check(self, now: float) -> None:
-        """Enforces the timeouts; called at intervals."""
+        """Enforces the timeouts. The server calls this periodically."""
         if self._head_since is not None and now - self._head_since > self._limits.head_ms / 1000:
             self.abort()
             return
@@ -338,7 +339,7 @@ class ServerConnection(asyncio.Protocol):
     # --- Private --------------------------------------------------------------------------------
 
     def _continue(self, events: list[Event]) -> None:
-        """Handles the next pipelined request; called after a response."""
+        """Handles the next pipelined request after a response has been sent."""
         self._pipelined_bytes = 0
         if self._is_read_paused:
             self._update_reading()
@@ -373,9 +374,10 @@ class ServerConnection(asyncio.Protocol):
             self._update_reading()
 
     def _handle(self, events: list[Event]) -> None:
-        """Dispatches events, then writes the output at once.
+        """Dispatches events, and then flushes all output in one write.
 
-        Applications often respond before they return.
+        Applications often respond synchronously, which reenters this method. Such nested events are
+        deferred until the current batch is done.
         """
         if self._is_handling:
             self._deferred_events += events
@@ -383,7 +385,7 @@ class ServerConnection(asyncio.Protocol):
         self._is_handling = True
         while True:
             for event in events:
-                # Every request has these three, and class patterns are slow.
+                # These three occur in every request, so avoid the slower ``match`` statement.
                 if type(event) is Body:
                     self._collect(event)
                 elif type(event) is RequestHead:
@@ -467,7 +469,7 @@ class ServerConnection(asyncio.Protocol):
         self._linger()
 
     def _release(self) -> None:
-        """Frees all buffers and notifies the application; the client is out of reach."""
+        """Frees all buffers, and notifies the application that the client is gone."""
         self.incoming.clear()
         self._deferred_events.clear()
         self._unsent.add(-self._unsent.size)
@@ -481,12 +483,11 @@ class ServerConnection(asyncio.Protocol):
             exchange.disconnect()
 
     def _update_reading(self) -> None:
-        """Pauses or resumes reading of the connection.
+        """Pauses or resumes reading to apply backpressure.
 
-        It is paused while the application is behind with streamed request bodies. HTTP/1 is also
-        paused while the client sends too many requests ahead, or doesn't read its responses. HTTP/2
-        is read then: window updates arrive that way, and the protocol limits the number of
-        requests.
+        Reading pauses while the application is behind on streamed request bodies. For HTTP/1, it
+        also pauses while the client pipelines too much or doesn't read its responses. HTTP/2 must
+        keep reading in order to receive window updates, and already limits concurrent requests.
         """
         if self._transport is None or self._transport.is_closing():
             return
@@ -544,7 +545,7 @@ class ServerConnection(asyncio.Protocol):
 
 
 class _UnsentBytes:
-    """Bytes of a connection that its client has not read. The server's limit counts them, too."""
+    """Tracks a connection's buffered output, and includes it in the server-wide total."""
 
     __slots__ = ("_is_waiting_since", "_sent", "_server", "size", "written")
 
@@ -561,13 +562,13 @@ class _UnsentBytes:
         self.size += size
 
     def measure(self, codec: ServerCodec, transport: asyncio.WriteTransport) -> None:
-        """Corrects the count: the client may have read some."""
+        """Updates the count from the actual buffer sizes."""
         size = transport.get_write_buffer_size() + codec.unsent_bytes()
         if size != self.size:
             self.add(size - self.size)
 
     def stalled_for(self, transport: asyncio.WriteTransport, now: float) -> float:
-        """Returns for how many seconds bytes have waited and none was sent."""
+        """Returns the number of seconds for which buffered output has made no progress."""
         buffered = transport.get_write_buffer_size()
         sent = (self.written - buffered, self.size - buffered)
         if not self.size or sent != self._sent:

@@ -1,4 +1,4 @@
-"""The part of the server that its connections use: limits, and counters over all of them."""
+"""The limits and counters that a server shares with all of its connections."""
 
 import resource
 from collections.abc import Callable
@@ -16,18 +16,19 @@ if TYPE_CHECKING:
 
 # Timeout for a complete request head, from its first byte.
 REQUEST_HEAD_MS = 30_000
-# Longest pause of a client that sends a request body, and of one that reads a response.
+# How long a client may stall while sending a request body, and while reading a response.
 REQUEST_STALL_MS = 60_000
 RESPONSE_STALL_MS = 60_000
-# After a response to an unfinished request, the rest of the request is discarded for this long. If
-# the connection were closed at once, the client could lose the response.
+# After an early response, the rest of the request is read and discarded for this long. Closing the
+# connection immediately could make the client lose the response.
 LINGER_MS = 2_000
 
 
 def connections_allowed() -> int:
-    """Returns how many connections the process accepts.
+    """Returns the maximum number of connections for this process.
 
-    They may take half of its file descriptors, because the log and the tables need files too.
+    Connections may use only half of the file descriptor limit, because the log and the tables also
+    need files.
     """
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     most = limits.SERVER_CONNECTIONS_MAX
@@ -35,9 +36,10 @@ def connections_allowed() -> int:
 
 
 class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits of a server; tests lower them. ``connections_max`` 0: as many as allowed."""
+    """A server's limits and timeouts. Tests use lower values."""
 
     buffered_bytes_max: int = limits.INGRESS_BUFFERED_BYTES_MAX
+    # 0 selects ``connections_allowed()``.
     connections_max: int = 0
     requests_per_connection_max: int = limits.REQUESTS_PER_CONNECTION_MAX
     idle_ms: int = limits.SERVER_IDLE_MS
@@ -58,10 +60,7 @@ class ServerLimits(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ServerState(Protocol):
-    """The part of the server that its connections use.
-
-    ``is_retiring``: the next request on each connection is the last one.
-    """
+    """The part of ``HttpServer`` that its connections use."""
 
     application: Application
     on_head: Callable[[Exchange], None] | None
@@ -71,6 +70,7 @@ class ServerState(Protocol):
     receiving_bytes: int
     unsent_bytes: int
     aborted_count: int
+    # If true, each connection closes after its next request.
     is_retiring: bool
 
     def date(self) -> tuple[bytes, bytes]: ...

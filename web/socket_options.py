@@ -1,8 +1,8 @@
-"""Socket options of HTTP connections.
+"""Socket options for HTTP connections.
 
-The transport owns the socket; these functions reach through to it. None of them raises an error. A
-peer can reset its connection at any moment, after which macOS rejects most calls on the socket. The
-transport notices the reset at its next read or write, and reports it as usual.
+These functions access the socket underneath a transport, and never raise. A peer can reset the
+connection at any moment, after which macOS rejects most calls on the socket. The transport notices
+the reset at its next read or write, and reports it as usual.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 _DELIVER_ON_CLOSE = struct.pack("ii", 0, 0)
 _AF_UNIX: int | None = getattr(socket, "AF_UNIX", None)  # Windows lacks it
 _QUICK_ACK: int | None = getattr(socket, "TCP_QUICKACK", None)
-# The kernel's times are this exact, and more.
+# A generous allowance for the granularity of the kernel's timestamps.
 _CLOCK_ERROR_S = 0.1
 
 
@@ -35,11 +35,11 @@ def configure(transport: asyncio.Transport) -> None:
 
 
 def acknowledgement_of(transport: asyncio.Transport) -> Callable[[], None]:
-    """Returns a function that acknowledges received data now.
+    """Returns a function that sends a TCP ACK immediately.
 
-    Call it while more is expected, nothing is sent back, and the transport is open. Linux otherwise
-    waits for up to 40 ms. Peers with Nagle's algorithm send the rest of a message only after that.
-    The option holds until the next read, so it is set after each one.
+    Linux delays ACKs by up to 40 ms, which stalls peers that use Nagle's algorithm. Call the
+    function when the transport is open, more data is expected and there is nothing to send.
+    TCP_QUICKACK doesn't persist, so it has to be set again after each read.
     """
     if _QUICK_ACK is None or (sock := _tcp_socket(transport)) is None:
         return do_nothing
@@ -47,27 +47,27 @@ def acknowledgement_of(transport: asyncio.Transport) -> Callable[[], None]:
 
 
 def acknowledge(transport: asyncio.Transport) -> None:
-    """Acknowledges received data now, on a connection that rarely needs it."""
+    """Sends a TCP ACK immediately. For repeated use, prefer ``acknowledgement_of``."""
     acknowledgement_of(transport)()
 
 
 def do_nothing() -> None:
-    """Stands for an option that the connection doesn't have."""
+    """A no-op for connections that don't support an option."""
 
 
 def dont_delay(transport: asyncio.WriteTransport) -> None:
-    """Lets the next ``write`` pass its data on to the system before it returns.
+    """Makes ``write`` pass its data to the kernel before returning.
 
-    uvloop otherwise waits for the end of the turn, and so for all that runs before. It writes at
-    once what its buffer may not hold.
+    uvloop normally defers writes until the end of the loop iteration, but writes immediately if the
+    data exceeds the buffer limit.
     """
     transport.set_write_buffer_limits(0)
 
 
 def reset_on_close(transport: asyncio.Transport) -> None:
-    """Makes the socket end with a TCP reset, even if the process is killed.
+    """Makes the socket close with a TCP reset, even if the process is killed.
 
-    The peer can't take a reset for the end of a response, and unsent bytes are dropped.
+    Unsent data is discarded, and the peer can't mistake the reset for the end of a response.
     """
     _set_linger(transport, _RESET_ON_CLOSE)
 
@@ -94,14 +94,14 @@ def ack_silence(transport: asyncio.Transport) -> tuple[float, float] | None:
 
 
 def is_host_alive(transport: asyncio.Transport, since_s: float) -> bool:
-    """Returns whether the peer's machine acknowledges data, whatever its process does.
+    """Returns whether the peer's kernel is sending ACKs, even if its process is blocked.
 
-    ``since_s``: how many seconds ago something was sent. Returns False if the system doesn't
+    ``since_s`` is the number of seconds since data was sent. Returns False on platforms that don't
     report acknowledgements.
     """
     sock = socket_of(transport)
     if sock is not None and sock.family == _AF_UNIX:
-        return True  # the end of the peer's process would have closed it
+        return True  # The socket would have closed if the peer had exited.
     if (reported := _read_tcp_info(transport)) is None:
         return False
     unacknowledged, silence_ms, _ = reported

@@ -1,7 +1,7 @@
-"""TLS for servers, in memory: between a connection's transport and its protocol.
+"""Server-side TLS on memory buffers, layered between a transport and its protocol.
 
-The first byte of a connection shows whether the client speaks TLS. So one port can serve both kinds
-of clients, or refuse those without TLS with a reason.
+TLS is detected from a connection's first byte. Unlike the event loop's TLS support, this lets one
+port serve both TLS and plaintext clients, or reject plaintext clients with an explanation.
 """
 
 import asyncio
@@ -13,7 +13,6 @@ from typing import Any, cast
 
 import msgspec
 
-# Timeout for the handshake of TLS.
 TLS_HANDSHAKE_MS = 10_000
 
 
@@ -22,10 +21,10 @@ _READ_BYTES = 256 * 1024
 
 
 class HandshakeQueue:
-    """Runs the steps of handshakes one by one, with a turn of the event loop for each.
+    """Runs one handshake step per event loop iteration.
 
-    A step takes up to some milliseconds of CPU time. If many clients connect at once, requests on
-    other connections would otherwise wait for all of them.
+    Each step takes up to a few milliseconds of CPU time, so a burst of new clients would otherwise
+    stall requests on existing connections.
     """
 
     def __init__(self) -> None:
@@ -46,25 +45,23 @@ class HandshakeQueue:
 
 
 class ServerTls(msgspec.Struct, frozen=True):
-    """The use of TLS by a server.
+    """A server's TLS settings."""
 
-    ``context`` is called for each connection, so that certificates can be replaced.
-    ``reject_plain`` gets the transport and first bytes of a client without TLS, may write a
-    response, and the connection is closed. None: such clients are served, too. ``on_failed`` gets
-    the client's address and the reason if a handshake fails.
-    """
-
+    # Called for each connection, so that certificates can be rotated.
     context: Callable[[], ssl.SSLContext]
+    # Called with a plaintext client's transport and first bytes, and may write a response before
+    # the connection is closed. If this is None, plaintext clients are served normally.
     reject_plain: Callable[[asyncio.Transport, bytes], None] | None = None
+    # Called with the client's address and the reason when a handshake fails.
     on_failed: Callable[[Any, str], None] | None = None
     handshakes: HandshakeQueue = msgspec.field(default_factory=HandshakeQueue)
 
 
 class TlsProtocol(asyncio.Protocol):
-    """Decrypts what the client sends for ``protocol``, and encrypts what that writes.
+    """Wraps ``protocol``, decrypting its input and encrypting its output.
 
-    ``protocol`` is connected before the handshake, so that its limits hold from the start. If the
-    client speaks no TLS, it is connected again, with the transport itself.
+    ``protocol.connection_made`` is called before the handshake, so that connection limits apply
+    from the start. For a plaintext client, it is called a second time with the raw transport.
     """
 
     def __init__(self, tls: ServerTls, protocol: asyncio.Protocol) -> None:
@@ -138,10 +135,10 @@ class TlsProtocol(asyncio.Protocol):
         self._protocol = cast(asyncio.Protocol, protocol)
 
     def end(self) -> None:
-        """Notifies the client that nothing follows. What it still sends is discarded."""
+        """Sends close_notify, and discards any further input."""
         self._is_ended = True
         if self.session is not None:
-            with suppress(ssl.SSLError):  # it waits for the client's own end
+            with suppress(ssl.SSLError):  # Don't wait for the client's close_notify.
                 self.session.unwrap()
             self._flush()
 
@@ -176,14 +173,14 @@ class TlsProtocol(asyncio.Protocol):
         self._read(transport, session)
 
     def _read(self, transport: asyncio.Transport, session: ssl.SSLObject) -> None:
-        """Passes on what the client has sent."""
+        """Decrypts the buffered input, and passes it to the protocol."""
         chunks = list[bytes]()
         is_ended = False
         try:
             while chunk := session.read(_READ_BYTES):
                 chunks.append(chunk)
                 if not self._incoming.pending:
-                    break  # a read returns a whole record, and there is no other
+                    break  # Each read returns a whole record, and none are left.
             else:
                 is_ended = True
         except ssl.SSLWantReadError:
@@ -194,7 +191,7 @@ class TlsProtocol(asyncio.Protocol):
             self._close_failed(transport, failure)
             return
         if self._outgoing.pending:
-            self._flush()  # an answer of TLS itself, such as new keys
+            self._flush()  # TLS has its own message to send, such as a key update.
         if chunks:
             self._protocol.data_received(chunks[0] if len(chunks) == 1 else b"".join(chunks))
         if is_ended and not transport.is_closing():
@@ -202,7 +199,7 @@ class TlsProtocol(asyncio.Protocol):
             transport.close()
 
     def _close_failed(self, transport: asyncio.Transport, failure: ssl.SSLError) -> None:
-        self._flush()  # with an alert that has the reason
+        self._flush()  # Send the alert that explains the failure.
         self._fail(failure.reason or str(failure))
         transport.close()
 

@@ -1,4 +1,4 @@
-"""Certificates, keys and authorities for TLS, in files that may be replaced at any time."""
+"""Loads TLS certificates, keys and CA certificates, and reloads them when their files change."""
 
 import os
 import ssl
@@ -14,16 +14,16 @@ from perdure.core.text_files import read_bytes, read_utf8, to_utf8
 log = logger("tls")
 
 FileStamp = tuple[int, int, int]
-"""Changes when a file is replaced or written."""
+"""A file's modification time, size and inode, which are used to detect changes."""
 
 _ALPN = ["h2", "http/1.1"]
 
 
 class CurrentContext:
-    """A TLS context that is made again when ``version`` returns another value.
+    """A TLS context that is rebuilt whenever the result of ``version`` changes.
 
-    So new connections use new certificates. While the files can't be used, the previous context
-    stays.
+    This lets new connections use rotated certificates. If the new files are unusable, the previous
+    context remains in use.
     """
 
     def __init__(self, version: Callable[[], object], make: Callable[[], ssl.SSLContext]) -> None:
@@ -36,13 +36,13 @@ class CurrentContext:
         """Returns the context for a new connection.
 
         Raises:
-            InvalidConfiguration: the first files can't be used.
+            InvalidConfiguration: The files are unusable, and there is no earlier context.
         """
         made = self._made
         try:
             version = self._version()
             if made is None or made[1] != version:
-                # A pair that doesn't fit would damage the context in use.
+                # Build a new context, because a mismatched key would break the current one.
                 made = self._made = self._make(), version
             self._fault = None
         except InvalidConfiguration as error:
@@ -57,17 +57,18 @@ class CurrentContext:
 def certificate_of_server(
     certificate: Path, key: Path, client_authority: Path | None = None
 ) -> CurrentContext:
-    """Returns the context of an HTTP server, which follows changes of the files.
+    """Returns a server context that reloads when its files change.
 
-    With ``client_authority``, clients may show a certificate that it has signed.
+    If ``client_authority`` is given, clients may present a certificate signed by that CA.
     """
     files = [path for path in (certificate, key, client_authority) if path is not None]
 
     def make() -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        # The system's policy may ask for more.
+        # Respect a stricter system policy.
         context.minimum_version = max(context.minimum_version, ssl.TLSVersion.TLSv1_2)
-        context.options |= ssl.OP_NO_RENEGOTIATION  # it costs the server more than the client
+        # Renegotiation costs the server more than the client.
+        context.options |= ssl.OP_NO_RENEGOTIATION
         context.set_alpn_protocols(_ALPN)
         load_pair(context, certificate, key)
         if client_authority is not None:
@@ -79,14 +80,14 @@ def certificate_of_server(
 
 
 def load_pair(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
-    """Makes the context show a certificate.
+    """Loads a certificate and its private key into a context.
 
     Raises:
-        InvalidConfiguration: a file can't be read or isn't PEM, or the key is another one's.
+        InvalidConfiguration: A file is unreadable or isn't PEM, or the key doesn't match.
     """
     try:
         with _open_pem(key, "PRIVATE KEY") as secret, _open_pem(certificate, "CERTIFICATE") as own:
-            context.load_cert_chain(own, secret, password="")  # otherwise it asks for one
+            context.load_cert_chain(own, secret, password="")  # Never prompt for a password.
     except ssl.SSLError as failure:
         raise InvalidConfiguration(
             f"{certificate} can't be used with the key {key} ({failure.reason}): use the key that "
@@ -95,10 +96,10 @@ def load_pair(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
 
 
 def load_authority(context: ssl.SSLContext, authority: Path) -> None:
-    """Makes the context trust the certificates that an authority signs, beside those before.
+    """Adds a CA certificate to those that a context trusts.
 
     Raises:
-        InvalidConfiguration: the file can't be read or isn't PEM.
+        InvalidConfiguration: The file is unreadable or isn't PEM.
     """
     try:
         with _open_pem(authority, "CERTIFICATE") as trusted:
@@ -111,10 +112,10 @@ def load_authority(context: ssl.SSLContext, authority: Path) -> None:
 
 
 def read_file(path: Path) -> bytes:
-    """Returns the contents of a file with keys, certificates or tokens, in UTF-8.
+    """Reads a key, certificate or token file, and converts it to UTF-8.
 
     Raises:
-        InvalidConfiguration: the file can't be read.
+        InvalidConfiguration: The file can't be read.
     """
     with explaining_failures(path):
         return read_utf8(path)
@@ -122,7 +123,7 @@ def read_file(path: Path) -> bytes:
 
 @contextmanager
 def explaining_failures(path: Path) -> Iterator[None]:
-    """Turns the failure to read a file into ``InvalidConfiguration``."""
+    """Converts errors from reading a file to ``InvalidConfiguration``."""
     try:
         yield
     except OSError as failure:
@@ -142,10 +143,9 @@ def read_stamps(paths: Iterable[Path]) -> tuple[FileStamp, ...]:
 
 @contextmanager
 def _open_pem(path: Path, section: str) -> Iterator[Path]:
-    """Yields a path from which OpenSSL can read a PEM file: its own, or that of a converted copy.
+    """Validates a PEM file, and yields a path that OpenSSL can read.
 
-    Raises:
-        InvalidConfiguration: the file can't be read, or lacks the section.
+    A file that isn't plain UTF-8 is converted to a temporary copy.
     """
     with explaining_failures(path):
         original = read_bytes(path)
@@ -163,10 +163,10 @@ def _open_pem(path: Path, section: str) -> Iterator[Path]:
 
 @contextmanager
 def _temporary_copy(content: bytes) -> Iterator[Path]:
-    """Yields the path of a private file. On Linux it is in memory, so a key reaches no disk."""
+    """Yields a private temporary file. On Linux it's in memory, to keep keys off the disk."""
     from tempfile import TemporaryDirectory, TemporaryFile
 
-    if sys.platform == "win32":  # it has no /dev/fd
+    if sys.platform == "win32":  # Windows has no /dev/fd.
         with TemporaryDirectory() as folder:
             path = Path(folder, "copy.pem")
             path.write_bytes(content)

@@ -1,6 +1,7 @@
-"""A request on a connection of its own, which may become a connection of another protocol.
+"""The client side of HTTP/1.1 protocol upgrades.
 
-The server answers with 101 then, and neither side speaks HTTP/1.1 any longer.
+Each request uses a dedicated connection. If the server responds with 101, the connection is handed
+to the caller for use with the new protocol.
 """
 
 import asyncio
@@ -30,28 +31,27 @@ _BAD_CREDENTIALS = (407, 401)  # some proxies use the status that is meant for s
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The response to a request.
-
-    ``transport``: the connection after an upgrade, and ``data`` what has arrived on it since.
-    """
+    """The response to a request."""
 
     status: int
     headers: Headers
     body: bytes = b""
+    # The connection, if it was upgraded.
     transport: asyncio.Transport | None = None
+    # Any bytes of the new protocol that have already been received.
     data: bytes = b""
 
 
 async def send_alone(
     url: str, method: str, target: str, headers: Headers, body: bytes = b""
 ) -> Answer:
-    """Sends a request to a server at ``http://…``, ``https://…``, or ``unix:`` and a path.
+    """Sends a request on a new connection to an ``http://``, ``https://`` or ``unix:`` URL.
 
-    ``target`` is below the path of the URL. The connection is tunnelled through a proxy if the
-    environment configures one.
+    ``target`` is appended to the path of an HTTP URL. The connection is tunnelled through a proxy
+    if the environment configures one.
 
     Raises:
-        OSError: the server can't be reached, or has closed the connection.
+        OSError: The server is unreachable, or has closed the connection.
     """
     if (path := socket_path(url)) is not None:
         request = SingleRequest(method, "localhost", target, headers, body)
@@ -69,7 +69,7 @@ async def send_alone(
 async def upgrade_to_websocket(
     url: str, target: str, subprotocol: bytes, headers: Headers
 ) -> Answer:
-    """Like ``send_alone``, for a WebSocket handshake. The answer's transport does the framing."""
+    """Like ``send_alone``, but upgrades to WebSocket. The returned transport does the framing."""
     from perdure.web import websocket  # most connections use the plain upgrade
 
     handshake = websocket.request_headers(subprotocol)
@@ -102,9 +102,9 @@ def socket_path(url: str) -> str | None:
 
 
 class SingleRequest(asyncio.Protocol):
-    """A request that is sent as soon as there is a connection.
+    """A protocol that sends one request as soon as it is connected.
 
-    ``answer``: the response. It fails with an ``OSError`` if none comes.
+    The ``answer`` future resolves to the response, or fails with an ``OSError``.
     """
 
     def __init__(
@@ -123,7 +123,7 @@ class SingleRequest(asyncio.Protocol):
         self._body = b""
 
     async def send(self, transport: asyncio.Transport) -> Answer:
-        """Sends the request on an open connection, and closes that unless it is upgraded."""
+        """Sends the request, and then closes the connection unless it was upgraded."""
         if transport.is_closing():
             raise ConnectionResetError("the server has closed the connection")
         try:
@@ -138,7 +138,7 @@ class SingleRequest(asyncio.Protocol):
             return response
         if transport.is_closing():
             raise ConnectionResetError("the server has closed the connection")
-        # More may have arrived while this task was waiting for its turn.
+        # More data may have arrived before this task was resumed.
         return replace(response, data=self._codec.trailing_data[0])
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -210,9 +210,9 @@ class _EarlyData(asyncio.Protocol):
 
 
 def _follow_link(path: str) -> tuple[str, int | None]:
-    """Resolves a link, whose own path may be too long for a socket address.
+    """Resolves a symlink, whose own path may be too long for a socket address.
 
-    Also returns the owner of the link if it leads into a world-writable directory.
+    Also returns the symlink's owner if the target is in a world-writable directory.
     """
     link = Path(path)
     if not link.is_symlink():
@@ -225,8 +225,8 @@ def _follow_link(path: str) -> tuple[str, int | None]:
 async def _connect_unix(path: str, link_owner: int | None) -> asyncio.Transport:
     """Connects to a Unix socket.
 
-    A link may lead to a temporary directory, where anybody can take the place of a deleted socket.
-    The process that listens there must therefore belong to ``link_owner``, if that is given.
+    A symlink may point into a temporary directory, where any user can replace a deleted socket. If
+    ``link_owner`` is given, the listening process must therefore belong to that user.
     """
     transport, _ = await asyncio.get_running_loop().create_unix_connection(asyncio.Protocol, path)
     if link_owner is not None and link_owner != peer_user(transport.get_extra_info("socket")):
@@ -238,7 +238,7 @@ async def _connect_unix(path: str, link_owner: int | None) -> asyncio.Transport:
 async def _connect(host: str, port: int, has_tls: bool) -> asyncio.Transport:
     context = _tls_context() if has_tls else None
     addresses = await resolve_host(host, port)
-    # If the name has several servers, the next attempt is likely to reach another one.
+    # Shuffle the addresses, so that a retry is likely to reach a different server.
     sock = await connect([(each, port) for each in random.sample(addresses, len(addresses))])
     transport, _ = await asyncio.get_running_loop().create_connection(
         asyncio.Protocol, sock=sock, ssl=context, server_hostname=host if has_tls else None
@@ -277,7 +277,7 @@ async def _tunnel(proxy: Proxy, host: str, port: int, has_tls: bool) -> asyncio.
 
 
 def _tls_context() -> ssl.SSLContext:
-    """Trusts the system's authorities, and the one in ``PERDURE_CA_FILE``."""
+    """Returns a context that trusts the system's CAs and any in ``PERDURE_CA_FILE``."""
     context = ssl.create_default_context()
     if ca_file := os.environ.get(CA_FILE_VARIABLE):
         from perdure.web.tls_files import load_authority  # most workers don't need it

@@ -1,7 +1,7 @@
-"""Carries a byte stream over WebSocket (RFC 6455), for proxies that pass no other upgrade.
+"""Tunnels a byte stream over WebSocket (RFC 6455), for proxies that allow no other upgrade.
 
-The stream is sent as binary messages, whose boundaries have no meaning. Nothing is buffered here,
-so flow control in both directions is that of the underlying transport.
+The stream is sent as binary messages with arbitrary boundaries. This layer has no buffers, so the
+underlying transport provides flow control in both directions.
 """
 
 import asyncio
@@ -97,7 +97,7 @@ class WebSocketTransport(asyncio.Transport):
             elif isinstance(event, TextMessage):
                 close_code = CloseReason.UNSUPPORTED_DATA
                 break
-            elif isinstance(event, CloseConnection):  # also stands for a malformed frame
+            elif isinstance(event, CloseConnection):  # Also reported for a malformed frame.
                 close_code = event.code
                 break
         if received := b"".join(parts):
@@ -130,7 +130,7 @@ class WebSocketTransport(asyncio.Transport):
         return self._codec.state is ConnectionState.OPEN and not self._transport.is_closing()
 
     def _send_pong(self) -> None:
-        """Sends a pong. A peer that isn't reading gets one later, for its latest ping only."""
+        """Responds to the latest ping, unless writing is paused."""
         if self._pending_ping is not None and not self._is_write_paused and self._can_send():
             ping, self._pending_ping = self._pending_ping, None
             self._transport.write(self._codec.send(ping.response()))

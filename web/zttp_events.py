@@ -1,4 +1,4 @@
-"""Translates events of ``zttp`` into those of the codec interface, for both versions of HTTP."""
+"""Converts ``zttp`` events to codec events, for both HTTP/1 and HTTP/2."""
 
 import zttp
 
@@ -10,14 +10,14 @@ STATUS_MAX = 599
 
 
 def request_head(event: zttp.Request, stream: int) -> RequestHead:
-    """Returns the head of a request, with the codec's own stream number."""
+    """Converts a zttp request to a ``RequestHead`` with the given stream id."""
     headers = lowered(event.headers)
     expects = event.expect_continue
-    for name, value in headers:  # zttp reports it for HTTP/1 only
+    for name, value in headers:  # zttp detects this header only in HTTP/1.
         if name == b"expect" and value.lower() == b"100-continue":
             expects = True
     if event.http_version == b"1.0":
-        expects = False  # such clients take an interim response for the final one
+        expects = False  # HTTP/1.0 clients would mistake it for the final response.
     return RequestHead(stream, event.method, event.target, headers, expects)
 
 
@@ -29,10 +29,10 @@ def lowered(headers: list[tuple[bytes, bytes]] | zttp.HeaderBlock) -> Headers:
 
 
 def broken(error: zttp.ProtocolError) -> Broken:
-    """Returns the event for a parser's error."""
+    """Converts a parse error to a ``Broken`` event."""
     return HEAD_TOO_LARGE if is_too_large(error) else Broken(str(error), 400)
 
 
 def is_too_large(error: zttp.ProtocolError) -> bool:
-    """Returns whether a head exceeds a limit of the parser."""
+    """Returns whether a parse error was caused by oversized headers."""
     return "size limit" in str(error)

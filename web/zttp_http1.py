@@ -1,7 +1,7 @@
-"""HTTP/1 codec over ``zttp``: one message at a time in each direction.
+"""An HTTP/1 codec based on the native ``zttp`` library.
 
-The library refuses heads with 100 headers, or with a line of 16 KiB. The server hands connections
-with such a request over to ``h11``.
+zttp rejects messages with 100 or more headers, or with a line over 16 KiB. When the server receives
+such a request, it hands the connection over to ``h11``.
 """
 
 import zttp
@@ -25,7 +25,7 @@ _HEAD_END = 2 * _LINE_END
 
 
 class Client:
-    """The client's side of HTTP/1.1: one stream at a time, with ascending numbers."""
+    """An HTTP/1.1 client codec. It handles one request at a time, each with a new stream id."""
 
     http_version = "HTTP/1.1"
 
@@ -130,12 +130,12 @@ class Client:
         if self._is_request_sent and self._is_received and not self._is_broken:
             self._is_busy = False
             self._connection.start_next_cycle()
-            # Trailing bytes would be taken for the response to the next request.
+            # Trailing bytes would be mistaken for the response to the next request.
             self._is_broken = not isinstance(self._connection.next_event(), zttp.NeedData)
 
 
 class Server:
-    """The server's side of HTTP/1.0 and 1.1: one request at a time, with ascending numbers."""
+    """An HTTP/1.x server codec. It handles one request at a time, each with a new stream id."""
 
     http_version = "HTTP/1.1"
 
@@ -148,11 +148,11 @@ class Server:
         self._is_head = False
         self._is_http10 = False
         self._unframed_body: list[bytes] = []
-        self._earlier_output: list[bytes] = []  # of a connection that was replaced
-        # What has arrived of the next head. None if part of it may be in earlier data: the parser
-        # doesn't report how much it has read.
+        self._earlier_output: list[bytes] = []  # Saved by ``_replace_connection``.
+        # The next request's bytes so far, for a handover to h11. This is None if we can't tell
+        # where the request starts, because the parser doesn't report how much it has consumed.
         self._head: list[bytes] | None = []
-        # Whether the data so far ended with a request, apart from empty lines after it.
+        # Whether the input so far ends at a request boundary, ignoring trailing empty lines.
         self._is_at_end = True
         self._has_empty_line = False
         self._last_bytes = b""
@@ -184,13 +184,14 @@ class Server:
     def respond(self, stream: int, status: int, headers: Headers, body: bytes) -> list[Event]:
         if not self._is_busy or stream != self._stream:
             return []
-        # The unread rest of a request makes the connection unusable.
+        # The connection can't be reused if part of the request is unread.
         is_last = self._is_closing or not self._is_received
         fields = headers
         if is_last:
             fields = [*headers, (b"connection", b"close")]
         elif self._is_http10 and not self._connection.should_close():
-            fields = [*headers, (b"connection", b"keep-alive")]  # or the client waits for the end
+            # Without this header, an HTTP/1.0 client waits for the connection to close.
+            fields = [*headers, (b"connection", b"keep-alive")]
         try:
             self._connection.send_response(min(status, STATUS_MAX), fields)
         except zttp.LocalProtocolError as error:
@@ -218,7 +219,7 @@ class Server:
         if not self._is_busy or stream != self._stream or not data or self._is_head:
             return
         if self._is_http10:
-            self._unframed_body.append(data)  # zttp has no body that the connection's end delimits
+            self._unframed_body.append(data)  # zttp doesn't support close-delimited bodies.
         else:
             self._connection.send_data(data)
 
@@ -296,9 +297,9 @@ class Server:
             return events
 
     def _find_end(self, data: bytes, events: list[Event]) -> None:
-        """Determines whether ``data`` ends with a request.
+        """Determines whether ``data`` ends at a request boundary.
 
-        An empty line ends heads and chunked bodies. The bytes of other bodies are counted.
+        Headers and chunked bodies end with an empty line. Other bodies are measured by length.
         """
         self._last_bytes = (self._last_bytes + data[-4:])[-4:]
         size = 0
@@ -313,7 +314,7 @@ class Server:
         self._is_at_end = self._last_bytes == _HEAD_END or self._has_empty_line or not rest
 
     def _replace_connection(self) -> None:
-        """Drops an empty line that the parser holds: it would take it for part of a request."""
+        """Resets the parser to discard an empty line that would corrupt the next request."""
         self._has_empty_line = False
         self._earlier_output.append(self._connection.data_to_send())
         self._connection = zttp.Connection(zttp.SERVER)

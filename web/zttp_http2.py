@@ -1,8 +1,8 @@
-"""HTTP/2 codec over ``zttp``: a native parser, ten times as fast as the pure-Python ones.
+"""An HTTP/2 codec based on the native ``zttp`` library, which is ten times as fast as ``h2``.
 
-The library is young, so its version is pinned, and it must pass the same tests as the pure-Python
-codecs. Its flood protection drops a connection after so many streams or resets; connections are
-retired long before (DESIGN.md).
+The library is young, so its version is pinned and it must pass the same tests as the pure-Python
+codecs. Its flood protection drops a connection after a fixed number of streams or resets, so we
+retire connections well before that (see DESIGN.md).
 """
 
 import zttp
@@ -32,7 +32,7 @@ from perdure.web.error_responses import HEAD_TOO_LARGE, http2_rejection
 from perdure.web.send_buffer import SendBuffer
 from perdure.web.zttp_events import STATUS_MAX, broken, lowered, request_head
 
-# Body bytes that the HTTP/2 library gets at once. It buffers what flow control holds back.
+# The maximum number of body bytes passed to zttp in one call.
 FEED_BYTES_MAX = 64 * KIB
 
 
@@ -47,7 +47,7 @@ _SETTING_INITIAL_WINDOW_SIZE = 4
 _SETTING_MAX_HEADER_LIST_SIZE = 6
 # zttp answers pings, but has no method to send one.
 _PING_DATA = b"perdure!"
-_PROBE_DATA = b"perdure?"  # its response must not pass for that to the ping of a shutdown
+_PROBE_DATA = b"perdure?"  # Distinguishes keep-alive pings from the shutdown ping.
 _PING_HEADER = b"\x00\x00\x08\x06\x00\x00\x00\x00\x00"
 # zttp always sends the scheme https. Some servers refuse that on a cleartext connection.
 _SCHEME_HTTPS = b"\x06\x05https"
@@ -59,9 +59,10 @@ _WINDOW_UPDATE = b"\x00\x00\x04\x08" + bytes(5) + CONNECTION_WINDOW_BYTES.to_byt
 
 
 class _Http2:
-    """The common part of client and server: bodies behind flow control, and pings.
+    """Flow control and pings, shared by the client and the server.
 
-    zttp gets only what flow control allows, because it would send the rest by itself.
+    zttp is given only as much data as the window allows. It would send any excess automatically
+    later, when the data may be stale.
     """
 
     http_version = "HTTP/2.0"
@@ -118,7 +119,7 @@ class _Http2:
             self._finish(stream, buffer.trailers)
 
     def _finish(self, stream: int, trailers: Headers | None = None) -> None:
-        """Ends a stream's body, after what flow control holds back."""
+        """Ends a stream's body once any buffered data has been sent."""
         if self._send_buffers and (buffer := self._send_buffers.get(stream)) is not None:
             buffer.is_ended = True
             buffer.trailers = trailers
@@ -139,7 +140,7 @@ class _Http2:
 
 
 class Client(_Http2):
-    """The client's side of HTTP/2."""
+    """An HTTP/2 client codec."""
 
     def __init__(self, is_secure: bool) -> None:
         super().__init__(zttp.CLIENT)
@@ -187,7 +188,7 @@ class Client(_Http2):
         try:
             connection.receive_data(data)
             while (event := connection.next_event()) is not NEED_DATA:
-                if type(event) is Data:  # this and the next two come for each request
+                if type(event) is Data:  # Fast path for the three events in every request.
                     if (known := chunks.get(event.stream_id)) is None:
                         chunks[event.stream_id] = [event.data]
                     else:
@@ -283,16 +284,18 @@ class Client(_Http2):
 
 
 class Server(_Http2):
-    """The server's side of HTTP/2. ``_streams`` holds streams until their response is sent."""
+    """An HTTP/2 server codec. ``streams_max`` overrides zttp's advertised stream limit.
+
+    A stream remains in ``_streams`` until its response has been sent.
+    """
 
     def __init__(self, streams_max: int | None = None) -> None:
-        """``streams_max`` is announced to the client; None: zttp's own number."""
         super().__init__(zttp.SERVER, streams_max)
         self._responding: set[int] = set()  # streams whose response has begun
         self._receiving: set[int] = set()
         self._resets = 0
         self._last_stream = 0
-        self._is_deaf = False  # what arrives can't be parsed any longer
+        self._is_deaf = False  # True once the parser has failed and input must be ignored.
         self._is_shutting_down = False
         self._has_sent_final_goaway = False
 
@@ -305,7 +308,7 @@ class Server(_Http2):
         try:
             connection.receive_data(data)
             while (event := connection.next_event()) is not NEED_DATA:
-                if type(event) is Data:  # this and the next two come for each request
+                if type(event) is Data:  # Fast path for the three events in every request.
                     if event.stream_id in self._receiving:
                         events.append(Body(event.stream_id, event.data))
                     continue
@@ -422,10 +425,10 @@ class Server(_Http2):
             events.append(End(stream))
 
     def _reject_head(self, events: list[Event]) -> bool:
-        """Responds to a request with too large a head, if that is what broke the connection.
+        """Responds with 431 if oversized headers caused a parse error. Returns whether it did.
 
-        zttp reads nothing more, but still sends. So open requests get their responses, unless part
-        of their bodies is missing.
+        zttp can still send after such an error, but can no longer receive. Complete requests
+        therefore still get their responses, and incomplete ones are refused.
         """
         output = self._connection.data_to_send()
         before = output[:-_GOAWAY_BYTES]
@@ -435,7 +438,8 @@ class Server(_Http2):
         if code != _ENHANCE_YOUR_CALM or stream <= self._last_stream:
             self._output.append(output)
             return False
-        # Only this GOAWAY names the request's stream. With another code it ends no open requests.
+        # zttp's GOAWAY is our only source for the stream id. Clear its error code, so that the
+        # client doesn't fail its other open requests.
         goaway = goaway[:-4] + _NO_ERROR.to_bytes(4)
         self._output += [before, http2_rejection(HEAD_TOO_LARGE, stream), goaway]
         self._is_deaf = self._is_shutting_down = self._has_sent_final_goaway = True
@@ -452,7 +456,7 @@ class Server(_Http2):
 
     def _on_sent(self, stream: int) -> None:
         if stream in self._receiving:
-            # The request is not complete: the client may stop sending.
+            # We responded before the request was complete, so tell the client to stop sending.
             self._streams[stream].reset(_NO_ERROR)
         self._remove_stream(stream)
 
@@ -467,8 +471,9 @@ class Server(_Http2):
 def _opening_frames(streams_max: int | None = None) -> bytes:
     """Returns the SETTINGS and WINDOW_UPDATE frames to send after zttp's own preface.
 
-    zttp announces windows of 64 KiB, which a distant peer fills once per round trip, but it accepts
-    more if more was announced. ``streams_max`` limits the peer's concurrent streams.
+    zttp advertises 64 KiB windows, which limits a distant peer to 64 KiB per round trip. It does
+    accept more data if we advertise larger windows ourselves. ``streams_max`` limits the peer's
+    concurrent streams.
     """
     settings = _SETTING_INITIAL_WINDOW_SIZE.to_bytes(2) + STREAM_WINDOW_BYTES.to_bytes(4)
     if streams_max is not None:
@@ -477,9 +482,9 @@ def _opening_frames(streams_max: int | None = None) -> bytes:
 
 
 def _merge_chunks(chunks: dict[int, list[bytes]], events: list[Event]) -> None:
-    """Adds one event per stream for all its DATA frames that arrived together.
+    """Merges each stream's buffered DATA frames into one ``Body`` event.
 
-    Most of a frame's cost is that of its event.
+    Dispatching the event accounts for most of the cost of a frame.
     """
     for stream, data in chunks.items():
         events.append(Body(stream, b"".join(data)))  # a single chunk isn't copied
