@@ -1,14 +1,13 @@
-"""Lets work that comes in quick succession go together, so that it shares writes and syncs."""
+"""Batches work that arrives in quick succession, so that it can share writes and syncs."""
 
 import asyncio
 from collections.abc import Callable
 
 
 class Batcher:
-    """Calls functions in batches, with a pause between two of them.
+    """Runs callbacks in batches, at most one batch every ``pause_ms``.
 
-    What comes after a longer silence goes at once, with all else of the same turn of the event
-    loop.
+    After an idle period, the first batch runs in the next event loop iteration without a delay.
     """
 
     __slots__ = ("_due", "_is_batching", "_pause")
@@ -19,7 +18,7 @@ class Batcher:
         self._is_batching = False
 
     def join(self, send: Callable[[], None]) -> None:
-        """Calls ``send`` with the next batch."""
+        """Adds ``send`` to the next batch."""
         self._due.append(send)
         if not self._is_batching:
             self._is_batching = True

@@ -1,12 +1,12 @@
-"""Child processes that never outlive their parent, and leave no processes behind.
+"""Child processes that never outlive their parent or leave orphans behind.
 
 Each child leads its own process group, which is killed as soon as the child exits. A *lifeline*
-covers the death of the parent, even by SIGKILL: it is a pipe with one end in each process, and
-nothing is ever written to it. On Linux, the kernel kills the group when the parent's end is
-closed. On other systems a small shell process in the group does so. Neither needs the child's event
-loop or the GIL. A descendant that starts its own session or process group escapes.
+handles the death of the parent, even by SIGKILL: it is a pipe with one end in each process, and
+nothing is ever written to it. On Linux, the kernel kills the group when the parent's end is closed.
+On other systems, a small shell process in the group does so. Neither needs the child's event loop
+or the GIL. A descendant that starts its own session or process group isn't killed.
 
-This module needs Unix, so nothing that a client imports may import it at the top.
+This module requires Unix, so code that clients use must not import it at the top level.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ _WATCHDOG = "trap '' HUP INT QUIT TERM; exec 3<&0; (read line <&3; kill -s KILL 
 _POLL_S = 0.01
 
 _lifelines = set["Lifeline"]()
-"""A fork closes its copies of these, which would otherwise keep the children alive."""
+"""Open lifelines. A forked child closes its copies, which would keep its siblings alive."""
 
 
 class Child:
@@ -122,7 +122,7 @@ class Child:
             pid, status = self.pid, 0
         if pid == 0:
             return
-        self.signal_group(signal.SIGKILL)  # its id isn't reused while it has members
+        self.signal_group(signal.SIGKILL)  # A group id isn't reused while it has members.
         self.exit_code = os.waitstatus_to_exitcode(status)
         if self._popen is not None:
             self._popen.returncode = self.exit_code
@@ -141,11 +141,11 @@ def start_child(
 ) -> Child:
     """Runs a command in a new session, where Ctrl-C doesn't reach it.
 
-    The command should call ``arm_lifeline`` first. ``env`` is added to this process's environment.
-    The child gets the hash seed that this process was supplied with.
+    The command should call ``arm_lifeline`` first. ``env`` is added to this process's environment,
+    and the child inherits any hash seed that this process was given.
 
     Raises:
-        OSError: the process can't be started. See ``is_shortage``.
+        OSError: The process can't be started. See ``is_shortage``.
     """
     lifeline = Lifeline()
     theirs = lifeline.theirs
@@ -240,7 +240,7 @@ def reset_signals_in_forks(numbers: Sequence[int]) -> None:
         signal.pthread_sigmask(signal.SIG_SETMASK, saved.mask)
 
     def reset() -> None:
-        if os.getppid() == owner:  # a fork's own handlers are its own business
+        if os.getppid() == owner:  # Leave grandchildren's inherited handlers alone.
             signal.set_wakeup_fd(-1)
             for number in numbers:
                 is_interrupt = number == signal.SIGINT
@@ -267,10 +267,13 @@ def describe_exit(code: int) -> str:
 
 
 class Lifeline:
-    """The pipes that tie a child to this process. The caller passes on and closes ``theirs``.
+    """The pipes that tie a child's lifetime to this process.
 
-    If parent and child are killed together, the child's end may be gone before the kernel can
-    signal it. A second pipe therefore has both ends here: whichever closes first signals the other.
+    The caller must pass ``theirs`` to the child and then close it.
+
+    If parent and child are killed together, the child's end may close before the kernel can signal
+    the group. This process therefore also holds both ends of a second pipe, and whichever end
+    closes first triggers the signal.
     """
 
     def __init__(self) -> None:
@@ -311,7 +314,7 @@ def _arm(lifeline: int) -> None:
 
 
 def _kill_on_hangup(end: int, group: int) -> bool:
-    """Asks the kernel to kill a group when the other end of a pipe is closed, if it can."""
+    """Asks the kernel to kill a group when a pipe's other end closes. Returns success."""
     if _F_SETSIG is None:
         return False
     try:

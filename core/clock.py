@@ -1,10 +1,10 @@
-"""Interface to the system clock. No other module reads a clock.
+"""The clock interface. No other module reads the system clock, so simulations can replace it.
 
-Wall time (milliseconds since the epoch) stamps records and fires timers. Monotonic time measures
-durations. Simulations pass a ``Clock`` that runs on virtual time.
+Wall time, in milliseconds since the epoch, is used for record timestamps and timers. Monotonic time
+is used for durations.
 
-Monotonic time goes on while the machine is suspended, and timers of the event loop stand still. So
-leases and deadlines that matter to other machines are compared with this clock.
+Unlike the event loop's clock, our monotonic clock keeps running while the machine is suspended.
+Leases and deadlines that other machines rely on must therefore use this clock.
 """
 
 import sys
@@ -15,7 +15,7 @@ from typing import Protocol
 
 _read_monotonic: Callable[[], float]
 if sys.platform != "win32" and hasattr(time, "clock_gettime"):
-    # Linux's CLOCK_MONOTONIC stands still while the machine is suspended, that of macOS doesn't.
+    # CLOCK_MONOTONIC stops during a suspension on Linux, but not on macOS.
     _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
     _read_monotonic = partial(time.clock_gettime, _CLOCK)
 else:  # Windows, where only clients run
@@ -30,8 +30,9 @@ class Clock(Protocol):
         ...
 
     def monotonic(self) -> float:
-        """Returns seconds that never decrease, and include the time for which the machine was
-        suspended. Only differences are meaningful.
+        """Returns monotonic time in seconds, including any time spent suspended.
+
+        Only differences between values are meaningful.
         """
         ...
 
@@ -46,5 +47,5 @@ class SystemClock:
 
 
 def sleep(seconds: float) -> None:
-    """Blocks the calling thread. It is for code that is never simulated."""
+    """Blocks the calling thread. Don't use this in code that is simulated."""
     time.sleep(seconds)

@@ -1,14 +1,14 @@
-"""Decides whether text may have colours."""
+"""Decides whether to use colours in terminal output."""
 
 import os
 from typing import TextIO
 
 
 def are_colours_allowed() -> bool:
-    """Returns whether the user and the type of the terminal allow colours (no-color.org)."""
+    """Returns False if ``NO_COLOR`` is set (see no-color.org) or the terminal is dumb."""
     return not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
 def is_coloured(stream: TextIO) -> bool:
-    """Returns whether text for a stream has colours by default: on a terminal that has them."""
+    """Returns whether output to a stream should be coloured by default."""
     return stream.isatty() and are_colours_allowed()

@@ -1,4 +1,4 @@
-"""Parses and formats durations such as ``500ms``, ``1m 30s``, ``2 days`` and ``PT1M30S``. Pure."""
+"""Parses and formats durations such as ``500ms``, ``1m 30s``, ``2 days`` and ``PT1M30S``."""
 
 import re
 from decimal import Decimal
@@ -23,7 +23,7 @@ _ISO = re.compile(
     r"(?:T(?:(?P<h>[0-9]+)H)?(?:(?P<m>[0-9]+)M)?(?:(?P<s>[0-9]+(?:[.,][0-9]+)?)S)?)?",
     re.ASCII,
 )
-# Arithmetic on thousands of digits is slow, so longer texts are rejected.
+# Arithmetic on thousands of digits is slow, so longer strings are rejected.
 _TEXT_LENGTH_MAX = 128
 SYNTAX = "a number with a unit (ms, s, m, h, d, w) such as '500ms' or '1h 30m', or ISO 8601 'PT90S'"
 # The units that ``format_duration`` writes, the largest first.
@@ -32,10 +32,10 @@ DURATION_MS_MAX = 1_000 * 365 * 86_400_000
 
 
 def parse_duration(text: str) -> int:
-    """Returns the milliseconds of a duration with units or in ISO 8601; ``0`` needs no unit.
+    """Parses a duration with units or in ISO 8601 into milliseconds. ``0`` needs no unit.
 
     Raises:
-        ValueError: the text isn't a duration, has a fraction of a millisecond, or is longer than a
+        ValueError: The duration is malformed, isn't a whole number of milliseconds, or exceeds a
             thousand years.
     """
     total = exact_milliseconds(text)
@@ -60,10 +60,10 @@ def format_duration(milliseconds: int) -> str:
 
 
 def exact_milliseconds(text: str) -> Decimal:
-    """Returns the milliseconds of a duration, with fractions and without an upper limit.
+    """Like ``parse_duration``, but allows fractional milliseconds and has no upper limit.
 
     Raises:
-        ValueError: the text is not a valid duration.
+        ValueError: The text is not a valid duration.
     """
     stripped = text.strip()
     if len(stripped) > _TEXT_LENGTH_MAX:

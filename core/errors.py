@@ -218,8 +218,8 @@ class NodeReplaced(PerdureError):
     title = "this node has been replaced or removed"
 
     def __init__(self, message: str, *, is_planned: bool = False) -> None:
-        """``is_planned``: the node was drained first, so it can stop gracefully."""
         super().__init__(message)
+        # True if the node was drained first, so that it can stop gracefully.
         self.is_planned = is_planned
 
 
@@ -285,8 +285,8 @@ class StoreUnreadable(PerdureError):
     title = "a partition's tables can't be opened"
 
     def __init__(self, message: str, *, is_damaged: bool = False) -> None:
-        """``is_damaged``: the file's content is at fault, rather than the system or the build."""
         super().__init__(message)
+        # True if the file is corrupt, as opposed to a problem with the system or the build.
         self.is_damaged = is_damaged
 
 

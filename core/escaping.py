@@ -1,4 +1,4 @@
-"""Makes text from callers safe for terminals and line-based logs."""
+"""Escapes untrusted text for terminals and line-based logs."""
 
 from traceback import TracebackException
 from types import TracebackType
@@ -12,7 +12,7 @@ def escape(text: str) -> str:
 
 
 def format_traceback(error: BaseException, trace: TracebackType | None) -> str:
-    """Formats a traceback in which each message and note is escaped, and so takes one line."""
+    """Formats a traceback, escaping each message and note so that it stays on one line."""
     root = TracebackException(type(error), error, trace, compact=True)
     pending: list[tuple[TracebackException | None, BaseException | None]] = [(root, error)]
     while pending:

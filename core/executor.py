@@ -1,7 +1,7 @@
 """Runs blocking work in threads and returns the results to the event loop.
 
-A ``SingleThreadExecutor`` runs its jobs one at a time, in order. A ``PoolExecutor`` runs several at
-once. In simulations, jobs run on the event loop after a virtual delay.
+A ``SingleThreadExecutor`` runs its jobs one at a time, in order, while a ``PoolExecutor`` runs them
+concurrently. In simulations, jobs run on the event loop after a virtual delay.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ class Executor(Protocol):
         ...
 
     def close(self) -> None:
-        """Waits for submitted jobs and stops. A pool drops them instead."""
+        """Shuts down. A single thread finishes its queued jobs, while a pool drops them."""
         ...
 
 
@@ -62,16 +62,17 @@ class SingleThreadExecutor:
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
             job()
-            del job  # and what it refers to, before the next one comes
+            del job  # Don't keep the job's data alive while waiting.
 
 
 class PoolExecutor:
-    """An executor with up to ``thread_count`` threads, which are started when needed.
+    """An executor with up to ``thread_count`` threads, which are started on demand.
 
-    It is for jobs that wait for other systems, such as calls of remote functions. When the process
-    ends, it doesn't wait for running jobs.
+    It is intended for jobs that wait for other systems, such as remote function calls. Running jobs
+    don't prevent the process from exiting.
 
-    A thread that has had no job for ``idle_s`` seconds calls ``on_idle``, which must not raise.
+    A thread calls ``on_idle``, which must not raise, after ``idle_s`` seconds without a job and
+    before it exits.
     """
 
     def __init__(
@@ -129,7 +130,7 @@ class PoolExecutor:
         while (job := self._take_job(idle_s)) is not None:
             job()
             idle_s = None if job is self._on_idle else self._idle_s
-            del job  # and what it refers to, before the next one comes
+            del job  # Don't keep the job's data alive while waiting.
         if self._on_idle is not None:
             self._on_idle()
 
@@ -168,16 +169,16 @@ def _run(
 
 
 def start_thread(name: str, job: Callable[[], None]) -> None:
-    """Runs a job in a daemon thread. It is for code that is never simulated.
+    """Runs a job in a daemon thread. Don't use this in code that is simulated.
 
     Raises:
-        RuntimeError: the system can't start another thread.
+        RuntimeError: The system can't start another thread.
     """
     threading.Thread(target=job, name=name, daemon=True).start()
 
 
 def watch_thread_starts(on_start: Callable[[threading.Thread], None]) -> None:
-    """Calls ``on_start`` in any thread of this process that is about to start another one."""
+    """Patches ``Thread.start`` to call ``on_start`` first, in the calling thread."""
     start = threading.Thread.start
 
     def start_watched(thread: threading.Thread) -> None:
@@ -212,9 +213,10 @@ def submit_to_executor(executor: Executor, job: Callable[[], T]) -> "asyncio.Fut
 
 
 async def wait_for_answer(answer: Future[T]) -> T:
-    """Returns the result of a future that a library sets, also after the caller was cancelled.
+    """Awaits a library's concurrent future, shielding it from cancellation.
 
-    A failure that comes then is marked as seen. Otherwise the event loop would log it.
+    If the future fails after the caller has been cancelled, its exception is marked as retrieved so
+    that the event loop doesn't log it.
     """
     future = asyncio.wrap_future(answer)
     future.add_done_callback(lambda done: done.cancelled() or done.exception())

@@ -1,4 +1,4 @@
-"""Says how to install a package that the server has, and a base installation lacks."""
+"""Reports missing optional dependencies with instructions for installing them."""
 
 import gc
 from collections.abc import Iterator
@@ -13,17 +13,18 @@ _PACKAGES = frozenset(
 
 
 class ServerMissing(ImportError):
-    """The packages of the server, which this needs, aren't installed."""
+    """A feature requires the ``server`` extra, which isn't installed."""
 
 
 @contextmanager
 def needing_server(what: str) -> Iterator[None]:
-    """Imports what needs the server's packages.
+    """Wraps imports that require the ``server`` extra. ``what`` describes the feature.
 
-    Meanwhile nothing collects garbage: loading modules leaves none, but the search takes a while.
+    Garbage collection is paused in the block, because it would slow down the imports and find
+    nothing.
 
     Raises:
-        ServerMissing: one of them isn't installed.
+        ServerMissing: One of the server's dependencies isn't installed.
     """
     was_collecting = gc.isenabled()
     gc.disable()

@@ -22,5 +22,4 @@ def arm(name: str, action: Callable[[], None]) -> None:
 
 
 def disarm_all() -> None:
-    """Removes the functions of all failpoints."""
     _armed.clear()

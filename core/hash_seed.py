@@ -1,8 +1,8 @@
-"""Passes the server's hash seed to the processes that run a program.
+"""Passes the server's hash seed to worker processes.
 
-The seed determines the order of a set of strings, and is fixed when an interpreter starts. It is a
-secret, so a process removes it from its environment, where error reports and the subprocesses of
-steps would find it. A ``PYTHONHASHSEED`` that the user has set is left alone.
+The seed determines the iteration order of sets of strings, and is fixed when an interpreter starts.
+It is a secret, so each process removes it from its environment, where error reports and
+subprocesses could see it. A ``PYTHONHASHSEED`` that the user has set is left alone.
 """
 
 import os

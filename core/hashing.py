@@ -1,11 +1,12 @@
-"""Hash functions whose results clients, SDKs and all replicas must agree on.
+"""Stable hash functions, whose results must match across clients, SDKs and replicas.
 
-- Partition keys: XXH3-64 of a byte sequence. In it, a string is its UTF-8 bytes and one 0xFF, and a
-  u64 is eight little-endian bytes.
-- Derived invocation uuids: the first 16 bytes of a SHA-256, or a time and its first 10 bytes.
-- Random seed of an invocation: SipHash-1-3 with a key of zeros.
+- Partition keys use XXH3-64. Strings are encoded as UTF-8 followed by 0xFF, and integers as eight
+  little-endian bytes.
+- Derived invocation uuids are the first 16 bytes of a SHA-256 digest, or a timestamp followed by
+  the first 10 bytes.
+- Random seeds that are derived from an id alone use SipHash-1-3 with an all-zero key.
 
-tests/core/test_ids.py has expected results.
+tests/core/test_ids.py contains test vectors.
 """
 
 import _imp
@@ -38,16 +39,16 @@ def hash_parts(*parts: str | int) -> int:
 
 
 def key_partition_key(key: str) -> int:
-    """Returns the partition key of an object or workflow. Only its key counts, not the service.
+    """Returns the partition key for an object key, a workflow key or a scope.
 
-    Everything in a scope has the partition key of the scope, which is computed in the same way.
+    The service name isn't included, so objects with the same key share a partition.
     """
     return xxhash.xxh3_64_intdigest(key.encode() + b"\xff")
 
 
 def idempotent_service_partition_key(service: str, idempotency_key: str) -> int:
     """Returns the partition key of a plain service's call with an idempotency key."""
-    bucket = key_partition_key(idempotency_key) % SERVICE_BUCKETS  # so calls share cached results
+    bucket = key_partition_key(idempotency_key) % SERVICE_BUCKETS  # Reduce first, to hit the cache.
     return service_bucket_partition_key(service, bucket)
 
 
@@ -60,7 +61,7 @@ def service_bucket_partition_key(service: str, bucket: int) -> int:
 def workflow_uuid(service: str, key: str, scope: str | None = None) -> int:
     """Returns the u128 uuid of a workflow run.
 
-    There is one run per scope, service and key, whatever the handler is called.
+    It depends on the scope, service and key, but not on the handler's name.
     """
     return _sha_uuid("wf", *_parts(scope), service, key)
 
@@ -116,15 +117,15 @@ def idempotent_invocation_id(
 
 
 def run_uuid(schedule: str, created_lsn: int, planned_ms: int) -> int:
-    """Returns the u128 uuid of a schedule's run. It begins with the time, as those of new calls."""
+    """Returns the u128 uuid of a schedule's run. Like a ULID, it starts with a timestamp."""
     parts = (schedule, str(created_lsn), str(planned_ms))
     return planned_ms << 80 | _sha_uuid("schedule", *parts) >> 48
 
 
 def source_record_uuid(created_at_ms: int, *parts: str) -> int:
-    """Returns the u128 uuid of the invocation for a record of a source.
+    """Returns the u128 uuid of the invocation for the source record identified by ``parts``.
 
-    ``parts`` name the record. The uuid begins with its time, as those of new calls.
+    Like a ULID, it starts with a timestamp.
     """
     return (created_at_ms & 0xFFFF_FFFF_FFFF) << 80 | _sha_uuid("source", *parts) >> 48
 
@@ -135,10 +136,10 @@ def random_seed(invocation_id: bytes) -> int:
 
 
 def random_seed_of_run(invocation_id: bytes, created_at_ms: int) -> int:
-    """Returns the seed of an invocation that isn't the only one with its id.
+    """Returns a random seed that depends on both the invocation id and the creation time.
 
-    An id that is derived from a key is used again after the retention. Without the time, the second
-    invocation would repeat the random numbers and UUIDs of the first one.
+    An id that is derived from a key can be reused after the retention period. Without the time, the
+    second invocation would repeat the first one's random numbers and UUIDs.
     """
     high, low = _TWO_U64.unpack_from(invocation_id, 8)
     time = created_at_ms & _U64
@@ -149,7 +150,7 @@ def random_seed_of_run(invocation_id: bytes, created_at_ms: int) -> int:
 
 
 def siphash13(message: bytes) -> int:
-    """Returns SipHash-1-3 with a key of zeros (Aumasson and Bernstein, 2012)."""
+    """Computes SipHash-1-3 with an all-zero key (Aumasson and Bernstein, 2012)."""
     v0, v1, v2, v3 = (
         0x736F6D6570736575,
         0x646F72616E646F6D,
@@ -192,15 +193,15 @@ def _sha_uuid(*parts: str) -> int:
 
 
 def _native_siphash13(message: bytes) -> int:
-    """Returns the same as ``siphash13``, from the function that CPython hashes source files with.
+    """Computes ``siphash13`` with the function that CPython uses to hash source files.
 
-    Every attempt starts with such a hash, and the native function is far faster.
+    The hash may be needed at the start of every attempt, and the native function is far faster.
     """
     return int.from_bytes(_imp.source_hash(0, message), "little")
 
 
 def _choose_siphash13() -> Callable[[bytes], int]:
-    """Returns the native function if this interpreter has it and both agree."""
+    """Returns the native implementation if it is available and correct, and otherwise ours."""
     samples = (b"", b"perdure", bytes(range(32)))
     try:
         is_same = all(_native_siphash13(each) == siphash13(each) for each in samples)

@@ -1,11 +1,11 @@
-"""The names of workers' hosts, and their form in the header of a call. Pure."""
+"""Validates and normalizes workers' host names, and encodes them for the host header."""
 
 from collections.abc import Mapping
 from urllib.parse import quote, unquote
 
 HOST_HEADER = "x-perdure-host"
 HOST_PATH_PREFIX = "/restate/on-host"
-"""May precede the path of a call. Servers that would ignore the header reject this path."""
+"""An optional path prefix that makes older servers reject a call rather than ignore its host."""
 HOSTS_NEED_UPGRADE = "calls to a named host need perdure 0.7.0 or later on every node"
 
 _HOST_CHARACTERS_MAX = 255  # as in DNS
@@ -39,6 +39,6 @@ def format_host(name: str) -> str:
 
 
 def host_parts(headers: Mapping[str, str]) -> tuple[str, ...]:
-    """Returns what a call's host adds to the identity of its group or unique key."""
+    """Returns the components that a call's host adds to its group or unique key, if any."""
     text = headers.get(HOST_HEADER)
     return () if text is None else (HOST_HEADER, normalize_host(unquote(text)))

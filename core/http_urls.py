@@ -1,6 +1,7 @@
-"""Checks http(s) URLs that people write, and guesses what a wrong one was meant to be.
+"""Validates user-supplied HTTP URLs, and suggests corrections for common mistakes.
 
-A wrong URL must not lead to another machine: the system reads ``9080`` as the address 0.0.35.120.
+A typo must not send requests to the wrong machine. For example, the system resolver interprets the
+host ``9080`` as the address 0.0.35.120.
 """
 
 import re
@@ -14,10 +15,10 @@ _HOST = re.compile(r"[A-Z0-9._-]+", re.IGNORECASE | re.ASCII)
 _ABSOLUTE = re.compile(r"https?://(?![/\\])", re.IGNORECASE)
 # "http:/host", "http//host" or "http:9080", but not "httpd:9080".
 _BROKEN_SCHEME = re.compile(r"https?[:;/\\]", re.IGNORECASE)
-# "unix:/socket" isn't an address on the host "unix", and "localhost:$PORT" may lack its variable.
+# Matches a colon without a port, as in "unix:/socket", or "localhost:$PORT" with PORT unset.
 _WITHOUT_PORT = re.compile(r"[^:/\\]+:(?=[/\\]|$)")
-# Whatever was written before the host instead of "http://". A colon before another one is IPv6.
-# These three are compiled for the first wrong URL: that takes a millisecond.
+# These three patterns take a millisecond to compile, so that is deferred until a URL is invalid.
+# _PREFIX matches a mistyped "http://", but not the "::" that starts an IPv6 address.
 _PREFIX = r"(?i)(?:https?(?=[:;/\\])|[a-z][a-z0-9+.-]*(?=:[/\\]))?(?::(?!:)|;)?[/\\]*"
 _SECURE_PREFIX = r"(?i)(?:[a-z]*ps|wss)(?=[:;/\\])"
 _IPV6_WITH_PORT = r"(?ia)([0-9a-f:.]+):([0-9]{4,5})(?=/|$)"
@@ -26,10 +27,10 @@ _PORT = re.compile(r"[0-9]{1,5}(?=/|$)", re.ASCII)
 
 
 def complete_http_url(text: str) -> str:
-    """Returns an absolute http(s) URL. ``host:port`` without a scheme means http.
+    """Validates a URL, adding ``http://`` if it has no scheme.
 
     Raises:
-        ValueError: the text is not such a URL. The message says what was probably meant.
+        ValueError: The URL is invalid. The message suggests a correction if possible.
     """
     url = text.strip()
     has_scheme = "://" in url or _BROKEN_SCHEME.match(url) is not None
@@ -39,10 +40,10 @@ def complete_http_url(text: str) -> str:
 
 
 def check_http_url(url: str) -> str:
-    """Returns an absolute http(s) URL unchanged.
+    """Validates an absolute HTTP or HTTPS URL, and returns it unchanged.
 
     Raises:
-        ValueError: the text is not such a URL. The message says what was probably meant.
+        ValueError: The URL is invalid. The message suggests a correction if possible.
     """
     if (problem := _problem(url)) is None:
         return url
@@ -52,16 +53,16 @@ def check_http_url(url: str) -> str:
 
 
 def check_host(host: str) -> None:
-    """Rejects a host that can't have that name, or that the system would take for an IP address.
+    """Rejects invalid host names, and names that would be misread as an IP address.
 
     Raises:
-        ValueError: the text is neither a host name nor an IP address in its usual form.
+        ValueError: The text is neither a host name nor an IP address in its usual form.
     """
     if ":" in host:
         return  # IPv6
     try:
         name = host.encode("idna").decode()
-    except UnicodeError:  # for example an empty or too long part
+    except UnicodeError:  # For example, a label is empty or too long.
         name = ""
     if not _HOST.fullmatch(name):
         raise ValueError(f"{host} is not a valid host name")
@@ -76,7 +77,7 @@ def check_host(host: str) -> None:
 
 
 def _problem(url: str) -> str | None:
-    """Returns what is wrong with a URL."""
+    """Returns the reason why a URL is invalid, or None if it is valid."""
     if _ABSOLUTE.match(url) is None or any(not each >= "!" or each.isspace() for each in url):
         return f"expected {SYNTAX}"
     try:
@@ -87,13 +88,13 @@ def _problem(url: str) -> str | None:
         if not parts.hostname or address.lower() in ("http:", "https:") or parts.port == 0:
             return f"expected {SYNTAX}"
         check_host(parts.hostname)
-    except ValueError as error:  # also for ports and names that can't exist
+    except ValueError as error:  # This includes invalid ports and host names.
         return str(error)
     return None
 
 
 def _guess(text: str) -> str:
-    """Returns the URL that a text was probably meant to be."""
+    """Returns the URL that the user probably intended."""
     rest = text.strip().strip(_QUOTES)
     scheme = "https" if re.match(_SECURE_PREFIX, rest) else "http"
     while prefix := re.match(_PREFIX, rest):

@@ -1,8 +1,9 @@
-"""Identifiers in their binary form (tables, network) and their text form (people, URLs).
+"""Converts identifiers between their binary and text forms.
 
-The text is ``<prefix>_1<payload>``. The payload is the id in base 62 (digits, lower case, upper
-case), padded to a fixed width. The id's big-endian bytes are read as a little-endian number for
-that. Awakeable ids are unpadded base64url instead. tests/core/test_ids.py has examples.
+Tables and network messages use the binary form. The text form, for users and URLs, is
+``<prefix>_1<payload>``. To compute the payload, the id's big-endian bytes are interpreted as a
+little-endian number, which is written in fixed-width base 62 (0-9, a-z, A-Z). Awakeable ids use
+unpadded base64url instead. See tests/core/test_ids.py for examples.
 """
 
 import base64
@@ -15,15 +16,15 @@ InvocationId = NewType("InvocationId", bytes)
 """24 bytes: partition key (u64) and uuid (u128), big-endian. SDKs rely on this layout."""
 
 PartitionId = NewType("PartitionId", int)
-"""Number of a partition, from 0."""
+"""A zero-based partition number."""
 
 INVOCATION_ID_BYTES = 24
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _DIGITS = {letter: value for value, letter in enumerate(_ALPHABET)}
-# Encoding two letters at a time halves the number of divisions. This encoder runs very often.
+# Encoding two digits at a time halves the number of divisions on this hot path.
 _PAIRS = [high + low for high in _ALPHABET for low in _ALPHABET]
 _PAIR = 62**2
-_FOUR = 62**4  # a remainder of this is small, so dividing it further is quick
+_FOUR = 62**4  # Remainders below this are small enough to divide quickly.
 _TEN = 62**10
 _WIDTH_U64 = 11
 _WIDTH_U128 = 22
@@ -32,7 +33,7 @@ _RESOURCES = frozenset({"inv", "dp", "sub", "snap", "mut", "sign", "prom", "vq"}
 
 
 class IdError(ValueError):
-    """Raised if a text is not a valid identifier. The message is a reason for users."""
+    """Raised for an invalid identifier. The message is shown to users."""
 
 
 def make_invocation_id(partition_key: int, uuid: int) -> InvocationId:
@@ -46,9 +47,9 @@ def partition_key_of(invocation_id: InvocationId) -> int:
 
 
 def partition_of(partition_key: int, partition_count: int) -> PartitionId:
-    """Returns the partition of a key.
+    """Returns the partition that owns a partition key.
 
-    Partitions are ``partition_count`` equal contiguous ranges of the u64 space.
+    The u64 key space is divided into ``partition_count`` equal, contiguous ranges.
     """
     return PartitionId(partition_key * partition_count >> 64)
 
@@ -60,65 +61,65 @@ def first_partition_key(partition: int, partition_count: int) -> int:
 
 @lru_cache(maxsize=1024)
 def format_invocation_id(invocation_id: InvocationId) -> str:
-    """Returns the text form of an invocation id: ``inv_1…``, 38 characters.
+    """Formats an invocation id as ``inv_1…`` (38 characters).
 
-    Results are cached, because an invocation's id is formatted several times within a short time.
+    Results are cached, because an id is usually formatted several times in quick succession.
     """
     return f"inv_{_VERSION}{_format_key(invocation_id[:8])}{_b62(invocation_id[8:])}"
 
 
 def parse_invocation_id(text: str) -> InvocationId:
-    """Returns the invocation id of a text like ``inv_1…``.
+    """Parses an ``inv_1…`` string.
 
     Raises:
-        IdError: the text is not an invocation id.
+        IdError: The text is not an invocation id.
     """
     payload = _payload(text, "inv", _WIDTH_U64 + _WIDTH_U128)
     return InvocationId(_unb62(payload[:_WIDTH_U64], 8) + _unb62(payload[_WIDTH_U64:], 16))
 
 
 def format_deployment_id(ulid: int) -> str:
-    """Returns the text form of a deployment id: ``dp_1…``, 26 characters."""
+    """Formats a deployment id as ``dp_1…`` (26 characters)."""
     return f"dp_{_VERSION}{_b62(ulid.to_bytes(16))}"
 
 
 def parse_deployment_id(text: str) -> int:
-    """Returns the u128 of a text like ``dp_1…``.
+    """Parses a ``dp_1…`` string into a u128.
 
     Raises:
-        IdError: the text is not a deployment id.
+        IdError: The text is not a deployment id.
     """
     return int.from_bytes(_unb62(_payload(text, "dp", _WIDTH_U128), 16))
 
 
 def format_subscription_id(ulid: int) -> str:
-    """Returns the text form of a subscription's id: ``sub_1…``, 27 characters."""
+    """Formats a subscription id as ``sub_1…`` (27 characters)."""
     return f"sub_{_VERSION}{_b62(ulid.to_bytes(16))}"
 
 
 def parse_subscription_id(text: str) -> int:
-    """Returns the u128 of a text like ``sub_1…``.
+    """Parses a ``sub_1…`` string into a u128.
 
     Raises:
-        IdError: the text is not the id of a subscription.
+        IdError: The text is not a subscription id.
     """
     return int.from_bytes(_unb62(_payload(text, "sub", _WIDTH_U128), 16))
 
 
 def format_awakeable_id(invocation_id: InvocationId, signal_index: int) -> str:
-    """Returns ``sign_1…``: the invocation id and the signal's u32 index, as SDKs write it."""
+    """Formats an invocation id and a u32 signal index as ``sign_1…``, as SDKs do."""
     raw = invocation_id + signal_index.to_bytes(4)
     return f"sign_{_VERSION}{base64.urlsafe_b64encode(raw).decode().rstrip('=')}"
 
 
 def parse_awakeable_id(text: str) -> tuple[InvocationId, int] | None:
-    """Returns the invocation and the signal index of an awakeable id.
+    """Parses an awakeable id into its invocation id and signal index.
 
-    Returns None for ``prom_1…``. Journals older than protocol 4 have such ids, and no invocation
-    here can wait for them.
+    Returns None for ``prom_1…`` ids. They predate protocol version 4, so no invocation on this
+    server can be waiting for one.
 
     Raises:
-        IdError: the text is not an awakeable id.
+        IdError: The text is not an awakeable id.
     """
     prefix = text.partition("_")[0]
     payload = _payload(text, "prom" if prefix == "prom" else "sign", None).rstrip("=")
@@ -134,12 +135,12 @@ def parse_awakeable_id(text: str) -> tuple[InvocationId, int] | None:
 
 
 def format_queue_id(partition_key: int, name: bytes) -> str:
-    """Returns the text form of a queue's id: ``vq_1…``, 37 characters."""
+    """Derives a queue's id, formatted as ``vq_1…`` (37 characters)."""
     return f"vq_{_hashed(partition_key, name)}"
 
 
 def format_edit_id(partition_key: int, name: bytes) -> str:
-    """Returns the text form of the id of a waiting change of state: ``mut_1…``, 38 characters."""
+    """Derives a pending state change's id, formatted as ``mut_1…`` (38 characters)."""
     return f"mut_{_hashed(partition_key, name)}"
 
 
@@ -165,14 +166,14 @@ def _payload(text: str, resource: str, width: int | None) -> str:
 
 @lru_cache(maxsize=1024)
 def _format_key(partition_key: bytes) -> str:
-    """Returns the text of a partition key. A plain service has only 512 of them."""
+    """Encodes a partition key. Caching works well, because a plain service has only 512."""
     return _b62(partition_key)
 
 
 def _b62(big_endian: bytes) -> str:
-    """Returns the text for 8 or 16 bytes: 11 or 22 letters.
+    """Encodes 8 or 16 bytes as 11 or 22 base-62 digits.
 
-    The loops are written out, because most of their time would be that of the lists.
+    The loops are unrolled, because building a list would take most of the time.
     """
     pairs, number = _PAIRS, int.from_bytes(big_endian, "little")
     if len(big_endian) == 8:

@@ -1,12 +1,12 @@
 """Assertions that also run in production, even with ``python -O``.
 
-A violated invariant is a bug, not an operating error. It derives from ``BaseException``, so that no
-``except Exception`` hides it.
+A violated invariant is a bug rather than an operational error. The exception derives from
+``BaseException``, so that ``except Exception`` can't swallow it.
 """
 
 
 class InvariantViolation(BaseException):
-    """Raised if an invariant is violated. ``facts`` has the values that are involved."""
+    """Raised when an invariant is violated. ``facts`` contains the relevant values."""
 
     def __init__(self, message: str, facts: dict[str, object]) -> None:
         listed = " ".join(f"{name}={value!r}" for name, value in facts.items())
@@ -15,10 +15,6 @@ class InvariantViolation(BaseException):
 
 
 def invariant(condition: bool, message: str, **facts: object) -> None:
-    """Checks that ``condition`` holds.
-
-    Raises:
-        InvariantViolation: it doesn't hold. The error has ``message`` and all ``facts``.
-    """
+    """Raises ``InvariantViolation`` with the message and facts if ``condition`` is false."""
     if not condition:
         raise InvariantViolation(message, facts)

@@ -1,7 +1,7 @@
-"""Labels and deadlines of invocations: their rules, and their form in headers and metadata. Pure.
+"""Validates invocation labels and deadlines, and encodes them for headers and metadata.
 
-As text, labels are ``name=value`` pairs separated by commas, with percent-encoded values. In a
-change of labels, an empty value removes the label.
+Labels are encoded as comma-separated ``name=value`` pairs with percent-encoded values. In an
+update, an empty value removes the label.
 """
 
 import re
@@ -11,17 +11,17 @@ from urllib.parse import quote, unquote
 from perdure.core.limits import LABEL_NAME_CHARACTERS_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX
 
 Labels = tuple[tuple[str, str], ...]
-"""Names and values, sorted by name. Each name occurs once."""
+"""(name, value) pairs with unique names, sorted by name."""
 
 LABELS_HEADER = "x-perdure-labels"
 DEADLINE_HEADER = "x-perdure-deadline"
 LABEL_METADATA = "perdure.label."
-"""Followed by a label's name, the key of its template in the metadata of a handler."""
+"""The prefix of the handler metadata key that stores a label's template."""
 DEADLINE_METADATA = "perdure.deadline"
 DEADLINE_MESSAGE = "canceled: deadline exceeded"
-"""The message of the failure that an expired invocation ends with."""
+"""The error message for an invocation that has missed its deadline."""
 APPLIED_HEADER = b"x-perdure-applied"
-"""In a response of the ingress: the server supports the call's labels and its deadline."""
+"""The response header that confirms that the server supports labels and deadlines."""
 
 _NAME = re.compile(rf"[A-Za-z0-9_.-]{{1,{LABEL_NAME_CHARACTERS_MAX}}}")
 _DATE = re.compile(r"[0-9]{4}-")
@@ -33,11 +33,7 @@ def is_absolute_deadline(text: str) -> bool:
 
 
 def check_label(name: str, value: str = "") -> None:
-    """Checks the name and value of a label.
-
-    Raises:
-        ValueError: One of them is invalid.
-    """
+    """Raises ``ValueError`` if a label's name or value is invalid."""
     if _NAME.fullmatch(name) is None:
         raise ValueError(
             f"{name[:80]!r} is not a valid label name: use up to {LABEL_NAME_CHARACTERS_MAX} "
@@ -60,19 +56,19 @@ def check_label_count(labels: Labels) -> None:
 
 
 def merge_labels(labels: Labels, changes: Iterable[tuple[str, str]]) -> Labels:
-    """Returns the labels after the changes."""
+    """Returns the labels with the changes applied. An empty value removes a label."""
     merged = dict(labels)
     merged.update(changes)
     return tuple(sorted(each for each in merged.items() if each[1]))
 
 
 def format_labels(labels: Iterable[tuple[str, str]]) -> str:
-    """Returns labels as text."""
+    """Encodes labels as comma-separated ``name=value`` pairs."""
     return ",".join(f"{name}={quote(value, safe='/:@')}" for name, value in labels)
 
 
 def parse_labels(text: str) -> Labels:
-    """Returns the labels in a text, including those with an empty value.
+    """Parses encoded labels, including any with an empty value.
 
     Raises:
         ValueError: The text or one of its labels is invalid.

@@ -1,4 +1,4 @@
-"""Amounts of memory: what this process uses, and limits that users write."""
+"""Measures this process's memory use, and parses memory sizes."""
 
 import re
 import resource
@@ -9,7 +9,7 @@ _SIZE = re.compile(r"(\d+(?:\.\d+)?) ?(?:([KMG])(I?)B?|B)")
 
 
 def resident_bytes() -> int:
-    """Returns the resident memory of this process. Without ``/proc``, returns its peak."""
+    """Returns the resident set size, or its peak on systems without ``/proc``."""
     try:
         with open(_STATM, encoding="ascii") as file:
             return int(file.read().split()[1]) * resource.getpagesize()
@@ -19,10 +19,10 @@ def resident_bytes() -> int:
 
 
 def parse_memory(text: str) -> int:
-    """Returns the bytes of an amount such as ``500MB``, ``2GiB`` or ``512Mi``.
+    """Parses a size such as ``500MB``, ``2GiB`` or ``512Mi`` into bytes.
 
     Raises:
-        ValueError: the text is not a positive number with a unit.
+        ValueError: The text is not a positive number with a unit.
     """
     match = _SIZE.fullmatch(text.strip().upper())
     if match is not None:

@@ -21,9 +21,9 @@ from perdure.core.structured_logging import logger
 
 log = logger("process")
 
-# Output that waits for a slow reader. This is about 40,000 lines; further ones are dropped.
+# The buffer for a slow reader, which holds about 40,000 lines. Further lines are dropped.
 OUTPUT_QUEUE_BYTES_MAX = 4 * MIB
-# How long an exiting process waits for the reader of its output.
+# How long an exiting process waits for its output to be read.
 OUTPUT_FLUSH_MS = 2_000
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 @cache
 def pid_namespace() -> str:
-    """Returns a token that two processes share only if a pid means the same to both.
+    """Returns a token that identifies this process's pid namespace, or "" if it is unknown.
 
-    It is empty if that can't be determined.
+    Two processes can compare pids only if their tokens are equal.
     """
     if sys.platform != "linux":
         return socket.gethostname()

@@ -1,7 +1,7 @@
-"""Retry policies: the delay before each retry, and when to give up.
+"""Retry policies and exponential backoff.
 
-Delays grow by a factor, up to a maximum. Jitter adds up to 30 % of the delay, or up to 3 ms if that
-is more.
+Delays grow by a constant factor up to a maximum. Jitter adds up to 30% of the delay or up to 3 ms,
+whichever is greater.
 """
 
 import msgspec
@@ -13,20 +13,18 @@ _JITTER_MS_MIN = 3.0
 
 
 class RetryPolicy(msgspec.Struct, frozen=True, kw_only=True):
-    """Parameters of a retry schedule.
-
-    ``attempts_max`` includes the first attempt. None means no limit, and 0 is the same as 1.
-    """
+    """An exponential backoff schedule with an optional limit on attempts."""
 
     initial_interval_ms: float
     exponentiation_factor: float
     interval_ms_max: float | None
+    # Includes the first attempt. None means no limit, and 0 is treated as 1.
     attempts_max: int | None
 
     def delay_ms(self, retry: int) -> float | None:
-        """Returns the milliseconds before a retry (counted from 1), without jitter.
+        """Returns the delay before the nth retry (starting at 1), without jitter.
 
-        Returns None if there is to be no further retry.
+        Returns None if the attempts are exhausted.
         """
         if self.attempts_max is not None and retry >= max(self.attempts_max, 1):
             return None
@@ -64,7 +62,7 @@ class Backoff:
 
 
 class RestartBackoff:
-    """Delays before the restarts of a process. They double until it stays up for ``max_ms``."""
+    """Exponential backoff for restarting a process. It resets after an uptime of ``max_ms``."""
 
     def __init__(self, initial_ms: float, max_ms: float) -> None:
         self.failures = 0
@@ -81,5 +79,5 @@ class RestartBackoff:
 
 
 def with_jitter(delay_ms: float, entropy: Entropy) -> float:
-    """Returns the delay plus a random part of it."""
+    """Adds random jitter to a delay."""
     return delay_ms + entropy.jitter(max(delay_ms * _JITTER_SHARE, _JITTER_MS_MIN))

@@ -1,4 +1,4 @@
-"""A value that no log line, response or error shows. Pure."""
+"""Keeps secrets out of logs, responses and error messages."""
 
 import re
 from typing import Generic, TypeVar
@@ -6,14 +6,14 @@ from typing import Generic, TypeVar
 T = TypeVar("T", str, bytes)
 
 MASK = "***"
-# User and password of a URL. A password may contain "@".
+# Matches the credentials in a URL. A password may contain "@".
 _CREDENTIALS = re.compile(r"(?<=//)[^/\s'\"]*@")
 
 
 class Secret(Generic[T]):
-    """A password, key or header value. Only ``reveal`` returns it.
+    """Wraps a password, key or header value, which is accessible only through ``reveal``.
 
-    JSON encoders refuse this type, so it can't get into a response or a register by mistake.
+    JSON encoders reject this type, so it can't accidentally leak into a response or a register.
     """
 
     __slots__ = ("_value",)
@@ -35,5 +35,5 @@ class Secret(Generic[T]):
 
 
 def mask_credentials(text: str) -> str:
-    """Returns a text without the user names and passwords of its URLs."""
+    """Masks the user names and passwords of any URLs in the text."""
     return _CREDENTIALS.sub(f"{MASK}@", text)

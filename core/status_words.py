@@ -1,7 +1,7 @@
-"""The words that people see for the statuses and outcomes of invocations.
+"""Display names for invocation statuses and outcomes.
 
-The command line reads this table, and a test keeps the web UI's ``lib/statuses.js`` equal to it.
-JSON and SQL use the names on the left.
+JSON and SQL use the keys of ``STATUS_WORDS``, and the command line shows the values. A test keeps
+the web UI's ``lib/statuses.js`` in sync with this table.
 """
 
 from collections.abc import Iterable
@@ -25,9 +25,9 @@ SYNONYMS: dict[str, tuple[str, ...]] = {
     **{word: (name,) for name, word in STATUS_WORDS.items() if word != name},
     "queued": ("pending", "ready"),
 }
-"""Displayed words that filters accept, although they aren't the name of a status."""
+"""Display names that filters accept as aliases for statuses."""
 
 
 def resolve_synonyms(words: Iterable[str]) -> list[str]:
-    """Replaces displayed words with the names of statuses, which older nodes accept too."""
+    """Replaces aliases with the canonical status names, which older nodes also accept."""
     return [name for word in words for name in SYNONYMS.get(word, (word,))]

@@ -1,7 +1,7 @@
-"""Structured logging: events with a stable dotted name and typed fields, one line each.
+"""Structured logging, in which each event has a stable dotted name and typed fields.
 
-``log = logger("wal")``, then ``log.info("wal.file.rolled", seq=3)``. The level ``error`` is only
-for events that an operator can act on.
+Create a logger with ``log = logger("wal")``, and then call ``log.info("wal.file.rolled", seq=3)``.
+Reserve the ``error`` level for problems that an operator can act on.
 """
 
 import json
@@ -20,7 +20,7 @@ _LEVEL_COLOURS = {"DEBUG": "2", "INFO": "32", "WARNING": "33", "ERROR": "31;1"}
 
 
 class EventLogger:
-    """Writes the events of one area. Fields are passed as keywords."""
+    """Logs the events of one component. Fields are passed as keyword arguments."""
 
     __slots__ = ("_logger",)
 
@@ -44,7 +44,7 @@ class EventLogger:
         self._write(logging.ERROR, event, fields, cause)
 
     def report(self, event: str, **fields: object) -> None:
-        """Writes an event that an operator has asked for, whatever the configured level."""
+        """Logs an event that an operator has requested, regardless of the configured level."""
         record = self._logger.makeRecord(
             self._logger.name, logging.INFO, "", 0, event, (), None, extra={"fields": fields}
         )
@@ -59,17 +59,17 @@ class EventLogger:
 
 
 def logger(area: str) -> EventLogger:
-    """Returns the event logger of an area (``wal``, ``invoker``, …)."""
+    """Returns the logger for a component, such as ``wal`` or ``invoker``."""
     return EventLogger(area)
 
 
 def configure(level: str, log_format: LogFormat, colours: bool | None = None) -> None:
-    """Writes events of ``level`` and above to stderr. Further calls replace the settings.
+    """Sends events at ``level`` and above to stderr, replacing any earlier configuration.
 
-    ``colours`` is None if the terminal and its user decide.
+    If ``colours`` is None, it is detected from the terminal and the environment.
 
     Raises:
-        ValueError: ``level`` is not the name of a level.
+        ValueError: ``level`` is not a valid log level.
     """
     handler = logging.StreamHandler(sys.stderr)
     if log_format == "json":
@@ -87,7 +87,7 @@ _process_fields: dict[str, object] = {}
 
 
 def name_process(**fields: object) -> None:
-    """Adds fields to all events of this process. Processes that share stderr need that."""
+    """Adds fields to every event, to distinguish processes that share stderr."""
     _process_fields.update(fields)
 
 
@@ -97,7 +97,7 @@ def _fields(record: logging.LogRecord) -> dict[str, object]:
 
 
 class _LineFormatter(logging.Formatter):
-    """Formats an event as text. ``is_compact``: in one line, even with an exception."""
+    """Formats an event as text. Compact mode keeps even tracebacks on a single line."""
 
     def __init__(self, colours: bool, is_compact: bool) -> None:
         super().__init__()

@@ -1,7 +1,7 @@
-"""Statistics of durations: count, sum and quantiles of the latest ones.
+"""A summary metric for durations: their count, their sum and recent quantiles.
 
-Adding a duration costs two additions and a store, so it is cheap enough for hot paths. Sorting
-happens when the statistics are read.
+Recording a duration costs two additions and a store, so it is cheap enough for hot paths. Sorting
+is deferred until the statistics are read.
 """
 
 from array import array
@@ -9,18 +9,17 @@ from array import array
 import msgspec
 
 RECENT_COUNT = 512
-"""Number of latest durations that quantiles are computed from. A power of two."""
+"""The number of recent samples used for quantiles. It must be a power of two."""
 QUANTILES = (0.5, 0.9, 0.99, 1.0)
 
 
 class SummaryStatistics(msgspec.Struct, frozen=True):
-    """Count and sum of all durations, in seconds.
-
-    ``quantiles`` has the values at ``QUANTILES``. It is empty if there are no durations.
-    """
+    """A snapshot of a ``Summary``, in seconds."""
 
     count: int
+    # The sum of all durations.
     seconds: float
+    # The values at ``QUANTILES``, or empty if nothing has been recorded.
     quantiles: tuple[float, ...]
 
 
@@ -28,7 +27,7 @@ NO_DURATIONS = SummaryStatistics(0, 0.0, ())
 
 
 class Summary:
-    """Collects durations since the process started."""
+    """Records durations, retaining the most recent ones in a ring buffer."""
 
     __slots__ = ("_count", "_recent", "_seconds")
 

@@ -15,7 +15,7 @@ from enum import StrEnum
 DRAIN = b"D"
 """Finish the running steps, however long they take, and exit."""
 CONNECTION = b"+"
-"""Serve the attached connection. The worker reports ``RECEIVED``, and its end with a newline."""
+"""Serve the attached connection. Report ``RECEIVED``, and send an empty line when it closes."""
 PING = b"?"
 """Report ``ALIVE``, which shows that the event loop is running."""
 
@@ -23,19 +23,19 @@ _SEND_S = 5.0
 
 
 class Report(StrEnum):
-    """What a worker tells its supervisor."""
+    """The types of message that a worker sends to its supervisor."""
 
-    READY = "ready"  # with the names of its services
-    PROBLEM = "problem"  # with the reason why it can't get ready
-    REPLACE = "replace"  # with the reason
-    STOPPED = "stopped"  # it has no work left, and is about to exit
-    RUNNING = "running"  # with the steps of an isolated worker, as JSON
-    ALIVE = "alive"  # with the milliseconds for which it may miss pings, or 0 for no limit
+    READY = "ready"  # The text lists the worker's services.
+    PROBLEM = "problem"  # The text explains why the worker can't become ready.
+    REPLACE = "replace"  # The text explains why the worker should be replaced.
+    STOPPED = "stopped"  # The worker has no work left, and is about to exit.
+    RUNNING = "running"  # The text lists an isolated worker's steps as JSON.
+    ALIVE = "alive"  # The text is the ping timeout in milliseconds, or 0 for none.
     RECEIVED = "received"  # a connection has arrived, so the supervisor can close its own copy
 
 
 class SupervisorLink:
-    """Reports to the supervisor from any thread, and receives its orders on the event loop."""
+    """Sends reports from any thread, and receives the supervisor's commands on the event loop."""
 
     current: "SupervisorLink | None" = None
 
@@ -65,7 +65,7 @@ class SupervisorLink:
         self._send(b"\n")
 
     def receive(self) -> None:
-        """Handles all orders that have arrived."""
+        """Handles all pending commands from the supervisor."""
         while True:
             try:
                 order, descriptors, _, _ = socket.recv_fds(self._receiver, 1, 1)

@@ -1,7 +1,7 @@
-"""Supervises the background tasks of a process.
+"""Supervises a process's background tasks.
 
-If a task ends with an exception, the supervisor keeps the first one and ``wait_failed`` returns it.
-The process can then stop with that error instead of running on without the task.
+The supervisor records the first exception from any task, and ``wait_failed`` returns it. The
+process can then exit with that error instead of silently continuing without the task.
 """
 
 import asyncio
@@ -18,11 +18,11 @@ T = TypeVar("T")
 
 
 class RestartRequested(Exception):
-    """Given to ``Supervisor.fail``, makes a node stop and start again."""
+    """Pass this to ``Supervisor.fail`` to restart the node."""
 
 
 class Supervisor:
-    """Holds named tasks until ``aclose``."""
+    """Runs named background tasks, and reports the first failure."""
 
     def __init__(self) -> None:
         self._tasks: dict[asyncio.Task[None], str] = {}
@@ -63,9 +63,9 @@ class Supervisor:
 
 
 def spawn_critical(work: Coroutine[None, None, None], name: str) -> asyncio.Task[None]:
-    """Runs a task that isn't awaited, and must not end by an exception.
+    """Starts a background task whose failure is fatal.
 
-    The handler of the event loop gets the exception at once, and ends the node.
+    An exception is passed immediately to the event loop's exception handler, which stops the node.
     """
     task = asyncio.create_task(work, name=name)
     task.add_done_callback(lambda done: None if done.cancelled() else done.result())
@@ -73,9 +73,10 @@ def spawn_critical(work: Coroutine[None, None, None], name: str) -> asyncio.Task
 
 
 async def run_together(*works: Awaitable[T]) -> list[T]:
-    """Awaits several things concurrently, and returns their results in order.
+    """Runs awaitables concurrently, and returns their results in order.
 
-    The first failure cancels the others. Unlike in a task group, it is raised as it is.
+    The first failure cancels the others. Unlike with a task group, it isn't wrapped in an
+    ``ExceptionGroup``.
     """
     tasks = [asyncio.ensure_future(work) for work in works]
     try:
@@ -86,11 +87,11 @@ async def run_together(*works: Awaitable[T]) -> list[T]:
 
 
 def _fix_timeout_errors() -> None:
-    """Makes ``asyncio.timeout`` always raise TimeoutError.
+    """Patches ``asyncio.timeout`` so that it always raises TimeoutError.
 
-    Before Python 3.11.4 (Debian 12 has 3.11.2) it raises CancelledError in a task that was
-    cancelled before and continued, as task groups do. A loop that waits with a timeout would then
-    end silently.
+    Before Python 3.11.4 (Debian 12 has 3.11.2), it raises CancelledError in a task that has
+    survived an earlier cancellation, as happens with task groups. A loop that waits with a timeout
+    would then exit silently.
     """
     timeout: Any = asyncio.Timeout
     enter, leave = timeout.__aenter__, timeout.__aexit__

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from perdure.core.limits import TEXT_FILE_BYTES_MAX
 
-# The little-endian mark of UTF-32 starts with that of UTF-16, so it has to come first.
+# UTF-32 must come first, because its little-endian BOM starts with the UTF-16 one.
 _MARKS = (
     (codecs.BOM_UTF32_LE, "UTF-32"),
     (codecs.BOM_UTF32_BE, "UTF-32"),
@@ -30,20 +30,16 @@ def read_text(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> str:
 
 
 def read_utf8(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> bytes:
-    """Returns the content of a file as ``to_utf8`` converts it.
-
-    Raises:
-        OSError, ValueError: as for ``read_text``.
-    """
+    """Reads a file, and converts it with ``to_utf8``. Raises the same errors as ``read_text``."""
     return to_utf8(read_bytes(path, bytes_max))
 
 
 def read_bytes(path: Path, bytes_max: int = TEXT_FILE_BYTES_MAX) -> bytes:
-    """Returns the content of a file unchanged.
+    """Reads a file as bytes, subject to a size limit.
 
     Raises:
-        OSError: the file can't be read.
-        ValueError: it is too large.
+        OSError: The file can't be read.
+        ValueError: The file is too large.
     """
     with path.open("rb") as file:
         content = file.read(bytes_max + 1)
@@ -69,10 +65,10 @@ def decode_text(content: bytes) -> str:
 def to_utf8(content: bytes) -> bytes:
     """Converts text with a byte order mark to UTF-8 without one.
 
-    Other content isn't validated, because the comments of a PEM file may be in any encoding.
+    Other content isn't validated, because the comments in a PEM file may use any encoding.
 
     Raises:
-        ValueError: it is damaged UTF-16 or UTF-32, or lacks the mark that they need.
+        ValueError: The content is invalid UTF-16 or UTF-32, or lacks a required byte order mark.
     """
     for mark, encoding in _MARKS:
         if content.startswith(mark):
@@ -86,5 +82,5 @@ def to_utf8(content: bytes) -> bytes:
 
 
 def explain_unreadable(error: OSError | ValueError) -> str:
-    """Returns the words that follow a file's name in a message about a failed read."""
+    """Describes a read error as a phrase that can follow the file's name."""
     return f"can't be read: {error.strerror or error}" if isinstance(error, OSError) else str(error)

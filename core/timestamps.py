@@ -1,23 +1,23 @@
-"""Formats and parses times. Pure: it reads no clock."""
+"""Formats and parses RFC 3339 timestamps."""
 
 from datetime import UTC, datetime
 
 _TIME_MS_MAX = 253_402_300_799_999
-"""The last moment that has a date: a retention may be longer."""
+"""The end of the year 9999. Later times, such as those from a long retention, are clamped."""
 
 
 def format_time(time_ms: int) -> str:
-    """Formats a time as clients parse it: RFC 3339 in UTC with a ``Z``."""
+    """Formats a time as RFC 3339 in UTC, with the ``Z`` suffix that clients expect."""
     seconds, rest_ms = divmod(min(time_ms, _TIME_MS_MAX), 1000)
     stamp = datetime.fromtimestamp(seconds, UTC).replace(microsecond=rest_ms * 1000)
     return stamp.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def parse_time(text: str) -> int:
-    """Returns the milliseconds since the epoch of a time in RFC 3339.
+    """Parses an RFC 3339 timestamp into milliseconds since the epoch.
 
     Raises:
-        ValueError: The text isn't a time, or has no time zone.
+        ValueError: The text is malformed, or has no time zone.
     """
     moment = datetime.fromisoformat(text)
     if moment.tzinfo is None:

@@ -1,4 +1,4 @@
-"""Unix sockets: the file of a node's admin API, and the user at the other end of a connection."""
+"""The admin API's Unix socket, and peer credentials for Unix sockets."""
 
 import socket
 import struct
@@ -6,23 +6,23 @@ import sys
 from typing import Protocol
 
 ADMIN_SOCKET = "admin.sock"
-"""Name of the file in the node's folder."""
+"""The socket's file name within the node's directory."""
 
-# Linux's struct ucred: process, user, group.
+# Linux's struct ucred: pid, uid, gid.
 _UCRED = struct.Struct("iII")
-# macOS's struct xucred begins with version and user; 16 groups follow. Its header names the option.
+# macOS's struct xucred: version, uid, group count, and 16 groups.
 _XUCRED = struct.Struct("IIh2x16I")
 _SOL_LOCAL, _LOCAL_PEERCRED = 0, 1
 
 
 class Connected(Protocol):
-    """A connected Unix socket, also as the transport of an event loop shows it."""
+    """A connected Unix socket, or the wrapper that an event loop transport exposes."""
 
     def getsockopt(self, level: int, optname: int, buflen: int, /) -> bytes: ...
 
 
 def peer_user(connected: Connected) -> int:
-    """Returns the user that runs the process at the other end, as the kernel knows it."""
+    """Returns the uid of the peer process, as reported by the kernel."""
     if sys.platform == "linux":
         data = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
         return int(_UCRED.unpack(data)[1])

@@ -1,6 +1,6 @@
-"""Tells which ``PERDURE_…`` environment variables configure a node. Pure.
+"""Determines which ``PERDURE_…`` environment variables configure a node.
 
-Workers and embedded engines need to know this too, in order to warn that they ignore them.
+Workers and embedded engines also use this, to warn about variables that they ignore.
 """
 
 import re
@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 PREFIX = "PERDURE_"
 CONFIG_VARIABLE = "PERDURE_CONFIG"
-# Variables of commands, clients and workers, without the prefix.
+# Variables for the command line, clients and workers, without the prefix.
 _OF_CLIENTS = frozenset(
     {
         "ADMIN_URL",
@@ -24,9 +24,9 @@ _OF_CLIENTS = frozenset(
         "ZONE",
     }
 )
-# Variables that Kubernetes sets for a service with the name of the prefix, such as PERDURE_PORT.
+# Variables that Kubernetes sets for a Service named "perdure", such as PERDURE_PORT.
 _OF_PLATFORMS = r"(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_[0-9]+_(TCP|UDP|SCTP)(_\w+)?)"
-# What deploy/Dockerfile sets, whichever command the container runs.
+# Defaults that deploy/Dockerfile sets for every command.
 _OF_IMAGE = {
     "PERDURE_BASE_DIR": "/var/lib/perdure",
     "PERDURE_BIND_IP": "*",
@@ -46,10 +46,10 @@ def find_node_variables(environment: Mapping[str, str]) -> list[str]:
 
 
 def is_node_variable(stem: str) -> bool:
-    """True if ``PERDURE_<stem>`` isn't meant for a client or set by the platform."""
+    """Returns whether ``PERDURE_<stem>`` is neither for clients nor set by the platform."""
     return stem not in _OF_CLIENTS and not is_platform_variable(stem)
 
 
 def is_platform_variable(stem: str) -> bool:
-    """True if Kubernetes sets such a variable for a service with the name of the prefix."""
+    """Returns whether ``PERDURE_<stem>`` looks like a Kubernetes service variable."""
     return re.fullmatch(_OF_PLATFORMS, stem, re.ASCII) is not None

@@ -22,7 +22,7 @@ from perdure.core.worker_process import Show, WorkerProcess
 
 log = logger("handlers")
 
-# Pauses before a process with handlers that has ended starts again beside its node.
+# The backoff for restarting a worker that has exited.
 HANDLER_RESTART_MS_INITIAL = 200
 HANDLER_RESTART_MS_MAX = 30_000
 # Recycling waits while a worker has this many predecessors that are still draining. Otherwise a low
@@ -34,11 +34,11 @@ _backoff = partial(RestartBackoff, HANDLER_RESTART_MS_INITIAL, HANDLER_RESTART_M
 
 
 class WorkerFailed(Exception):
-    """A new worker didn't get ready. The message has the reason."""
+    """A new worker failed to become ready. The message explains why."""
 
 
 class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How long a worker's steps get in a shutdown, when it is recycled, and what it serves."""
+    """A worker's shutdown grace period, recycling limits and service filter."""
 
     grace_s: float = limits.STEP_GRACE_MS / 1000
     invocations_max: int | None = None
@@ -46,7 +46,7 @@ class WorkerOptions(msgspec.Struct, frozen=True, kw_only=True):
     only: tuple[str, ...] = ()  # the values of --only
 
     def to_arguments(self) -> list[str]:
-        """Returns the same as options of ``perdure run``."""
+        """Returns the equivalent command-line options for ``perdure run``."""
         options = {
             "grace": self.grace_s,
             "only": ",".join(self.only) if self.only else None,
@@ -73,16 +73,16 @@ class WorkerGroup:
         self.on_crash: Callable[[WorkerProcess], bool] = lambda _: True
         """Called when a current worker has exited. Returns whether to restart it."""
         self.fetch_environment: Callable[[], Awaitable[Mapping[str, str]]] = _no_variables
-        """Returns more variables for the next worker, or raises ``WorkerFailed``."""
+        """Returns extra environment variables for the next worker, or raises ``WorkerFailed``."""
         self.shares_stdin = False
-        """Whether the next worker, and no later one, inherits stdin. Debuggers need that."""
+        """If true, only the next worker inherits stdin, which debuggers need."""
         self._command, self._env, self._outputs = command, env or {}, outputs
         self._grace_s = grace_s
         self._clock = clock
         self._backoffs = {f"handlers-{number + 1}": _backoff() for number in range(count)}
         self._current = dict[str, WorkerProcess]()
         self._restarts = dict[str, asyncio.Task[None]]()
-        self._watchers = dict[WorkerProcess, asyncio.Task[None]]()  # of all live workers
+        self._watchers = dict[WorkerProcess, asyncio.Task[None]]()  # One per live worker.
         self._recyclers = dict[WorkerProcess, asyncio.Task[None]]()
         self._changed = asyncio.Event()
         self._reloading = asyncio.Lock()
@@ -99,9 +99,9 @@ class WorkerGroup:
         return [worker for worker in self._current.values() if worker.is_ready]
 
     def fork_first(self) -> int | None:
-        """Forks the first worker, which saves the startup time of an interpreter.
+        """Forks the first worker, which avoids starting another interpreter.
 
-        Call it before there is an event loop. The result is that of ``WorkerProcess.fork``.
+        Call this before creating an event loop. See ``WorkerProcess.fork`` for the return value.
         """
         with suppress(OSError):  # ``start`` retries
             worker = WorkerProcess(next(iter(self._backoffs)), self._outputs)
@@ -119,16 +119,17 @@ class WorkerGroup:
                 self._restarts[name] = asyncio.create_task(self._restart(name, 0))
 
     async def wait_until(self, condition: Callable[[], object]) -> None:
-        """Waits for a condition on the workers."""
+        """Waits until ``condition`` is true, checking it whenever a worker's state changes."""
         while not condition():
             await self._changed.wait()
 
     async def reload(self, timeout_s: float) -> tuple[list[int], list[int]]:
-        """Replaces all workers gracefully. Returns the ids of the new and the draining ones.
+        """Replaces all workers gracefully. Returns the pids of the new and the draining workers.
+
+        If the reload fails or is cancelled, the old workers keep serving.
 
         Raises:
-            WorkerFailed: a new worker didn't get ready. As after a cancellation, the old workers
-                keep serving.
+            WorkerFailed: A new worker failed to become ready.
         """
         async with self._reloading:
             try:
@@ -141,7 +142,7 @@ class WorkerGroup:
         return [each.child.pid for each in started], [each.child.pid for each in draining]
 
     def kill_all(self) -> None:
-        """Cuts ``stop`` short."""
+        """Kills all workers immediately, which also ends any wait in ``stop``."""
         for worker in self._watchers:
             worker.child.kill()
 
@@ -175,7 +176,7 @@ class WorkerGroup:
         await asyncio.sleep(delay_s)
         try:
             self._current[name] = self._spawn(name, await self.fetch_environment())
-        except (OSError, WorkerFailed) as error:  # usually a shortage or an outage, which passes
+        except (OSError, WorkerFailed) as error:  # Usually a temporary shortage or outage.
             self.last_failure = f"a worker can't be started: {error}"
             delay_ms = self._restart_later(name, 0)
             log.error("handlers.start.failed", process=name, reason=error, restart_ms=delay_ms)
@@ -243,11 +244,7 @@ class WorkerGroup:
                 return
 
     async def _replace(self, names: Sequence[str], timeout_s: float) -> list[WorkerProcess]:
-        """Replaces the current workers with these names: all of them, or none.
-
-        Raises:
-            WorkerFailed: a candidate didn't get ready.
-        """
+        """Replaces either all of the named workers or, if any candidate fails, none of them."""
         candidates = list[WorkerProcess]()
 
         def find_failure() -> str:
@@ -299,5 +296,5 @@ async def _no_variables() -> Mapping[str, str]:
 
 
 def _kill_after(worker: WorkerProcess, delay_s: float) -> None:
-    """Kills a worker, unless it has exited by then."""
+    """Kills a worker if it is still running after the delay."""
     asyncio.get_running_loop().call_later(delay_s, worker.child.kill)

@@ -1,4 +1,4 @@
-"""One worker as its supervisor sees it: the process, its output and its reports."""
+"""The supervisor's handle for one worker: its process, its output and its reports."""
 
 import asyncio
 import json
@@ -16,10 +16,10 @@ from perdure.core.supervisor_link import CONNECTION, DRAIN, PING, Report
 
 log = logger("handlers")
 
-# How often a supervisor pings its workers, and how long one may fail to answer unreported.
+# The ping interval, and how long a worker may miss pings before a warning is logged.
 HANDLER_PING_MS = 1_000
 HANDLER_UNRESPONSIVE_MS = 30_000
-# A longer line from a worker is split, so that output without line ends can't fill the memory.
+# Longer lines are split, so that output without newlines can't exhaust memory.
 OUTPUT_LINE_BYTES_MAX = 256 * KIB
 
 
@@ -32,13 +32,13 @@ _LAST_LINES = 20
 
 
 class WorkerProcess:
-    """A worker. Start it with ``spawn`` or ``fork``, and then await ``watch``.
+    """A worker process. Start it with ``spawn`` or ``fork``, and then await ``watch``.
 
-    ``outputs`` maps the descriptors to capture (1, 2 or both) to their receivers. Descriptors with
-    the same receiver share a pipe, and the others are inherited.
+    ``outputs`` maps the file descriptors to capture (1, 2 or both) to callbacks. Descriptors with
+    the same callback share a pipe, and descriptors that aren't captured are inherited.
 
     Raises:
-        OSError: there are no file descriptors left.
+        OSError: No file descriptors are available.
     """
 
     child: Child
@@ -49,7 +49,7 @@ class WorkerProcess:
         self.problem = ""
         self.connection_count = 0
         self.on_report: Callable[[Report, str], None] = lambda _, __: None
-        self.was_frozen = False  # and has been killed for it
+        self.was_frozen = False  # True if the worker was killed for missing pings.
         self._frozen_ms_max = 0
         self._ping_age_ms: int | None = None  # None once the last ping has been answered
         self._last_lines = deque[bytes](maxlen=_LAST_LINES)
@@ -75,7 +75,7 @@ class WorkerProcess:
 
     @property
     def is_unresponsive(self) -> bool:
-        """True if it has missed pings for long enough to be reported."""
+        """True if the worker has missed pings for long enough to warrant a warning."""
         limit_ms = min(HANDLER_UNRESPONSIVE_MS, self._frozen_ms_max)
         return self._ping_age_ms is not None and self._ping_age_ms >= limit_ms
 
@@ -97,7 +97,7 @@ class WorkerProcess:
             on_failure.pop_all()
 
     def fork(self) -> int | None:
-        """Forks. Returns the descriptor for its ``SupervisorLink`` in the worker, else None."""
+        """Forks. Returns the ``SupervisorLink`` descriptor in the child, None in the parent."""
         with self._theirs, self._ours:
             if (child := fork_child()) is not None:
                 self.child, self._ours = child, self._ours.pop_all()
@@ -107,9 +107,9 @@ class WorkerProcess:
             return self._their_channel.detach()
 
     async def watch(self) -> int:
-        """Passes on output and reports until the process exits. Returns its exit code.
+        """Forwards output and reports until the process exits, and returns its exit code.
 
-        A worker that stays frozen for longer than the limit that it has reported is killed.
+        The worker is killed if it misses pings for longer than the timeout that it has reported.
         """
         with self._ours:
             for reader in self._readers:
@@ -129,7 +129,7 @@ class WorkerProcess:
         """Tells the worker to finish its steps and exit."""
         try:
             self._channel.send(DRAIN)
-        except OSError:  # it is behind with its connections: the end of the stream means the same
+        except OSError:  # The socket is full, but EOF also makes the worker drain.
             with suppress(OSError):
                 self._channel.shutdown(socket.SHUT_WR)
 
@@ -148,14 +148,17 @@ class WorkerProcess:
         return True
 
     def describe_failure(self) -> str:
-        """Returns why the worker isn't ready, or nothing if it may still get there."""
+        """Returns why the worker has failed, or an empty string if it hasn't."""
         if self.problem or self.child.exit_code is None:
             return self.problem
         lines = [line.decode(errors="replace") for line in self._last_lines]
         return "\n".join([*lines, f"the worker exited ({describe_exit(self.child.exit_code)})"])
 
     async def _ping(self) -> None:
-        """Counts intervals instead of reading a clock, in case this process is suspended too."""
+        """Pings the worker periodically.
+
+        This counts intervals instead of reading a clock, in case the supervisor is suspended too.
+        """
         while not self.was_frozen:
             await asyncio.sleep(HANDLER_PING_MS / 1000)
             if self._ping_age_ms is not None:
@@ -190,7 +193,7 @@ class WorkerProcess:
             try:
                 kind, text = json.loads(line)
                 report = Report(kind)
-            except ValueError:  # it died while writing, or it runs a later release
+            except ValueError:  # The worker died while writing, or runs a newer release.
                 continue
             if report is Report.RECEIVED:
                 self._passed.popleft().close()
@@ -208,7 +211,7 @@ class WorkerProcess:
 
 
 class _LineReader:
-    """Reads lines on the event loop. A line longer than ``line_bytes_max`` arrives in pieces."""
+    """Reads lines on the event loop, splitting any that exceed ``line_bytes_max``."""
 
     def __init__(
         self,

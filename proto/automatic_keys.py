@@ -1,15 +1,16 @@
-"""Idempotency keys that clients add by themselves, so that they can repeat a request safely.
+"""Idempotency keys that clients generate automatically, so that requests are safe to retry.
 
-Other keys name a piece of work, which only one invocation does. These name a request, and a handler
-that gathers calls accepts them.
+A user's key identifies a unit of work that has its own invocation. An automatic key identifies only
+a request, so it is also accepted by handlers that debounce or batch calls.
 
-The hash of an idempotency key selects one of a service's 512 buckets, and the bucket selects the
-partition. A node names the buckets that it leads in a response header, and the client then draws
-random keys until one falls into them. The header is only advice: every node accepts every key.
+A key's hash selects one of the service's 512 buckets, which determines the partition. A node lists
+the buckets that it leads in a response header, and the client then generates random keys until one
+falls into those buckets. The header is only a hint: every node accepts every key.
 
-A *timed* key contains the time, with which its invocation's uuid then begins (``core/hashing.py``).
-Releases before 0.7.0 derive another id from such a key, so a retry across an upgrade would run
-twice. Clients therefore use timed keys only while a server confirms that all its nodes know them.
+A *timed* key contains a timestamp, which becomes the start of the invocation's uuid (see
+``core/hashing.py``). Releases before 0.7.0 derive a different id from such a key, so a request that
+is retried across an upgrade would run twice. Clients therefore use timed keys only while the server
+confirms that all nodes support them.
 """
 
 import struct
@@ -17,9 +18,9 @@ from collections.abc import Callable, Iterable
 
 PREFIX = "perdure-auto-"
 BUCKETS_HEADER = b"x-perdure-buckets"
-"""A hexadecimal number in which bit n stands for bucket n."""
+"""A hexadecimal bitmap of the buckets that the node leads."""
 TIMED_HEADER = b"x-perdure-timed-keys"
-"""Present if all nodes know timed keys, and the cluster can no longer be rolled back."""
+"""Present if all nodes support timed keys, and the cluster can no longer be rolled back."""
 CONFIRMATION_MS = 10_000
 """How long a client relies on ``TIMED_HEADER``. The server may be restored from an older backup."""
 
@@ -39,7 +40,7 @@ _SECRET = _WORDS.unpack(
 
 
 class KeyMaker:
-    """Generates one client's keys, following the advice in its server's responses."""
+    """Generates a client's keys, following the hints in the server's responses."""
 
     def __init__(self, random_bits: Callable[[int], int]) -> None:
         self._random_bits = random_bits
@@ -54,7 +55,7 @@ class KeyMaker:
         return make_key(self._random_bits, buckets, now_ms if is_timed else None)
 
     def observe(self, service: str, headers: Iterable[tuple[bytes, bytes]], now_ms: int) -> None:
-        """Reads the headers of the response to a call with an automatic key."""
+        """Updates the hints from the response to a call with an automatic key."""
         confirmed_at_ms = None
         for name, value in headers:
             if name == TIMED_HEADER:
@@ -65,16 +66,16 @@ class KeyMaker:
 
 
 def is_automatic(key: str) -> bool:
-    """Returns whether a client has added an idempotency key by itself."""
+    """Returns whether an idempotency key was generated automatically by a client."""
     return key.startswith(PREFIX)
 
 
 def make_key(
     random_bits: Callable[[int], int], buckets: int = 0, time_ms: int | None = None
 ) -> str:
-    """Returns a new random key, if possible in one of ``buckets``, from ``decode_buckets``.
+    """Returns a new random key, preferably in one of the buckets in the ``buckets`` bitmap.
 
-    The choice costs at most 7 of the key's random bits. It has 128 of them, or 80 if it is timed.
+    A key has 128 random bits, or 80 if it is timed. Targeting buckets costs at most 7 of them.
     """
     draws = 0
     while True:
@@ -90,7 +91,7 @@ def make_key(
 def bucket_of(key: str) -> int:
     """Returns the bucket of a key from ``make_key``.
 
-    This is XXH3-64 for exactly that length, because clients don't depend on the xxhash package.
+    This implements XXH3-64 for that one key length, so that clients don't need the xxhash package.
     """
     text = key.encode() + b"\xff"
     words = _WORDS.unpack(text[:16] + text[-16:] + text[16:32] + text[-32:-16])
@@ -109,7 +110,7 @@ def encode_buckets(buckets: Iterable[int]) -> bytes:
 
 
 def decode_buckets(value: bytes) -> int:
-    """Returns the bits in a value of ``BUCKETS_HEADER``, or 0 if it is malformed."""
+    """Parses ``BUCKETS_HEADER`` into a bitmap. Returns 0 if the value is malformed."""
     try:
         return int(value, 16) % (1 << _BUCKETS)
     except ValueError:

@@ -1,4 +1,4 @@
-"""The format of a bulk send: one request that starts a handler with many inputs."""
+"""The format of a bulk send, which calls a handler once for each input in a single request."""
 
 import msgspec
 
@@ -8,16 +8,12 @@ JSON = "application/json"
 
 
 class Input(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True, rename="camel"):
-    """What distinguishes one send from the others. The request's body is a JSON array of these.
+    """One call in a bulk send. The request body is a JSON array of these."""
 
-    Attributes:
-        body: The body of the send, in base64.
-        idempotency_key: Its ``idempotency-key`` header.
-        content_type: Its ``content-type`` header, if it has a body.
-        input_values: Its header with the values of an encoded input (``input_values.py``).
-    """
-
+    # The call's body, which is base64-encoded in JSON.
     body: bytes = b""
+    # The remaining fields correspond to the headers of an individual send.
     idempotency_key: str | None = None
     content_type: str = JSON
+    # The template values for an encoded input (see ``input_values.py``).
     input_values: str | None = None

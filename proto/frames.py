@@ -1,8 +1,8 @@
-"""Encodes and decodes frames of the service protocol, without I/O.
+"""Sans-I/O framing for the service protocol.
 
-A frame is an 8-byte header (u16 type, u16 flags, u32 payload length, big-endian) and a payload. The
-transport may split frames anywhere. The length limit is checked with the header, before any payload
-is buffered.
+A frame consists of an 8-byte big-endian header (u16 type, u16 flags, u32 payload length) and a
+payload. The transport may split frames anywhere. The size limit is checked as soon as the header
+arrives, before any payload is buffered.
 """
 
 import struct
@@ -12,7 +12,7 @@ import msgspec
 
 HEADER_BYTES = 8
 SET_LABELS = 0x03F3
-"""Extends the protocol: changes to labels as text, if the Start message has ``labels``."""
+"""An extension frame with label changes as text. It requires ``labels`` in the Start message."""
 
 REQUESTED_ACK = 0x8000
 _HEADER = struct.Struct(">HHI")
@@ -71,7 +71,7 @@ CUSTOM_FIRST = 0xFC00
 
 
 def is_command(type_code: int) -> bool:
-    """Returns whether a type is a command. Only commands count for the command index."""
+    """Returns whether a type code is a command. Only commands advance the command index."""
     return COMMAND_FIRST <= type_code < NOTIFICATION_FIRST
 
 
@@ -84,14 +84,13 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 class Oversize(msgspec.Struct, frozen=True):
-    """Header of a frame whose payload reaches the limit."""
+    """The header of a frame that is too large."""
 
     type: int
     length: int
 
 
 def encode_frame(type_code: int, payload: bytes, flags: int = 0) -> bytes:
-    """Returns a frame: header and payload."""
     return _HEADER.pack(type_code, flags, len(payload)) + payload
 
 
@@ -118,10 +117,10 @@ class FrameReader:
         return self.unfinished_bytes == 0
 
     def feed(self, chunk: bytes) -> list[Frame]:
-        """Returns the frames that ``chunk`` completes.
+        """Consumes a chunk of input, and returns any frames that are now complete.
 
-        If a header announces ``limit_bytes`` or more, ``oversize`` is set. Frames before it are
-        still returned, further ones never.
+        If a header declares a length of ``limit_bytes`` or more, ``oversize`` is set. The preceding
+        frames are still returned, but all further input is ignored.
         """
         if self.oversize is not None:
             return []
@@ -157,9 +156,9 @@ class FrameReader:
         return frames
 
     def _complete(self) -> list[Frame]:
-        """Returns the frame that was incomplete, and those after it.
+        """Returns the buffered frame, which is now complete, and any frames after it.
 
-        The payload may have megabytes, so it is copied only once.
+        The payload can be many megabytes, so it is copied only once.
         """
         parts, excess = self._parts, self.unfinished_bytes - self._missing
         type_code, flags, _ = _HEADER.unpack_from(parts[0])

@@ -1,11 +1,12 @@
-"""Finds the values that ``{input:/pointer}`` templates refer to.
+"""Resolves ``{input:/pointer}`` templates against a call's input.
 
-The server can't read an input that a payload codec has encoded. So the caller looks up the values
-before encoding, and sends them in a header, as a JSON object of texts by pointer. Its member
-``missing`` lists the pointers that have no value, each in braces. Release 0.6.0 doesn't send it.
+The server can't read an input that a payload codec has encoded. In that case, the caller looks up
+the values before encoding and sends them in a header, as a JSON object that maps pointers to
+strings. The object's ``missing`` member lists the pointers without a value, each in braces. Release
+0.6.0 doesn't send that member.
 
-Callers may omit arguments that have a default, so a handler publishes the defaults that its
-templates refer to in its metadata.
+Callers may omit arguments that have a default, so a handler's metadata includes the defaults that
+its templates refer to.
 """
 
 import json
@@ -20,9 +21,9 @@ from perdure.core.limits import INPUT_VALUE_CHARACTERS_MAX
 
 HEADER = "x-perdure-input-values"
 ENCODED_PREFIXES = b"\xffPE1", b'["[encoded item: '
-"""The first bytes of inputs from ``AesGcmCodec``, and of the items of a batch from any codec."""
+"""The prefixes of inputs encoded by ``AesGcmCodec``, and of batch items encoded by any codec."""
 DEFAULTS_METADATA = "perdure.defaults"
-"""The metadata of a handler that holds its ``Defaults`` as JSON."""
+"""The handler metadata key that stores ``Defaults`` as JSON."""
 TEMPLATE_INPUT_BYTES_MAX = 1 << 20
 """Larger values are only scanned for one member, which is much faster than parsing them."""
 
@@ -33,18 +34,13 @@ _SCANNED_ITEMS_MAX = 100  # each item that is skipped in a large array needs a f
 
 
 class Default(NamedTuple):
-    """The value of a pointer in a call that omits an argument.
-
-    Attributes:
-        pointer: The JSON Pointer in the template.
-        text: Its value.
-        argument: The argument's name, or None if it is the handler's only one.
-        is_first: Whether an input that isn't an object is this argument's value.
-    """
+    """The value to use for a template's JSON Pointer if a call omits the argument."""
 
     pointer: str
     text: str
+    # The argument's name, or None if it is the handler's only argument.
     argument: str | None
+    # True if an input that isn't a JSON object is passed as this argument.
     is_first: bool
 
 
@@ -139,15 +135,15 @@ def is_json(body: bytes) -> bool:
 
 
 def parse_json(body: bytes) -> object:
-    """Returns the value of JSON. Halves of characters and infinite numbers are accepted.
+    """Parses JSON leniently, accepting lone surrogates and numbers that overflow to infinity.
 
     Raises:
-        ValueError: it is something else.
-        RecursionError: it has too many levels.
+        ValueError: The input isn't valid JSON.
+        RecursionError: The input is nested too deeply.
     """
     try:
         return msgspec.json.decode(body)
-    except msgspec.MsgspecError:  # it takes less than other parsers
+    except msgspec.MsgspecError:  # msgspec is stricter than other parsers.
         return json.loads(body.decode("utf-8-sig"), parse_constant=_refuse)
 
 
@@ -156,7 +152,7 @@ def _refuse(constant: str) -> NoReturn:
 
 
 def _can_be_stored(text: str) -> bool:
-    """Returns whether a text has only whole characters."""
+    """Returns whether a string is encodable as UTF-8, which rules out lone surrogates."""
     try:
         text.encode()
     except UnicodeEncodeError:

@@ -1,7 +1,7 @@
 """The report that a worker returns after replaying an invocation for inspection.
 
-It travels as JSON, which the program's codec encrypts if there is one. Values are text that the
-worker has formatted, because only the worker has the program's classes.
+The report is serialized as JSON, and is encrypted by the program's codec if there is one. The
+worker formats all values as strings, because only the worker has the program's classes.
 """
 
 from typing import Literal
@@ -17,7 +17,7 @@ class SourceLine(msgspec.Struct, frozen=True):
 
 
 class CodeLocation(msgspec.Struct, frozen=True, kw_only=True):
-    """A line of the program. `source` has the lines around it, if the file is available."""
+    """A source location. `source` contains the surrounding lines, if the file is available."""
 
     file: str
     line: int
@@ -53,15 +53,15 @@ class InspectedStack(msgspec.Struct, frozen=True, kw_only=True):
     kind: Literal["waiting", "failed"]
     title: str
     frames: tuple[CodeLocation, ...]
-    task_count: int = 1  # tasks that wait at the same place share one stack
+    task_count: int = 1  # Tasks waiting at the same location share one stack.
     index: int | None = None  # the journal entry of the step or call that is awaited or failing
 
 
 class InspectionReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What a replay has recovered.
+    """The result of replaying an invocation for inspection.
 
-    `commands` is one page, and `next_from` is the journal index at which the next page starts.
-    `warnings` says why the report may differ from what happened in production.
+    `commands` is paginated, and `next_from` is the journal index at which the next page starts.
+    `warnings` explains why the report may differ from what happened in production.
     """
 
     commands: tuple[InspectedCommand, ...]

@@ -1,4 +1,4 @@
-"""How a server asks a worker to inspect an invocation, and why there may be no report."""
+"""The request and response with which a server asks a worker to inspect an invocation."""
 
 from typing import Literal
 
@@ -60,18 +60,19 @@ class NoReport(msgspec.Struct, frozen=True):
 
 
 class WorkerReply(msgspec.Struct, frozen=True, kw_only=True):
-    """Either the JSON of an ``InspectionReport``, which a codec may have encoded, or a refusal."""
+    """A worker's response, which contains either a report or the reason why there is none."""
 
+    # An ``InspectionReport`` as JSON. If ``is_encoded`` is true, a codec has encoded it.
     report: bytes = b""
     is_encoded: bool = False
     refusal: NoReport | None = None
 
 
 def can_recur(error_code: str) -> bool:
-    """Returns whether an attempt's failure came from the program, unlike a lost connection."""
+    """Returns whether an error came from the program itself, so a replay may reproduce it."""
     return error_code in ("", HandlerFailed.code, JournalMismatch.code)
 
 
 def suggest_debugger(invocation: str) -> str:
-    """Returns the next step for an invocation that no worker will replay."""
+    """Returns the advice to show if no worker can replay an invocation."""
     return f"Replay it on your own machine with `perdure debug {invocation} PROGRAM`."

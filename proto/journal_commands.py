@@ -1,8 +1,7 @@
-"""Properties of each journal command: its message, which handlers may send it, and how it is shown.
+"""A table that describes each type of journal command.
 
-The invoker checks commands with this table. The engine gets their completion ids from it, and SQL
-and the admin API their columns. ``engine/invocations/journal_commands.py`` applies each command
-to the tables.
+The invoker uses it to validate commands, the engine to find their completion ids, and SQL and the
+admin API to display them. The commands are applied by ``engine/invocations/journal_commands.py``.
 """
 
 from collections.abc import Callable
@@ -16,7 +15,7 @@ from perdure.proto import service_pb2 as pb
 from perdure.proto.frames import MessageType as T
 from perdure.proto.frames import is_command
 
-# Fields of commands that hold the ids of their completions.
+# The message fields that can contain a completion id.
 _COMPLETION_FIELDS = ("invocation_id_notification_idx", "result_completion_id")
 
 
@@ -27,37 +26,35 @@ class Sender(Enum):
     STATE_READER = auto()
     """A handler of a virtual object or a workflow."""
     STATE_WRITER = auto()
-    """One of them that runs exclusively."""
+    """An exclusive object handler, or a workflow's main handler."""
     WORKFLOW = auto()
     NONE = auto()
     """The server writes the command itself."""
 
 
 class JournalCommand(msgspec.Struct, frozen=True):
-    """Properties of a command.
-
-    - ``columns``: its JSON in SQL, as names and the fields or oneofs of the message that they show.
-    - ``required``: a oneof of the message that must be set.
-    - ``id``: a field that holds an id, and the function that parses it.
-    - ``is_awaited``: handlers usually wait for the result, which may take long.
-    """
+    """Describes one type of journal command."""
 
     message: type[Message]
     sender: Sender = Sender.ANY
+    # Maps the keys of the command's JSON in SQL to the message's fields or oneofs.
     columns: dict[str, str] = msgspec.field(default_factory=dict[str, str])
+    # The name of a oneof that must be set.
     required: str | None = None
+    # The name of a field that contains an id, and the function that parses it.
     id: tuple[str, Callable[[str], object]] | None = None
+    # True if handlers usually wait for the result, possibly for a long time.
     is_awaited: bool = False
 
     @property
     def completion_fields(self) -> tuple[str, ...]:
-        """Fields of the message that hold the ids of its completions."""
+        """The message fields that contain this command's completion ids."""
         known = self.message.DESCRIPTOR.fields_by_name
         return tuple(name for name in _COMPLETION_FIELDS if name in known)
 
     @property
     def name_field(self) -> str:
-        """Field that holds the name which the author of the handler gave to the command."""
+        """The message field that contains the command's user-defined name."""
         return "entry_name" if "entry_name" in self.message.DESCRIPTOR.fields_by_name else "name"
 
 
@@ -164,7 +161,7 @@ def decode_entry(type_code: int, payload: bytes) -> Message | None:
 
 
 def type_name(type_code: int) -> str:
-    """Returns the name of an entry's type: ``Run``, ``SleepCompletion``, ``Signal``."""
+    """Returns an entry type's display name, such as ``Run`` or ``SleepCompletion``."""
     try:
         words = T(type_code).name.split("_")
     except ValueError:

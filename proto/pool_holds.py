@@ -1,17 +1,17 @@
-"""How a handler asks the server to hold back a shared pool.
+"""The protocol extension that lets a handler put a shared pool on hold.
 
-This extends the service protocol. The server offers it by listing ``holdable_pools`` in the Start
-message. The payload is MessagePack.
+The server advertises it by listing ``holdable_pools`` in the Start message. The payload is
+MessagePack.
 """
 
 import msgspec
 
 HOLD = 0x03F5
-"""The type of the frame that carries a ``Hold``, in the response of an attempt."""
+"""The frame type with which a service sends a ``Hold``."""
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Nothing may start in ``pool`` for ``duration_ms``. The invocation must count in that pool."""
+    """Blocks all starts in ``pool`` for ``duration_ms``. The invocation must be a member."""
 
     pool: str
     duration_ms: int

@@ -1,8 +1,8 @@
-"""What the server and perdure's SDK tell each other about the runs of an invocation.
+"""The protocol extension for invocations with several runs.
 
-An invocation has more than one run if its handler continues as new, or if it is rerun. The server
-sends a ``Run`` in the Start message, and the SDK may add an ``Ending`` to its Output. Both are
-MessagePack arrays that only grow.
+An invocation gets another run if its handler continues as new, or if it is rerun. The server sends
+a ``Run`` in the Start message, and perdure's SDK may add an ``Ending`` to its Output. Both are
+MessagePack arrays, so fields may only be appended.
 """
 
 from typing import Annotated
@@ -10,70 +10,62 @@ from typing import Annotated
 import msgspec
 
 ENDING_TAG = b"\xc2\x3e"
-"""The first bytes of an Output that has an ``Ending``, which is its field 1000."""
+"""The protobuf tag for field 1000, which comes first in an Output that has an ``Ending``."""
 
 _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
 class Retained(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A part of the journal that an earlier run recorded, and the identity that this run had.
+    """A range of journal entries retained from an earlier run, with that run's identity."""
 
-    The part ends with command number ``last_command``. The Input is number 0. ``invocation`` is the
-    id in the part's awakeables, if it isn't that of the current invocation.
-    """
-
+    # The number of the last command in the range. The Input is number 0.
     last_command: int
     seed: int
     last_awakeable: int
+    # The invocation id in this range's awakeables, if it differs from the current invocation's.
     invocation: bytes = b""
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The identity of a run that is not an invocation's first.
+    """The identity of any run after an invocation's first."""
 
-    - ``number``: how many runs came before it.
-    - ``last_awakeable``: its own awakeables have higher numbers.
-    - ``retained``: the parts of its journal that earlier runs recorded, in order.
-    - ``declared_input``: the declaration with which its input was encoded, if that is known.
-    - ``origin``: in a rerun, the invocation that the first rerun was made from.
-    - ``continued_lsn``: the record with which the invocation last continued as new.
-    - ``earlier_cancels``: for each cancel signal that a rerun has retained, the last command that
-      may depend on it. If the handler gets that far without the signal, it ignores it.
-    - ``origin_lsn``: the accepted LSN of the run of ``origin`` that was rerun first.
-    """
-
+    # The number of earlier runs.
     number: int
     seed: int
+    # This run's awakeable numbers start after this value.
     last_awakeable: int = 0
+    # The journal ranges that earlier runs recorded, in order.
     retained: tuple[Retained, ...] = ()
+    # The input declaration that was used to encode this run's input, if known.
     declared_input: str | None = None
+    # For a rerun, the first invocation in the chain of reruns.
     origin: bytes = b""
+    # The LSN at which the invocation last continued as new.
     continued_lsn: int = 0
+    # For each retained cancel signal, the last command that may depend on it. If the replay gets
+    # that far without consuming the signal, the signal is ignored.
     earlier_cancels: tuple[int, ...] = ()
+    # The accepted LSN of the first run of ``origin`` to be rerun.
     origin_lsn: int = 0
 
 
 class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Asks for another run, whose input is the value of the Output.
-
-    ``signals`` and ``cancels`` count the named signals and the cancellations that the handler has
-    received. All others carry over.
-    """
+    """A request to continue as new, with the Output's value as the next run's input."""
 
     declared_input: str
     last_awakeable: _Number = 0
+    # How many signals of each name, and how many cancellations, the handler has consumed. The
+    # remainder carry over to the next run.
     signals: dict[str, _Number] = {}
     cancels: _Number = 0
 
 
 class Ending(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How a run ended, beyond its result.
-
-    ``undone`` has two command numbers for each saga that ran compensations: the first command of
-    its block, and the first compensation.
-    """
+    """Additional information about how a run ended."""
 
     continuation: Continuation | None = None
+    # For each saga that ran compensations, the command numbers of the start of its block and of its
+    # first compensation.
     undone: tuple[tuple[_Number, _Number], ...] = ()
 
 

@@ -1,7 +1,7 @@
-"""The metadata in which a step's final failure describes the exception behind it.
+"""The metadata keys that describe the exception behind a step's final failure.
 
-Only the step's own entry has it. The SDK removes it before the handler sees the error, so that
-callers never receive a traceback.
+The metadata is stored only in the step's own journal entry. The SDK removes it before the handler
+sees the error, so that callers never receive a traceback.
 """
 
 CLASSES = "perdure-step-classes"
@@ -12,5 +12,5 @@ TRACEBACK = "perdure-step-traceback"
 
 
 def class_name(classes: str) -> str:
-    """Returns the exception's class, without its module, from the value of ``CLASSES``."""
+    """Extracts the exception's class name, without its module, from a ``CLASSES`` value."""
     return classes.partition(" ")[0].partition(":")[2]

@@ -1,10 +1,10 @@
-"""How a worker tells the server about the steps that it is running.
+"""The protocol extension with which a worker reports its running steps.
 
-This extends the service protocol. The server offers it by setting ``step_report`` in the Start
-message, and only to workers. If it sets ``attempts_report``, it also stores the failed attempts of
-steps, which are all that a service at an address reports.
+The server advertises it to connected workers by setting ``step_report`` in the Start message. If
+the server sets ``attempts_report``, it also stores failed step attempts, which are all that
+services registered by URL report.
 
-Payloads are MessagePack; new fields are appended with a default.
+Payloads are MessagePack arrays, so new fields must be appended and must have a default.
 """
 
 from typing import Annotated
@@ -13,13 +13,13 @@ import msgspec
 from msgspec.structs import replace
 
 REPORT = 0x03F2
-"""The type of the frame that carries a ``StepReport``, in the response of an attempt."""
+"""The frame type with which a worker sends a ``StepReport``."""
 
 ATTEMPT = 0x03F6
-"""The type of the frame that carries an ``AttemptReport``. It needs apply version 7."""
+"""The frame type for an ``AttemptReport``. It requires apply version 7."""
 
 HANDLER = 0
-"""Stands for the handler where the completion id of a step is expected."""
+"""The pseudo completion id that refers to the handler itself rather than to a step."""
 
 CLAIMS_PATH = "/steps"
 """``GET`` returns the ids of all invocations for which the worker has steps, concatenated."""
@@ -45,60 +45,54 @@ class StepFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class FailedAttempts(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How many attempts of an unfinished step have failed. ``completion`` identifies the step.
-
-    ``retry_at_ms``: when its next attempt is due, by the worker's clock. 0 if it needn't wait.
-    ``command``: its position among the journal's commands, which tells apart steps with one name.
-    """
+    """The number of failed attempts of an unfinished step, identified by ``completion``."""
 
     completion: int
     name: str
     count: int
+    # When the next attempt is due by the worker's clock, or 0 to retry immediately.
     retry_at_ms: int = 0
+    # The step's command index, which distinguishes steps with the same name.
     command: int = 0
 
 
 class StepCrash(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A step whose isolated worker has died. ``cause`` is a phrase such as "died with SIGSEGV".
-
-    ``attempts``: how many attempts the step has used, including the one that crashed.
-    """
+    """A step whose isolated worker has died."""
 
     completion: int
     name: str
+    # The number of attempts used, including the one that crashed.
     attempts: int
+    # A phrase such as "died with SIGSEGV".
     cause: str
 
 
 class StepReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The state of an invocation's steps on a worker. Each report replaces the previous one.
+    """The state of an invocation's steps on a worker. Each report replaces the previous one."""
 
-    Attributes:
-        step: The name of the oldest step that is running or being stopped. Empty if there is none.
-        since_ms: When that step started, by the worker's clock.
-        is_stopping: Whether a cancelled step has yet to end.
-        is_lasting: Whether the report is worth a write to the log.
-        progress: The progress of unfinished steps, including those that wait for a retry.
-        failure: A recent failure of a step that the worker is retrying.
-        crash: The last crash of an unfinished step. Only the server sets this.
-        awaited_limit: The limit that ``step`` is waiting for a slot of, if no step is running.
-        has_waiting_steps: Whether any step is waiting for a slot, even if others are running.
-        failed_attempts: The counts of the steps that have failed and have no recorded result yet.
-        attempt: The number of the running or next attempt of ``step``. 0 if it is unknown.
-        retry_at_ms: When that attempt is or was due, if it is a retry. No report marks its start.
-    """
-
+    # The name of the oldest step that is running or being stopped, if any.
     step: str = ""
+    # When that step started, by the worker's clock.
     since_ms: int = 0
+    # True if a cancelled step hasn't finished yet.
     is_stopping: bool = False
+    # True if the report should be written to the log.
     is_lasting: bool = False
+    # The progress of unfinished steps, including any that are waiting to be retried.
     progress: tuple[StepProgress, ...] = ()
+    # A recent failure of a step that the worker is retrying.
     failure: StepFailure | None = None
+    # The last crash of an unfinished step. Only the server sets this.
     crash: StepCrash | None = None
+    # If no step is running, the concurrency limit that is blocking ``step``.
     awaited_limit: str = ""
+    # True if any step is waiting for a slot, even if others are running.
     has_waiting_steps: bool = False
+    # The failure counts of the steps that have no recorded result yet.
     failed_attempts: tuple[FailedAttempts, ...] = ()
+    # The number of the current or next attempt of ``step``, or 0 if unknown.
     attempt: int = 0
+    # If that attempt is a retry, when it is due. No report is sent when it actually starts.
     retry_at_ms: int = 0
 
 
@@ -107,12 +101,9 @@ _Time = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class AttemptReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An attempt of a step that has failed, or that has succeeded after a failure.
+    """Reports a step attempt that failed, or that succeeded after an earlier failure.
 
-    For the ``HANDLER``, it only adds details to the failure that ends the invocation's attempt.
-    ``host`` and ``pid`` are set only at an address. A codec encodes the three texts.
-    ``is_pending`` means that this is not an attempt: the invocation's attempt is about to end only
-    because the step's retry isn't due yet.
+    A report for ``HANDLER`` only adds details to the failure that ends the invocation's attempt.
     """
 
     completion: _Unsigned
@@ -121,11 +112,15 @@ class AttemptReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     started_at_ms: _Time = 0
     ended_at_ms: _Time = 0
     is_success: bool = False
+    # Only services registered by URL set the host and pid.
     host: str = ""
     pid: _Unsigned = 0
+    # If the program has a payload codec, it encodes the message, stack trace and logs.
     message: str = ""
     stacktrace: str = ""
     logs: str = ""
+    # If true, no step attempt took place. The invocation's attempt is about to end only because the
+    # step's retry isn't due yet.
     is_pending: bool = False
 
 
@@ -137,7 +132,7 @@ decode_attempt = msgspec.msgpack.Decoder(AttemptReport).decode
 
 
 def without_delays(encoded: bytes) -> bytes:
-    """Returns an encoded report in which every retry is due."""
+    """Returns a copy of an encoded report with all retry delays cleared."""
     report = decode_report(encoded) if encoded else NO_STEPS
     if not any(each.retry_at_ms for each in report.failed_attempts):
         return encoded

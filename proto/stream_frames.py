@@ -1,59 +1,54 @@
-"""Frames with which perdure's SDK publishes to streams, in the connection of an attempt.
+"""The protocol extension for publishing to streams over an attempt's existing connection.
 
-They belong to perdure, not to the service protocol. So a server offers them by a header, and only
-to services that announce perdure's SDK. Both sides encode the payloads as MessagePack.
+These frames aren't part of the standard service protocol, so the server advertises them with a
+header, and only to services that use perdure's SDK. Payloads are MessagePack.
 """
 
 import msgspec
 
 HEADER = "x-perdure-stream-frames"
-"""The server takes ``PUBLICATION`` frames in this attempt. The value is the version."""
+"""Advertises support for ``PUBLICATION`` frames. The value is the extension's version."""
 
 VERSION = "1"
 
 PUBLICATION = 0x03F0
-"""From the service: messages for a stream. With ``REQUESTED_ACK``, the server confirms them."""
+"""The frame type for a ``Publication``. Set ``REQUESTED_ACK`` to get an acknowledgement."""
 
 STORED = 0x03F1
-"""From the server: all messages of a writer up to a number are stored."""
+"""The frame type for the server's acknowledgement, ``Stored``."""
 
 
 class Writer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A writer as its first publication in an attempt introduces it.
+    """Describes a stream writer. It is sent with the writer's first publication in an attempt."""
 
-    ``id`` stays the same if the writer goes on in a later attempt. ``stream``: the name of a
-    further stream of the invocation, or nothing. ``piece`` and ``tries``: what it writes, and how
-    often that has begun.
-    """
-
+    # Stays the same if the writer continues in a later attempt.
     id: str
+    # The name of one of the invocation's streams, or empty for its main stream.
     stream: str = ""
+    # The chunk being written, and how many times writing it has been started.
     piece: str = ""
     tries: int = 0
 
 
 class Publication(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Messages of one writer: JSON texts, separated by commas.
+    """A batch of messages from one writer."""
 
-    ``number``: that of the writer in this attempt. ``sequence``: counts the publications of the
-    writer from 0, through all attempts. Without messages, it asks only whether all is stored.
-    """
-
+    # Identifies the writer within this attempt.
     number: int
+    # The writer's sequence number, which starts at 0 and continues across attempts.
     sequence: int
+    # Comma-separated JSON values. An empty publication only requests an acknowledgement.
     messages: bytes
     writer: Writer | None = None
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The server has stored all publications of a writer up to ``sequence``.
-
-    ``is_refused``: it takes no further ones as frames. The writer learns the reason when it
-    repeats them by HTTP.
-    """
+    """Acknowledges all of a writer's publications up to ``sequence``."""
 
     number: int
     sequence: int
+    # If true, the server accepts no more frames from this writer. The writer gets the reason when
+    # it retries over HTTP.
     is_refused: bool = False
 
 

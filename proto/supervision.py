@@ -1,9 +1,9 @@
-"""What a server asks of supervised workers. Other workers answer these paths with 404."""
+"""The endpoints that supervised workers provide. Other workers respond to them with 404."""
 
 import msgspec
 
 FREEZE_LIMIT_PATH = "/freeze-limit"
-"""``POST`` with a decimal number: the milliseconds after which a frozen worker is replaced."""
+"""``POST`` a decimal number to set the milliseconds after which a frozen worker is replaced."""
 
 ISOLATE_PATH = "/isolate"
 """``POST`` with an ``IsolationRequest`` starts an isolated worker, as a child of this one.
@@ -13,26 +13,23 @@ The response is an ``IsolatedExit``, and is sent when that process has exited. B
 
 
 class IsolationRequest(msgspec.Struct, frozen=True):
-    """The worker id and the deployment with which an isolated worker is to connect."""
+    """The worker id and deployment that an isolated worker should connect with."""
 
     id: str
     deployment: str
 
 
 class RunningStep(msgspec.Struct, frozen=True, kw_only=True):
-    """An attempt of a step in an isolated worker, and what follows if it crashes.
-
-    Attributes:
-        attempts: As for ``StepCrash``.
-        has_limit: Whether enough crashes make the step fail.
-        retry_ms: The delay before the invocation's next attempt.
-    """
+    """A step attempt in an isolated worker, and the retry policy to apply if it crashes."""
 
     invocation: str
     completion: int
     name: str
+    # The number of attempts used, including this one.
     attempts: int
+    # True if repeated crashes eventually fail the step.
     has_limit: bool
+    # The delay before the invocation's next attempt.
     retry_ms: int
 
 

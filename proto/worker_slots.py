@@ -1,13 +1,13 @@
-"""How a server asks a worker for its slots and its status. Structured payloads are JSON."""
+"""The endpoints for querying a worker's slots and status. Structured payloads are JSON."""
 
 import msgspec
 
 SLOTS_PATH = "/slots"
-"""``POST`` with a list of ``Service/handler`` returns how many more attempts each handler can take.
+"""``POST`` a list of ``Service/handler`` names to get each handler's number of free slots.
 
-The response waits, for a limited time, until one of the listed handlers can take any. A negative
-count means that the worker is full, but accepts that many attempts, because the handler has never
-run a step there and may need no slot.
+This is a long poll that returns once any listed handler has capacity. A negative count means that
+the worker is full but still accepts that many attempts, because the handler has never run a step
+there and may not need a slot.
 """
 
 RESERVE_PATH = "/slots/reserve"
@@ -17,7 +17,7 @@ RELEASE_PATH = "/slots/release"
 """``POST`` with an invocation id cancels its reservation."""
 
 RECALL_PATH = "/slots/recall"
-"""``POST`` with an invocation id ends its attempt with ``RECALLED``. 409: a step has started."""
+"""``POST`` an invocation id to recall its attempt. Responds with 409 if a step has started."""
 
 RECALLED = 0x03E8
 """The type of the empty frame that ends an attempt whose steps were all waiting for a slot."""
@@ -31,7 +31,7 @@ decode_free = msgspec.json.Decoder(dict[str, int]).decode
 
 
 class Reservation(msgspec.Struct, frozen=True):
-    """``handler`` has the form ``Service/handler``."""
+    """A request to reserve a slot. ``handler`` has the form ``Service/handler``."""
 
     invocation: bytes
     handler: str
@@ -45,12 +45,13 @@ class ServiceSlots(msgspec.Struct, frozen=True):
 
 
 class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """What a worker is doing. ``concurrency`` is None if only its threads are limited.
+    """A worker's current load.
 
     Attributes:
-        services: The slots of each service that has a limit of its own.
-        abandoned_steps: The names of steps that were given up on, and are still running.
-        blocked_limits: The limits whose slots are all held by steps that wait for invocations.
+        concurrency: The concurrency limit, or None if only the number of threads is limited.
+        services: The slots of each service that has its own limit.
+        abandoned_steps: The names of steps that were abandoned but are still running.
+        blocked_limits: The limits whose slots are all held by steps waiting for invocations.
         blocking_steps: The names of those steps.
     """
 
