@@ -50,8 +50,8 @@ async def remind(job: dict[str, str]) -> str:
     return job["user"]
 
 
-# Nothing may start: a handler that suspends releases its slot, which makes room in the queue.
-@mail.handler(pools=Pool("bulk-mail", concurrency=0, queue=2))
+# A concurrency limit wouldn't keep the queue full, because a handler that waits releases its slot.
+@mail.handler(pools=Pool("bulk-mail", rate="1/1h", queue=1))
 async def occupy(number: int) -> None: ...
 
 
