@@ -248,7 +248,9 @@ class DurableJournal:
 
     def _recover(self, is_read_only: bool) -> None:
         content = self._open()
-        for _, sequence, payload in _groups(content, self._salt):
+        last_start = last_end = SECTOR_BYTES
+        for end, sequence, payload in _groups(content, self._salt):
+            last_start, last_end = last_end, end
             try:
                 for change in _decoder.decode(payload):
                     self._perform(change)
@@ -257,8 +259,6 @@ class DurableJournal:
                     f"invalid group {sequence} in the file {NAME}: {error}"
                 ) from error
         rest = content[self._end :]
-        if not any(rest):
-            return
         position = rest.find(_GROUP_MAGIC)
         while position >= 0:
             if _parse(rest, position, self._salt) is not None:
@@ -266,9 +266,15 @@ class DurableJournal:
             position = rest.find(_GROUP_MAGIC, position + 1)
         if is_read_only:
             return
-        # Erase the torn group, so that a later recovery can't read its remains.
-        self._file.write([bytes(len(rest))], self._end)
+        if any(rest):
+            # Erase the torn group, so that a later recovery can't read its remains.
+            self._file.write([bytes(len(rest))], self._end)
+        # The member is about to acknowledge what it has read, but the previous process may have
+        # died before syncing its last group or rename. A failed sync even leaves the pages marked
+        # as clean, so the group has to be written again.
+        self._file.write([content[last_start:last_end]], last_start)
         self._file.sync_data()
+        self._disk.sync_folder("")
 
 
 def _frame(salt: int, sequence: int, changes: list[_Change]) -> bytes:

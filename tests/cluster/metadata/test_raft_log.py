@@ -178,3 +178,17 @@ def test_groups_of_earlier_files_are_ignored() -> None:
     mixed[512 * 2 :] = one.read_file(NAME)[512 * 2 :]
     two.overwrite(NAME, bytes(mixed))
     assert len(_open(two)) == 0
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_recovered_entries_survive_a_later_power_loss(seed: int) -> None:
+    disk = _disk(seed)
+    journal = _open(disk)
+    journal.add(b"written, but not synced", 1, 0)
+    disk.sync_failure_at = 0
+    with pytest.raises(OSError):
+        journal.barrier()
+    disk.kill()
+    recovered = _content(_open(disk))
+    disk.lose_power()
+    assert _content(_open(disk)) == recovered
