@@ -140,17 +140,23 @@ class StreamEndpoint:
         if token and exchange.method != "GET":
             self._write_attempt(exchange, name, token)
             return
+        verb = "read" if exchange.method in ("GET", "HEAD") else "write"
+        self._authorize(exchange, verb, name, lambda: self._handle(exchange, name))
+
+    def _authorize(
+        self, exchange: Exchange, verb: str, name: str, proceed: Callable[[], None]
+    ) -> None:
+        """Calls ``proceed`` if the caller may read or write a stream, possibly after a lookup."""
         caller: Caller = exchange.caller
         if split_stream_name(name) is None:
-            verb = "read" if exchange.method in ("GET", "HEAD") else "write"
             check_permission(caller, Permission.CALL, STREAMS, verb, name)
         elif not caller.may(Permission.CALL):
-            self._check_invocation(exchange, name)
+            self._check_invocation(exchange, name, proceed)
             return
-        self._handle(exchange, name)
+        proceed()
 
-    def _check_invocation(self, exchange: Exchange, name: str) -> None:
-        """Handles the request if the caller may fetch the owning invocation's result."""
+    def _check_invocation(self, exchange: Exchange, name: str, proceed: Callable[[], None]) -> None:
+        """Calls ``proceed`` if the caller may fetch the owning invocation's result."""
         caller: Caller = exchange.caller
         require_any_target(caller, Permission.CALL)
         owner = split_stream_name(name)
@@ -165,7 +171,7 @@ class StreamEndpoint:
                     Permission.CALL, target.service, target.handler, target.key
                 ):
                     raise NotFound("there is no such stream")
-                self._handle(exchange, name)
+                proceed()
             except PerdureError as error:
                 self.reject(exchange, error)
 
@@ -224,7 +230,14 @@ class StreamEndpoint:
     def _create(self, exchange: Exchange, request: Create) -> None:
         self._check_create()
         location = self._location(exchange)
-        self._request(exchange, request, lambda response: responses.created(response, location))
+
+        def create() -> None:
+            self._request(exchange, request, lambda response: responses.created(response, location))
+
+        if request.origin is None:
+            create()
+        else:  # a fork exposes the content of its source
+            self._authorize(exchange, "read", request.origin.source, create)
 
     def _check_create(self) -> None:
         """Checks that callers may create streams."""

@@ -14,6 +14,7 @@ from tests.node.access.conftest import KEYS, bearer
 
 from perdure.node.access.keys import has_valid_checksum
 from perdure.node.config.model import AuthConfig, Config
+from perdure.node.ingress.stream_requests import STREAMS
 
 pytestmark = pytest.mark.slow
 JSON = {"content-type": "application/json"}
@@ -52,6 +53,19 @@ def test_a_new_key_works_at_once_until_it_is_removed(closed_node: RunningNode) -
     )
     assert _admin(closed_node, "admin", "DELETE", "/perdure/keys/shop").status == 204
     assert _call(closed_node, "/Probe/echo", header, "hi").status == 401
+
+
+def test_a_fork_requires_permission_to_read_its_source(closed_node: RunningNode) -> None:
+    made = _create(closed_node, name="ada", role="caller", services=[STREAMS], keys=["ada/"])
+    ada = {"authorization": f"Bearer {made['key']}"}
+
+    def create(name: str, headers: dict[str, str]) -> int:
+        path = f"/perdure/streams/{name}"
+        return request(closed_node.ingress_url, "PUT", path, b"", {**JSON, **headers}).status
+
+    assert create("bob/chat", bearer("admin")) == create("ada/chat", ada) == 201
+    assert create("ada/copy", {**ada, "stream-forked-from": "bob/chat"}) == 403
+    assert create("ada/copy", {**ada, "stream-forked-from": "ada/chat"}) == 201
 
 
 def test_a_rolled_key_has_two_secrets_for_a_while(closed_node: RunningNode) -> None:
