@@ -122,7 +122,7 @@ def _pack_values(values: Values) -> _Values:
         column: tuple(
             msgspec.json.encode(literal).decode()
             for literal in allowed
-            if isinstance(literal, bool | int | str)
+            if isinstance(literal, bool | int | str | None)
         )
         for column, allowed in values.items()
     }

@@ -96,6 +96,8 @@ STATEMENTS = (
     "select * from sys_inbox union all select * from sys_inbox",
     "select event_type, count(*) as n from sys_journal_events group by 1 order by 1",
     "select id from sys_invocation where id = 'inv_none'",
+    "select id from sys_invocation where scope is null",
+    "select * from state where scope is null",
     "select name from sys_service",
     "select 1 as one",
     "select (select count(*) from state) as states, count(*) as n from public.sys_invocation "
