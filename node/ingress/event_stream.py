@@ -80,6 +80,6 @@ def next_cursor(now_ms: int, known: str, entropy: Entropy) -> str:
     therefore has a new URL, and a cache can't serve it the same response again.
     """
     interval = (now_ms - _CURSOR_EPOCH_MS) // _CURSOR_INTERVAL_MS
-    if known.isdigit() and len(known) < 16 and int(known) >= interval:
+    if known.isdecimal() and len(known) < 16 and int(known) >= interval:
         return str(int(known) + 1 + int(entropy.jitter(_CURSOR_STEPS_MAX)))
     return str(interval)

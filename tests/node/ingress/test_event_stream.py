@@ -79,4 +79,4 @@ def test_cursors_only_grow() -> None:
     for known in (first, str(int(first) + 500)):
         assert int(next_cursor(now_ms, known, entropy)) > int(known)
     assert int(next_cursor(now_ms + MINUTE_MS, first, entropy)) == int(first) + 3
-    assert next_cursor(now_ms, "nonsense", entropy) == first
+    assert next_cursor(now_ms, "nonsense", entropy) == next_cursor(now_ms, "²", entropy) == first
