@@ -29,7 +29,8 @@ def make_app(call: Caller) -> Any:
                 break
         if parts[0] == "Bench":
             waits = parts[-1] != "send"
-            answer = json.dumps(await call(parts[1], json.loads(body), waits)).encode()
+            result = await call(parts[1], json.loads(body), waits)
+            answer = json.dumps(result if waits else {"invocationId": result}).encode()
         else:
             answer = b"{}"
         headers = [(b"content-type", b"application/json")]
