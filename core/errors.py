@@ -53,7 +53,7 @@ class AddressInUse(PerdureError):
     def at(cls, address: object, failure: Exception, setting: str) -> "AddressInUse":
         """Builds the error for a failed bind, suggesting ``setting`` to change the address."""
         reason = failure.strerror if isinstance(failure, OSError) else None
-        advice = f"stop what is there, or choose another address with {setting}"
+        advice = f"stop the process that is using it, or choose another address with {setting}"
         return cls(f"can't listen on {address} ({reason or failure}): {advice}")
 
 

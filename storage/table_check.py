@@ -35,7 +35,7 @@ async def find_damage(folder: Path) -> str | None:
         if child.returncode is None:
             child.kill()
     if (number := -(child.returncode or 0)) in _FATAL_SIGNALS:
-        return f"reading it ends a process with {signal.Signals(number).name}"
+        return f"reading it crashes the process with {signal.Signals(number).name}"
     return output.decode().strip() if child.returncode == _EXIT_DAMAGED else None
 
 

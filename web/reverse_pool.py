@@ -182,4 +182,4 @@ class ArrivingPool(Pool):
 
     def _on_connect_failed(self, reason: str) -> None:
         """Fails queued requests as refused, so that they are retried once a worker connects."""
-        self._fail_waiting(StreamFailure("refused", "no process of the service is connected"))
+        self._fail_waiting(StreamFailure("refused", "no worker for the service is connected"))

@@ -421,13 +421,13 @@ PARTITION: tuple[Row[PartitionStatistics], ...] = (
     ),
     gauge(
         "perdure_partition_overdue_timers",
-        "Estimated number of due timers that are waiting until their handler has room.",
+        "Estimated number of due timers that are waiting until their handler has capacity.",
         lambda p: p.leader.overdue_timers,
         "partition",
     ),
     gauge(
         "perdure_partition_timer_delay_seconds",
-        "How late the oldest due timer is that is waiting for its turn.",
+        "Delay of the oldest timer that is due but has not fired yet.",
         lambda p: p.leader.timer_delay_ms / 1000,
         "partition",
     ),

@@ -71,7 +71,7 @@ class SingleCalls:
             return
         seconds = parse_timeout(exchange.header(b"grpc-timeout") or b"")
         if seconds is not None:
-            late = trailers(DEADLINE_EXCEEDED, "the deadline of the call is over")
+            late = trailers(DEADLINE_EXCEEDED, "the call's deadline has passed")
             asyncio.get_running_loop().call_later(seconds, _end, exchange, late)
         names = names_in_certificate(exchange.get_extra_info("ssl_object"))
         self._listener.answer(request, names, partial(_respond, exchange))
@@ -88,7 +88,7 @@ class SingleCalls:
 
     def on_oversize(self, exchange: Exchange, is_declared: bool) -> None:
         """Rejects a call whose message exceeds the size limit."""
-        reason = f"a request may have {self.body_bytes_max} bytes"
+        reason = f"requests are limited to {self.body_bytes_max} bytes"
         _end(exchange, trailers(INVALID_ARGUMENT, reason))
 
 

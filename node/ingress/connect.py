@@ -231,7 +231,7 @@ class ConnectEndpoint:
 
         def admit(request: Exchange) -> None:
             if gate is not None and gate.admit(request) is ANONYMOUS:
-                raise CredentialsMissing("the process has no key any longer")
+                raise CredentialsMissing("the worker no longer has a valid API key")
             check_connect(request.caller, deployment.services)
 
         origin, _, _ = locate(deployment.uri, deployment.http_version)

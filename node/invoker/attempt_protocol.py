@@ -383,7 +383,7 @@ class Attempt:
         oversize = self.reader.oversize
         if oversize is not None:
             limit = MessageTooLarge(
-                f"{type_name(oversize.type)} has {oversize.length} bytes, the limit is "
+                f"{type_name(oversize.type)} is {oversize.length} bytes, but the limit is "
                 f"{self._frame_bytes_max}"
             )
             return Received(effects, flags, self._end_with(fail(limit)))

@@ -694,7 +694,7 @@ class AttemptStream:
             limit_ms = self._inactivity_ms + effective.abort_timeout_ms
             if frozen_ms >= limit_ms:
                 error = AbortTimeout(
-                    f"the attempt was aborted: its worker answered no ping for {limit_ms} ms"
+                    f"the attempt was aborted: its worker didn't answer pings for {limit_ms} ms"
                 )
                 self._terminate(fail(error), [])
                 return

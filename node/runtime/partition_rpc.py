@@ -258,6 +258,6 @@ def send_delivery(transport: Transport, node: NodeId, delivery: Deliver) -> None
             the message stays in the outbox, which is unbounded.
     """
     if transport.queued_bytes(node) > FABRIC_QUEUE_BYTES_HIGH:
-        raise Overloaded(f"node {node} reads too slowly, its queue is full: try again shortly")
+        raise Overloaded(f"the queue of messages to node {node} is full: retry shortly")
     if not transport.send(node, delivery):
         raise Unreachable(f"there is no session to node {node}")

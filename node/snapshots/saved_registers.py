@@ -39,7 +39,7 @@ LEFT_OUT = {
 
 
 PORTS_CLOSED = (
-    "both ports are closed, because the set is from an earlier release, which didn't save API "
+    "both ports require authentication, because the release that wrote this set didn't save API "
     "keys and rules. On a node's machine, create keys with `perdure auth create`, or open the "
     "ports with `perdure auth open ingress admin`"
 )

@@ -141,7 +141,7 @@ def current_step() -> CurrentStep:
         if not executing or threading.current_thread() is threading.main_thread():
             return CurrentStep()
     raise OutsideStep(
-        "current_step() can't tell which step this thread works for. Call `this = current_step()` "
+        "current_step() can't tell which step this thread belongs to. Call `this = current_step()` "
         "in the step and pass `this` to the thread, or run the thread's function with "
         "`contextvars.copy_context().run`"
     )

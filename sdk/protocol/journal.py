@@ -51,7 +51,7 @@ _FIRST_SIGNAL = 17  # lower ones are reserved
 # The name of a step that no code calls, so that every replay stops at it, even in older releases.
 _MIX_UP_MARKER = "results were mixed up"
 _RERUN_ADVICE = (
-    "An interrupted step was repeated with another's arguments, so no order is right any more. "
+    "An interrupted step was repeated with another step's arguments, so no order can match. "
     "Rerun the invocation from before the loop."
 )
 

@@ -231,7 +231,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 yield checks.Warning(f"{delay[0]}.", delay[1], name, "perdure.W002")
         for queue in self.queues:
             if not _QUEUE.fullmatch(queue):
-                hint = "A queue has up to 36 letters, digits, underscores, dots and hyphens."
+                hint = "Use up to 36 letters, digits, underscores, dots and hyphens."
                 yield checks.Error(f"QUEUES: {queue!r} is invalid.", hint, name, "perdure.E003")
 
     def _make_key(self, service: str) -> str | None:
@@ -410,7 +410,7 @@ def _find_problem(option: str, value: Any) -> tuple[str, str | None]:
     """Validates an option and returns an error message and a hint. Both are empty if it's valid."""
     kinds = _OPTIONS.get(option)
     if kinds is None:
-        return f"there is no option {option!r}", f"There are {', '.join(_OPTIONS)}."
+        return f"there is no option {option!r}", f"Valid options: {', '.join(_OPTIONS)}."
     if not isinstance(value, kinds) or (isinstance(value, bool) and bool not in kinds):
         return f"{option!r} takes {kinds[0].__name__}, not {value!r}", None
     if int in kinds and not value > 0:

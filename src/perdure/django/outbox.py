@@ -143,13 +143,13 @@ def find_problem(database: str) -> tuple[str, str] | None:
     if known.vendor != "postgresql":
         return (
             f"'outbox' needs PostgreSQL, and {place} is {known.display_name}",
-            "Leave 'outbox' out: then tasks are sent right after the commit.",
+            "Remove 'outbox' to send tasks right after the commit.",
         )
     for each in _FILES:
         if each in known.settings_dict["OPTIONS"]:
             return (
                 f"'outbox' can't use {each!r} of {place}, which only this process can read",
-                "Write HOST, NAME, USER and PASSWORD.",
+                "Set HOST, NAME, USER and PASSWORD instead.",
             )
     return None
 

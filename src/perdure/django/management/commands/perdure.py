@@ -37,7 +37,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django has no types
 
     help = (
         "Runs the tasks of this project, with a server and its web UI. With DEBUG, this is "
-        "`perdure dev`, which reloads changed files, and else `perdure up`. Further options are "
+        "`perdure dev`, which reloads changed files, otherwise `perdure up`. Further options are "
         "those of that command: `manage.py perdure --help`. With `--connect URL`, it only starts "
         "workers, as `perdure run` does. `--queues a,b` limits the workers to these queues. "
         "`manage.py perdure COMMAND` runs any other command, such as `check`, `reload`, `debug ID` "
