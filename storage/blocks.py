@@ -84,7 +84,11 @@ def pack(keys: Sequence[bytes], values: Sequence[bytes]) -> list[Row]:
 
 
 def pack_singly(rows: Sequence[Row]) -> list[Row]:
-    """Returns one entry per row, wrapping only the values that could be mistaken for a block."""
+    """Converts rows to LMDB entries without grouping them into blocks.
+
+    A value that happens to start with ``BLOCK_MAGIC`` would be misread as a block, so it is wrapped
+    in a block of its own.
+    """
     return [
         _pack_run([row[0]], [row[1]])[0] if row[1].startswith(BLOCK_MAGIC) else row for row in rows
     ]

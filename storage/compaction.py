@@ -52,7 +52,11 @@ class Compaction(Protocol):
         ...
 
     def rewrite(self) -> None:
-        """A slower ``copy`` that leaves no trace of deleted keys and completes a migration."""
+        """Like ``copy``, but slower, because it rebuilds the file row by row.
+
+        The new file contains no trace of deleted keys. If the store is migrating to compressed
+        blocks, this also packs the remaining rows.
+        """
         ...
 
     def cancel(self, reason: str) -> None:
@@ -70,9 +74,10 @@ class Compaction(Protocol):
         ...
 
     def clean_up(self) -> bool:
-        """Frees the file that is no longer needed. Refresh the store first.
+        """Frees the old file after a ``switch``, or else deletes the unused copy.
 
-        Returns False while snapshots or backups read that file. Call it again later.
+        Call the store's ``refresh`` first. Returns False if snapshots or backups are still reading
+        the old file, in which case the caller should retry later.
         """
         ...
 
@@ -104,7 +109,11 @@ class MissedChanges:
     def add(
         self, cleared: Sequence[Range], deleted: Sequence[bytes], written: Sequence[Row]
     ) -> None:
-        """Records a commit. It must have succeeded, as its ranges are cleared unconditionally."""
+        """Records the keys and ranges that a commit changed.
+
+        Call this only after the commit has succeeded. The ranges in ``cleared`` will be deleted
+        from the copy without checking that they are gone from the original.
+        """
         self._cleared.update(cleared)
         self._keys.update(deleted)
         self._keys.update([key for key, _ in written])

@@ -495,7 +495,11 @@ class LmdbSnapshot:
 
 
 class LmdbBackup:
-    """A pinned commit. Unlike a snapshot, it never advances, so it stops the map from growing."""
+    """A read-only view of one commit, from which the store can be copied.
+
+    Unlike a ``Snapshot``, it can't be moved to a later commit. The store therefore can't grow its
+    memory map until the backup is released.
+    """
 
     def __init__(self, env: lmdb.Environment, end: Callable[[RowReader], None]) -> None:
         self._env = env
@@ -723,7 +727,10 @@ def _take(rows: Generator[Row], rows_max: int, bytes_max: int) -> list[Row]:
 
 
 def _create_unbuffered(path: Path) -> int:
-    """Creates a file that bypasses the page cache where possible, so that its sync is short."""
+    """Creates a file for writing, and returns its descriptor.
+
+    Where possible, writes bypass the page cache, so that a later sync has little to flush.
+    """
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with suppress(OSError):  # not every file system supports it
         fcntl.fcntl(descriptor, fcntl.F_SETFL, getattr(os, "O_DIRECT", 0))

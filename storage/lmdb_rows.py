@@ -241,7 +241,7 @@ def _find_entry(
 
 
 def _small_rows(cursor: "lmdb.Cursor[memoryview]") -> Block:
-    """Returns the rows of the current entry, unless it is a row that is too large for a block."""
+    """Returns the rows at the cursor, or no rows if it is at a value too large for a block."""
     value = cursor.value()
     if value[:_MAGIC_BYTES] == BLOCK_MAGIC:
         return unpack(bytes(value))
@@ -251,7 +251,7 @@ def _small_rows(cursor: "lmdb.Cursor[memoryview]") -> Block:
 
 
 def _block(cursor: "lmdb.Cursor[memoryview]") -> Block:
-    """Returns the rows of the current entry if it is a block."""
+    """Returns the rows of the block at the cursor, or no rows if the entry isn't a block."""
     value = cursor.value()
     return unpack(bytes(value)) if value[:_MAGIC_BYTES] == BLOCK_MAGIC else _NO_ROWS
 

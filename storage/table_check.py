@@ -40,7 +40,11 @@ async def find_damage(folder: Path) -> str | None:
 
 
 def _visit_pages(env: lmdb.Environment) -> str | None:
-    """Reads and deletes every row without committing, as some damage only affects writes."""
+    """Scans the whole file, and returns a description of its damage or None.
+
+    Some damage shows only on writes, so every row is also deleted, in transactions that are then
+    rolled back.
+    """
     count, last = 0, b""
     while True:
         txn = env.begin(write=True)

@@ -103,12 +103,16 @@ class WalFile:
 
     @property
     def extents(self) -> dict[SegmentKey, int]:
-        """The offset after the last record in this file, by segment."""
+        """Maps each segment to the offset that follows its last record in this file."""
         return self.index.extents
 
 
 class WalTail(NamedTuple):
-    """The byte position of the next group, and the values that chain it to the previous one."""
+    """The end of the log, where the next group of frames will be written.
+
+    ``position`` is a byte offset in the last file. The other fields go into the next frame's
+    header, and link it to the previous frame.
+    """
 
     position: int
     frame_seq: int
@@ -452,7 +456,11 @@ class Wal:
         return not self._waiting_bytes and not self.must_roll(self._sizes.small_file // 8)
 
     def _next_file_bytes(self) -> int:
-        """Chooses the next file's size. Small files may use reserved space, so purges can run."""
+        """Returns the size of the next log file, or raises ``DiskFullError`` if none fits.
+
+        If the disk is too full for a regular file, this chooses a small one, which may use reserved
+        space. That lets the node still log the purges that free up space.
+        """
         sizes, size_min = self._sizes, self._waiting_bytes
         if self._has_capacity(sizes.file):
             return sizes.file

@@ -155,7 +155,7 @@ class _LogScan:
         self._is_previous_read = True  # False if the previous file was skipped
 
     def find_checkpoint(self, seqs: list[int]) -> int:
-        """Returns the latest file with an intact checkpoint, or 0."""
+        """Returns the sequence number of the latest file with an intact checkpoint, or 0."""
         for seq in reversed(seqs):
             handle = self._disk.open(file_name(seq))
             try:
@@ -172,7 +172,11 @@ class _LogScan:
         return 0
 
     def read_file(self, seq: int, skip_if_dead: Callable[[SegmentKey, int], bool] | None) -> None:
-        """Reads a file, unless its index shows that ``skip_if_dead`` holds for all its records."""
+        """Opens the log file ``seq`` and replays its frames.
+
+        If ``skip_if_dead`` is given, it is called with each segment and end offset in the file's
+        index. If it reports that none of these records are needed, the frames aren't read.
+        """
         handle = self._disk.open(file_name(seq))
         header = self._check_header(seq, handle)
         # The file may have been truncated by a startup on a full disk.

@@ -100,7 +100,7 @@ class ClientConnection(asyncio.Protocol):
         return self.is_responsive and not self.is_retired() and self.codec.can_open()
 
     def has_capacity(self) -> bool:
-        """Returns whether another stream can be opened, even if the peer is slow to respond."""
+        """Like ``can_open``, but ignores whether the peer is responding to pings."""
         return not self.is_retired() and self.codec.can_open()
 
     def is_retired(self) -> bool:
@@ -254,7 +254,10 @@ class ClientConnection(asyncio.Protocol):
         self._abort()
 
     def drop_if_silent(self, received_bytes: int) -> None:
-        """Aborts the connection, unless it has received more than ``received_bytes`` by now."""
+        """Aborts the connection if nothing has arrived since its count was ``received_bytes``.
+
+        Does nothing while reading is paused.
+        """
         if self.received_bytes == received_bytes and self.is_reading and not self.is_closed:
             self.drop("the worker has replaced this connection, which had gone silent")
 
@@ -384,7 +387,11 @@ class ClientConnection(asyncio.Protocol):
             self.consumed(left)
 
     def _resume(self) -> None:
-        """Sends data that flow control has held back, for the streams that still permit it."""
+        """Sends request data that was waiting for the flow control window.
+
+        A stream whose ``may_resume`` callback returns False is skipped, and is checked again after
+        ``RESUME_RETRY_MS``.
+        """
         is_denied = False
         for number in list(self.codec.held):
             stream = self._streams.get(number)

@@ -135,9 +135,10 @@ class Broken(msgspec.Struct, frozen=True):
 
 
 class HandOver(msgspec.Struct, frozen=True):
-    """This codec can't parse a request, so the caller should feed ``data`` to ``codec``.
+    """An event that tells the caller to switch to ``codec`` and feed it ``data``.
 
-    This is always the last event, and the old codec has no open requests.
+    A codec emits this for a request that it can't parse itself. It is always the last event, and
+    the old codec has no open requests.
     """
 
     codec: "ServerCodec"

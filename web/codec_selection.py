@@ -49,7 +49,7 @@ def make_server_codec(name: str, version: str, streams_max: int | None = None) -
 
 
 def detect_version(start: bytes) -> str | None:
-    """Detects the HTTP version from a connection's first bytes, or returns None if too few."""
+    """Returns the HTTP version of a connection's first bytes, or None if more are needed."""
     if start.startswith(_HTTP2_PREFACE):
         return "HTTP/2.0"
     return None if _HTTP2_PREFACE.startswith(start) else "HTTP/1.1"

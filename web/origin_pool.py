@@ -150,7 +150,8 @@ class Pool:
     def add(self, connection: ClientConnection) -> None:
         """Adds a new connection to the pool.
 
-        Until its SETTINGS arrive, it observes the stream limit from earlier connections.
+        Until the server's SETTINGS frame arrives, the connection uses the stream limit that the
+        server set on earlier connections.
         """
         connection.codec.streams_max = min(connection.codec.streams_max, self._streams_max)
         self._connections.add(connection)
@@ -158,7 +159,7 @@ class Pool:
         self._version = connection.codec.http_version
 
     def _watch_for_pause(self) -> None:
-        """Starts the timer that detects process pauses while streams are queued."""
+        """Starts a timer to detect if this process is suspended or blocked with streams queued."""
         limit_ms = self._context.limits.pause_ms_max
         if limit_ms is not None and self._pause_timer is None:
             self._running_at = self._context.clock.monotonic()

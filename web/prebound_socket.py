@@ -39,7 +39,10 @@ class HeldPort:
             raise
 
     async def share(self, bound: socket.socket) -> None:
-        """Uses a socket bound by another process, which keeps it open if this one exits."""
+        """Uses a socket that another process has bound, instead of binding a new one.
+
+        That process keeps the port open even if this one exits.
+        """
         self._listener = await asyncio.get_running_loop().create_server(
             lambda: self._make_protocol(), sock=bound, backlog=BACKLOG, start_serving=False
         )

@@ -26,7 +26,10 @@ class ReadRests:
         self.active: set[int] = set()
 
     def is_due(self, streams: Collection[int]) -> bool:
-        """Counts a read, and returns whether to delay the next, given the open streams."""
+        """Returns whether the next read should be delayed. Call this once per read.
+
+        ``streams`` holds the ids of the connection's open streams.
+        """
         self._reads += 1
         if self._reads == READS_COUNTED:
             self._reads = 0

@@ -60,7 +60,11 @@ class Relay:
         return (self._clock.monotonic() - self._running_at) * 1000 > RELAY_PAUSE_MS_MAX
 
     def _poll(self) -> None:
-        """Records that this process is running. After a pause, aborts pairs with unread data."""
+        """Checks whether this process was suspended or blocked since the previous call.
+
+        If so, unread data from other nodes may be stale, and the connections that have any are
+        aborted.
+        """
         if self._was_paused():
             for pair in list(self._pairs):
                 if has_unread_data(pair.other.transport):

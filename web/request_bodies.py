@@ -73,9 +73,10 @@ class IncomingBodies:
             server.shed_request_bodies()
 
     def finish(self, stream: int) -> bool:
-        """Passes a complete request to the application, or defers that if it is held.
+        """Passes a request to the application, now that its body is complete.
 
-        Returns False if the body was streamed or rejected.
+        If ``Exchange.hold`` was called, the request is passed on by ``Exchange.resume`` instead.
+        Returns False if no body was being buffered, because it was streamed or rejected.
         """
         incoming = self.remove(stream)
         if incoming is None:

@@ -111,10 +111,11 @@ class ArrivingPool(Pool):
         self._count_workers(is_lost=is_lost)
 
     def _drop_silent(self, worker_id: str) -> None:
-        """Drops a worker's connections that still miss pings after it has opened a new one.
+        """Drops a worker's unresponsive connections, unless they receive data soon.
 
-        The worker's event loop is evidently running, so these connections must be broken, even if a
-        proxy is keeping them open.
+        This is called when the worker opens a new connection, which proves that its event loop is
+        running. Connections that still don't answer pings must be broken, even if a proxy is
+        keeping them open.
         """
         delay, loop = OVERDUE_PING_MS / 1000, asyncio.get_running_loop()
         for connection in self._connections:
@@ -176,7 +177,10 @@ class ArrivingPool(Pool):
         return best
 
     async def _open_connection(self) -> ClientConnection:
-        """Waits until it is cancelled, either by ``take`` or by the connect timeout."""
+        """Waits instead of connecting, because only workers can open this pool's connections.
+
+        This never returns. It is cancelled when a worker connects or the connect timeout expires.
+        """
         arrived: asyncio.Future[ClientConnection] = asyncio.get_running_loop().create_future()
         return await arrived
 

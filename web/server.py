@@ -140,7 +140,10 @@ class HttpServer:
                 self.on_lost()
 
     def serve(self, transport: asyncio.Transport, data: bytes) -> ServerConnection:
-        """Serves an outbound connection. ``data`` contains any bytes already received."""
+        """Serves HTTP requests on a connection that this process opened, rather than accepted.
+
+        ``data`` contains any bytes that have already been received on it.
+        """
         self._begin_checks()
         connection = self._accept()
         transport.set_protocol(connection)
@@ -180,7 +183,10 @@ class HttpServer:
             self.on_lost()
 
     def shed_slow_readers(self, size: int) -> None:
-        """Disconnects the slowest readers until ``size`` more bytes fit the limit."""
+        """Makes room for ``size`` more bytes of output within the server's memory limit.
+
+        If necessary, this disconnects clients, starting with the one that has the most unsent data.
+        """
         if self.unsent_bytes + size <= self.limits.buffered_bytes_max:
             return
         behind = sorted(self.connections, key=ServerConnection.measure, reverse=True)
@@ -291,7 +297,11 @@ def _format_date(seconds: int) -> str:
 
 
 def _pause(listener: asyncio.Server) -> None:
-    """Stops asyncio from accepting. uvloop sets up connections in one step, so it's exempt."""
+    """Stops the event loop from accepting connections, without closing the listener.
+
+    This does nothing on uvloop, which accepts a connection and creates its transport in one step,
+    and so doesn't need the pause.
+    """
     loop = listener.get_loop()
     if isinstance(loop, asyncio.SelectorEventLoop):
         for sock in listener.sockets:

@@ -163,7 +163,10 @@ def _open_pem(path: Path, section: str) -> Iterator[Path]:
 
 @contextmanager
 def _temporary_copy(content: bytes) -> Iterator[Path]:
-    """Yields a private temporary file. On Linux it's in memory, to keep keys off the disk."""
+    """Yields the path of a private temporary file that contains ``content``.
+
+    On Linux, the file exists only in memory, which keeps private keys off the disk.
+    """
     from tempfile import TemporaryDirectory, TemporaryFile
 
     if sys.platform == "win32":  # Windows has no /dev/fd.

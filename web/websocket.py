@@ -26,7 +26,10 @@ _UPGRADE = ((b"connection", b"Upgrade"), (b"upgrade", b"websocket"))
 
 
 class WebSocketTransport(asyncio.Transport):
-    """Wraps a connection whose handshake is complete. Call ``set_protocol`` before yielding."""
+    """A transport that carries a byte stream over an established WebSocket connection.
+
+    Call ``set_protocol`` before returning control to the event loop, or incoming data may be lost.
+    """
 
     def __init__(self, transport: asyncio.Transport, *, is_client: bool) -> None:
         super().__init__()

@@ -262,7 +262,11 @@ class ControlPlane:
         await self.leaderships.aclose()
 
     async def _wait_for_successors(self, led: list[tuple[int, int]]) -> None:
-        """Waits briefly for the successors to claim, since exiting could drop unsent offers."""
+        """Waits up to ``OFFER_WAIT_MS`` for other nodes to claim the handed-over partitions.
+
+        ``led`` lists each partition with the epoch in which this node led it. If the process exited
+        immediately, the messages that invite the successors might never be sent.
+        """
         try:
             async with asyncio.timeout(OFFER_WAIT_MS / 1000):
                 while any(

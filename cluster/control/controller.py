@@ -63,7 +63,7 @@ class Controller:
         self._wake_event = asyncio.Event()
 
     def wake(self) -> None:
-        """Triggers a round without waiting for the next tick."""
+        """Makes the controller reevaluate the cluster without waiting for the next tick."""
         self._wake_event.set()
 
     async def run(self) -> None:

@@ -56,11 +56,15 @@ IsRunning = Callable[[NodeId, NodeMeta], Awaitable[bool]]
 
 
 class Identify(Request[Peer], frozen=True, tag=0x0205):
-    """Requests a node's identity. It is open to guests, so that joining processes can send it."""
+    """Requests a node's identity. Processes that haven't joined the cluster may send it too."""
 
 
 def make_running_check(transport: Transport) -> IsRunning:
-    """Returns an ``IsRunning`` that sends its probes over ``transport``, as a guest."""
+    """Returns a function that checks whether the process in a node's register is still running.
+
+    The function asks the process at the node's address for its identity. It works even before this
+    process has joined the cluster.
+    """
 
     async def is_running(node: NodeId, known: NodeMeta) -> bool:
         try:
@@ -102,7 +106,10 @@ async def join(
     is_running: IsRunning,
     entropy: Entropy,
 ) -> Joined:
-    """Writes the node's next generation to the disk's marker, and then publishes it (I-21).
+    """Registers this process as a node of the cluster, and returns its identity.
+
+    The node's next generation is written to the data directory's marker file first, and then to the
+    node's register (I-21).
 
     The data directory must be locked. Before an empty disk takes over the name of a known node,
     ``is_running`` is used to check that the node has stopped.
@@ -183,7 +190,10 @@ def _marker(cluster: ClusterMeta, plan: StartPlan) -> Marker:
 async def _publish(
     store: Registers, plan: StartPlan, seen: NodeMeta | None, registers: dict[str, Versioned]
 ) -> NodeMeta | None:
-    """Publishes this process, unless the register has changed since the plan was made."""
+    """Writes the planned value to the node's register, provided that it still equals ``seen``.
+
+    Returns the register's new value, or None if another process changed it first.
+    """
     edited = await edit_register(
         store,
         node_key(plan.node),
@@ -264,7 +274,7 @@ class Membership(RegisterCache):
         }
 
     def notify_nodes_changed(self) -> None:
-        """Schedules a reread of all node registers, including the next unused id."""
+        """Schedules a reread of all node registers, and a check for a newly joined node."""
         self.notify_changed(node_key(membership.next_id(self.nodes)))
         for node in self.nodes:
             self.notify_changed(node_key(node))

@@ -36,7 +36,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """A plan and the cluster state that it was derived from."""
+    """The status of a replacement or removal: its next steps and the cluster state behind them."""
 
     seen: Situation
     quorums: Quorums
@@ -132,7 +132,11 @@ class NodeChanges:
     async def _probe(
         self, nodes: Nodes, targets: Sequence[NodeId]
     ) -> tuple[frozenset[NodeId], frozenset[NodeId]]:
-        """Returns the running and dead nodes. Targets are probed directly, since gossip lags."""
+        """Returns the set of running nodes and the set of dead nodes.
+
+        The failure detector takes a while to notice a change, so the ``targets`` are also contacted
+        directly. A node whose state is unclear is in neither set.
+        """
         detector = self._detector
         others = [node for node in targets if node != detector.me.node]
         answers = await asyncio.gather(*(self._is_running(node, nodes[node]) for node in others))

@@ -99,7 +99,10 @@ class Replica(Protocol):
         ...
 
     def announce(self, epoch: int) -> None:
-        """Appends the epoch's announcement; calls ``on_announced`` when it is applied."""
+        """Appends the record that announces this node as the leader of ``epoch``.
+
+        The replica calls ``PartitionLeaderships.on_announced`` once it has applied the record.
+        """
         ...
 
     def lead(self, epoch: int) -> None:
@@ -107,7 +110,7 @@ class Replica(Protocol):
         ...
 
     def pause(self, is_paused: bool) -> None:
-        """Stops or resumes starting new attempts."""
+        """Sets whether the leader holds off starting new invocation attempts."""
         ...
 
     async def drain(self) -> None:
@@ -174,11 +177,11 @@ class PartitionLeaderships:
         self._perform(slot, slot.core.on_register(self._now(), meta))
 
     def on_bootstrapped(self, partition: int) -> None:
-        """Called when the replica has tables."""
+        """Called when the partition's local replica has fetched or created its tables."""
         self._notify(partition, LeadershipCore.on_bootstrapped)
 
     def on_announced(self, partition: int, epoch: int) -> None:
-        """Called when the replica has applied this process's announcement."""
+        """Called when the replica has applied the record that announces this node as leader."""
         self._notify(partition, lambda core: core.on_announced(epoch))
 
     def on_log_stopped(self, partition: int, reason: str) -> None:
@@ -337,7 +340,6 @@ class PartitionLeaderships:
 
     @staticmethod
     def _cancel_task(slot: _Slot) -> None:
-        """Cancels the slot's task, unless the task itself calls this."""
         task, slot.task = slot.task, None
         if task is not None and task is not asyncio.current_task():
             task.cancel()

@@ -76,7 +76,11 @@ async def set_policy(store: MetadataStore, policy: VoterPolicy) -> None:
 
 
 async def keep_policy(store: MetadataStore, quorums: Quorums) -> bool:
-    """Persists the effective policy so that it survives a move. Returns whether it's automatic."""
+    """Stores the voter policy that is in effect, and returns whether it is automatic.
+
+    Call this before changing the voters. A policy that isn't stored is inferred from the current
+    quorum, so it could otherwise change along with the quorum.
+    """
 
     def keep(known: VoterPolicy | None) -> VoterPolicy | None:
         policy = VoterPolicy(_is_automatic(known, quorums), quorums.number)
@@ -122,7 +126,11 @@ def plan_quorum(
 
 
 class VoterMover:
-    """Adds voters and replaces failed or crowded ones, while ``is_controller`` returns True."""
+    """A background task that changes the metadata voters automatically.
+
+    It adds voters, replaces failed ones, and spreads them over hosts and zones. It acts only while
+    ``is_controller`` returns True.
+    """
 
     def __init__(
         self,
@@ -175,7 +183,11 @@ class VoterMover:
             await move_from(store, seen, planned)
 
     async def _observe(self, store: RaftMetadata) -> tuple[Quorums, VoterView] | None:
-        """Returns the state of the quorum, or None if it must not move or has just moved."""
+        """Returns the ``quorum`` register and the input for the voter planner.
+
+        Returns None if the voters mustn't be changed now: a change is in progress, automatic
+        changes are disabled, or the node registers don't list the quorum's current members yet.
+        """
         seen = await read_quorum_register(store)
         if seen.following is not None or not await is_automatic(store, seen):
             return None

@@ -207,7 +207,10 @@ async def read_digest(
     key: SegmentKey,
     span: tuple[int, int, int],
 ) -> list[Extent] | None:
-    """Returns a replica's extents for ``(lower, upper, step)``, or None if it doesn't respond.
+    """Returns checksums of a replica's records, or None if the replica doesn't respond.
+
+    ``span`` is ``(lower, upper, step)``. The checksums cover the offsets in ``[lower, upper)``,
+    split at multiples of ``step``.
 
     Raises:
         LogDamaged: this node's log can't be read.
@@ -235,7 +238,7 @@ async def read_digest(
 
 
 class _Findings(msgspec.Struct):
-    """Ranges of offsets, in the order in which they were found."""
+    """The offset ranges of a segment's missing, under-replicated and diverging records."""
 
     rule: QuorumRule
     missing: list[tuple[int, int]] = []
@@ -261,7 +264,11 @@ def differing_blocks(digests: Iterable[Sequence[Extent]], step: int) -> list[int
 def coverage(
     digests: Iterable[Sequence[Extent]], lower: int, upper: int
 ) -> list[tuple[int, int, frozenset[int]]]:
-    """Splits ``[lower, upper)`` into ``(first, end, holders)``, with holders as digest indices."""
+    """Returns which replicas hold each part of the offset range ``[lower, upper)``.
+
+    ``digests`` has one item per replica. Each result ``(first, end, holders)`` means that the
+    records in ``[first, end)`` are on the replicas whose indices are in ``holders``.
+    """
     toggles: dict[int, set[int]] = {lower: set(), upper: set()}
     for index, extents in enumerate(digests):
         for extent in extents:

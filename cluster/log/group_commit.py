@@ -68,7 +68,10 @@ class WalWriterStatistics(msgspec.Struct, frozen=True):
 
 
 class WalWriter:
-    """Batches frames into groups. Nothing else may append to or sync the open log."""
+    """Writes frames to the write-ahead log in groups, with one sync per group.
+
+    No other code may append to ``wal`` or sync it while this writer is in use.
+    """
 
     def __init__(
         self,
@@ -139,7 +142,7 @@ class WalWriter:
                 self._loop.call_soon(self._flush)
 
     def recycle(self, is_dead: Callable[[SegmentKey, int], bool]) -> None:
-        """Frees files in the background. ``is_dead`` is as in ``Wal.recycle``."""
+        """Runs ``Wal.recycle`` in the background, to free log files that are no longer needed."""
         self._housekeeping.submit(
             lambda: self._wal.recycle(is_dead), self._on_recycled, self._on_spare_failed
         )
@@ -197,7 +200,7 @@ class WalWriter:
             )
 
     def _can_write_inline(self, size: int) -> bool:
-        """True if the loop has time to write and sync the group itself."""
+        """Returns whether a group of ``size`` bytes is cheap enough to write on the event loop."""
         is_rare = (
             self._last_sync_ms <= WAL_INLINE_RARE_SYNC_MS_MAX
             and self._sync_ms <= _SYNC_SHARE_MAX * self._interval_ms

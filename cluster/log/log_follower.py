@@ -244,7 +244,11 @@ class Follower:
     async def _deliver_chunks(
         self, fetch: Fetch, chunks: AsyncIterator[Records | None], deliver: Deliver
     ) -> None:
-        """Delivers chunks for as long as their source remains the best one for the next record."""
+        """Passes the records in ``chunks`` to ``deliver`` until the fetch is complete.
+
+        Stops early if a chunk has no usable records, or if the reader no longer wants to read from
+        this replica.
+        """
         async for chunk in chunks:
             if not (records := self._core.on_records(fetch, chunk)):
                 return
@@ -258,8 +262,9 @@ class Follower:
     async def _fetch(self, fetch: Fetch) -> AsyncGenerator[Records | None, None]:
         """Yields chunks of records from a remote replica, and None if the replica fails.
 
-        The first request goes over the session, which is enough for small reads. For a larger read,
-        its rejection proves that the node is alive, so the stream gets a longer timeout per chunk.
+        This first tries a plain request, which is enough for small reads. If the replica rejects it
+        as too large, this opens a stream instead. The rejection proves that the node is alive, so
+        the stream gets a longer timeout per chunk.
         """
         segment, node, transport = fetch.segment, fetch.source.node, self._ports.transport
         if transport is None:

@@ -78,7 +78,10 @@ class LogServer:
 
     @property
     def may_lag(self) -> bool:
-        """True if remote replicas may run ahead: this disk is neither stuck nor far behind."""
+        """True if new records may be sent to remote replicas while a local sync is running.
+
+        This is allowed unless the local disk is stuck or has too much data waiting to be written.
+        """
         is_stuck = self._writer.is_stuck(OWN_DISK_LAG_MS_MAX)
         return not is_stuck and self.staged_bytes < REPLICA_STAGED_BYTES_MAX
 
@@ -114,7 +117,7 @@ class LogServer:
         return self.replicas.state(key)
 
     def probe(self, ref: SegmentRef) -> bool:
-        """True if the segment still belongs to this writer and isn't sealed."""
+        """Returns whether the segment still accepts records from the writer named in ``ref``."""
         return self.replicas.probe(ref)
 
     # --- For recoverers and operators -----------------------------------------------------------

@@ -15,7 +15,10 @@ IsDead = Callable[[SegmentKey, int], bool]
 
 
 def dead_once_applied(chains: dict[int, PartitionMeta], durable_lsns: dict[int, int]) -> IsDead:
-    """Returns a single node's retention predicate: records are dead once in durable tables."""
+    """Returns the predicate that tells a single node which log records it may delete.
+
+    A record may be deleted once it has been applied and the partition's tables are on disk.
+    """
     bases = {
         (partition, segment.index): segment.base_lsn
         for partition, meta in chains.items()
@@ -33,15 +36,18 @@ def dead_once_applied(chains: dict[int, PartitionMeta], durable_lsns: dict[int, 
 
 
 def restore_replicas(replicas: ReplicaCore) -> FrameVisitor:
-    """Returns a visitor that restores only the replicas. A follower reads the records later."""
+    """Returns a frame visitor that rebuilds the state of ``replicas`` while the log is opened.
+
+    Unlike ``ReplayIndex``, it doesn't index unapplied records. A follower reads those later.
+    """
     return lambda file_seq, position, header, body: replicas.restore(header, body)
 
 
 def dead_once_trimmed(replicas: ReplicaCore) -> IsDead:
-    """Returns the retention predicate for a cluster: records are dead once they are trimmed.
+    """Returns the predicate that tells a cluster node which log records it may delete.
 
-    Until then, other nodes may need them. Records beyond a closed tail or in a dropped segment are
-    also dead.
+    A record may be deleted once it is trimmed. Until then, other nodes may need it. Records beyond
+    the end of a closed segment, or in a dropped segment, may be deleted too.
     """
 
     def is_dead(segment: SegmentKey, end: int) -> bool:

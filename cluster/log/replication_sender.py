@@ -153,7 +153,11 @@ class ReplicationSender:
             self.transport.flush(node)  # Send now, because the local sync may block the loop.
 
     def committed(self, log: WrittenSegment) -> None:
-        """Sends the new committed tail to the replicas soon, unless a store carries it earlier."""
+        """Schedules a message that tells the replicas of ``log`` about its new committed tail.
+
+        Batches of records also carry the tail, so a replica that is sent one in the meantime gets
+        no separate message.
+        """
         self._unreleased[log.params.key] = self._unreleased_deferred[log.params.key] = log
         if self._release_timer is None and not self._is_closed:
             self._release_timer = self._loop.call_later(RELEASE_DELAY_MS / 1000, self.release)
@@ -244,7 +248,11 @@ class ReplicationSender:
                 log.on_reply(peer.node, reply)
 
     def _tick(self) -> None:
-        """Ticks the segments with outstanding acks, or all segments if a round is due."""
+        """Runs the periodic work of the segments that are waiting for acknowledgements.
+
+        Every ``REPLICATION_ROUND_MS``, this covers all segments, and also sends the deferred
+        replicas their records and committed tails.
+        """
         now = self._loop.time()
         is_round = self._is_tick_slow or now >= self._round_at
         if is_round:

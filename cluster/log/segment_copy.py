@@ -29,7 +29,11 @@ R = TypeVar("R")
 
 
 class SegmentCopy:
-    """One attempt to copy a segment that is closed in the given version of the chain."""
+    """One attempt to copy a closed segment to other replicas.
+
+    ``meta`` is the partition's register, which must list ``segment`` as closed, and ``version`` is
+    that register's version.
+    """
 
     def __init__(
         self,
@@ -70,7 +74,10 @@ class SegmentCopy:
         return first
 
     async def _prepare(self, target: Member) -> None:
-        """Creates the target's replica and closes it, so that it doesn't track a CRC per record."""
+        """Creates the segment's replica on ``target``, and closes it before records are copied.
+
+        A replica that isn't closed would keep the CRC of every copied record in memory.
+        """
         close = self._close
         await self._request(target, SealSegment(self._ref, self._ref.epoch))
         if target == self._server.member:

@@ -62,16 +62,17 @@ C = TypeVar("C")
 
 
 class SegmentLogStatistics(msgspec.Struct, frozen=True):
-    """Statistics of an open segment.
+    """Statistics of an open segment."""
 
-    The LSNs are exclusive tails, and the window lies between them. ``appended`` counts the records
-    since the segment was opened.
-    """
-
+    # The LSN of the next record.
     tail_lsn: int
+    # The exclusive end of the committed records.
     committed_lsn: int
+    # The number of proposals that are queued until the sequencer has capacity.
     waiting: int
+    # The total size of the uncommitted records.
     window_bytes: int
+    # The number of records appended since the segment was opened.
     appended: int
 
 
@@ -337,9 +338,10 @@ class SegmentLog(Generic[C]):
         self._send(to_deferred=is_round)
 
     def release(self, *, to_deferred: bool) -> tuple[Release, list[NodeId]] | None:
-        """Applies the committed tail to the local replica.
+        """Tells the local replica the committed tail, and prepares that update for the others.
 
-        Returns the release and the remote nodes that need it, or None if no replica does.
+        Returns the ``Release`` message and the remote nodes to send it to, or None if no replica
+        needs it. Deferred replicas are skipped unless ``to_deferred`` is set.
         """
         nodes = self._core.release(to_deferred=to_deferred)
         if not nodes:
@@ -460,7 +462,11 @@ class SegmentLog(Generic[C]):
             self._drained.set()
 
     def _release_locally(self) -> None:
-        """Applies the committed tail to the only replica, where followers on other nodes read."""
+        """Tells the local replica the committed tail, for a segment that has no other replicas.
+
+        Followers on other nodes read from this replica, and it serves only the records that it
+        knows to be committed.
+        """
         self._server.release(self.params.ref, self._core.committed)
 
     def _wake_drain(self) -> None:

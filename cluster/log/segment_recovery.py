@@ -42,7 +42,7 @@ _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 
 
 class Recoverer:
-    """Recovers a segment on behalf of the claim for ``epoch``."""
+    """Recovers the previous leader's segment for a node that has claimed ``epoch``."""
 
     def __init__(
         self,
@@ -162,7 +162,13 @@ async def read_sealed(
     lower: int,
     upper: int,
 ) -> tuple[bytes, ...]:
-    """Returns at least one record of a sealed replica, or raises a PerdureError."""
+    """Reads consecutive records from a sealed replica, starting at the offset ``lower``.
+
+    The result has at least one record, but may end before ``upper``.
+
+    Raises:
+        PerdureError: the replica is unreachable or damaged, or lacks the record at ``lower``.
+    """
     if source == server.member:
         try:
             stored = server.read(key, lower, upper, for_repair=True)

@@ -201,10 +201,11 @@ class _ChainRegister:
         return self.meta.claim
 
     async def complete_chain(self, own_claim: Claim) -> PartitionMeta:
-        """Adds the segments that a restored register lacks.
+        """Adds the segments that are missing from a register restored from an outdated copy.
 
-        Waits for all witnesses that aren't lost. Recovery then waits for the lost ones, until an
-        operator permits an unsafe close.
+        The segments are found on the disks that the register lists as witnesses. This waits until
+        every witness has responded or is marked lost. If any are lost, the recovery that follows
+        blocks until an operator permits an unsafe close.
         """
         plan = self._plan
         transport = plan.sender.transport if plan.sender is not None else None
@@ -299,7 +300,11 @@ class _ChainRegister:
         return register
 
     def publish(self, version: int, closed: SegmentMeta | None) -> None:
-        """Notifies the replicas of the close. A replica that misses it finds out from a reader."""
+        """Passes the new chain to the local log server, and announces where ``closed`` ends.
+
+        The message to the segment's replicas isn't retried. A replica that misses it learns the
+        segment's end from a later read request.
+        """
         meta = self.meta
         self._server.on_chain(self._partition, meta, version)
         if closed is None or self._plan.sender is None:

@@ -1,4 +1,8 @@
-"""Asks the witnesses of a restored register for segments that its chain lacks."""
+"""Finds log segments that are missing from metadata restored from an outdated copy.
+
+The segments are looked up on the surviving disks, which are called *witnesses*. See
+``protocol/stale_chain.py``.
+"""
 
 import asyncio
 
@@ -20,7 +24,7 @@ from perdure.storage.wal_format import decode_record
 
 
 class WitnessSearch:
-    """Queries the witnesses on behalf of the claim for ``epoch``."""
+    """Asks surviving disks about their segments, for a node that has claimed ``epoch``."""
 
     def __init__(self, server: LogServer, transport: Transport | None, epoch: int) -> None:
         self._server = server

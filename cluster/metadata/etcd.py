@@ -304,7 +304,11 @@ class EtcdMetadata:
         )
 
     def _on_failure(self, failure: Exception) -> None:
-        """Reloads the credentials. If they are unchanged, raises for a non-retryable failure."""
+        """Prepares to retry a failed call, or raises ``MetadataUnavailable`` if that is futile.
+
+        The credentials are reread from their files first. If they have changed, the client
+        reconnects with them, and any failure counts as retryable.
+        """
         self._failure = _details(failure)
         with suppress(InvalidConfiguration):  # a file is being replaced
             current = self._read_settings()

@@ -24,13 +24,16 @@ CLOCK_READINGS = 4
 
 
 class Median(msgspec.Struct, frozen=True):
-    """The two middle clocks, which are equal if the number of clocks is odd."""
+    """The median of the nodes' clocks, as the range between the two middle readings.
+
+    The bounds are equal if the number of clocks is odd.
+    """
 
     lower_ms: int
     upper_ms: int
 
     def error_ms(self, clock_ms: int) -> int:
-        """Returns how far a clock is ahead (positive) or behind (negative)."""
+        """Returns how far a clock is ahead of this range (positive) or behind it (negative)."""
         return clock_ms - min(max(clock_ms, self.lower_ms), self.upper_ms)
 
 
@@ -72,14 +75,18 @@ class ClockComparison:
 
     @property
     def apart_ms(self) -> int:
-        """The gap between the two middle clocks if they disagree, and otherwise 0."""
+        """The gap between the two middle clocks, or 0 if it is within ``CLOCK_ERROR_MS_MAX``."""
         median = self.median()
         apart = median.upper_ms - median.lower_ms if median is not None else 0
         return apart if apart > CLOCK_ERROR_MS_MAX else 0
 
     @property
     def time_base_ms(self) -> int | None:
-        """The offset from monotonic time to corrected wall time, or None before a tick."""
+        """The offset to add to this process's monotonic clock to get the wall time.
+
+        It follows this node's wall clock, or the cluster's median if that clock is wrong. It is
+        None until ``on_own_reading`` has been called.
+        """
         median = self.median()
         if median is None or self._me not in self._readings:
             return None

@@ -53,7 +53,7 @@ class View(msgspec.Struct, frozen=True):
 
 
 class Nominate(msgspec.Struct, frozen=True):
-    """Ask ``node`` to lead, unless it sees a leader."""
+    """Ask ``node`` to lead the partition. The node declines if it sees a working leader."""
 
     partition: int
     node: NodeId
@@ -487,7 +487,12 @@ def _count_leaders(view: View) -> Counter[NodeId]:
 def _choose_leader(
     view: View, partition: int, led: Mapping[NodeId, int], excluding: Iterable[NodeId]
 ) -> NodeId | None:
-    """Returns the best leader: pinned, up to date, in a preferred zone, with few partitions."""
+    """Returns the best replica to lead a partition, or None if no replica can.
+
+    In order of importance, this prefers a node that is healthy, is pinned by an operator, has
+    caught up, is in a preferred zone, stores the open segment, and leads few partitions. ``led`` is
+    the number of partitions that each node leads.
+    """
     meta = view.partitions[partition]
     excluded = set(excluding)
     sets = meta.replicas

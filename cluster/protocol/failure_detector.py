@@ -45,7 +45,11 @@ class AnnouncedState(IntEnum):
 
 
 class NodeState(Enum):
-    """The observed state of a node. A ``SUSPECT`` node is neither deposed nor given work."""
+    """The state of a node, as the failure detector sees it.
+
+    A node is ``SUSPECT`` while its first heartbeat is awaited, and for a while after it reappears
+    without having restarted. It keeps the partitions that it leads, but is given no new ones.
+    """
 
     DEAD = "dead"
     SUSPECT = "suspect"
@@ -116,7 +120,7 @@ class Gossip(Message, frozen=True, tag=0x0201):
 
 
 class SendGossip(msgspec.Struct, frozen=True):
-    """Send the message once, if the node is connected."""
+    """An instruction to send ``gossip`` to the node ``to``, without retrying."""
 
     to: NodeId
     gossip: Gossip
@@ -137,7 +141,7 @@ class Replaced(msgspec.Struct, frozen=True):
 
 
 class UnknownNode(msgspec.Struct, frozen=True):
-    """A node that isn't a known member sent gossip: read the registers again."""
+    """Gossip arrived from an unknown node, so the caller should reread the node registers."""
 
     node: NodeId
 
@@ -356,7 +360,12 @@ class FailureDetector:
     def _merge_beat(
         self, beat: HeartbeatCounter, *, is_direct: bool, effects: list[Effect]
     ) -> bool:
-        """Merges a heartbeat. For a direct one, returns whether its report is current."""
+        """Updates what is known about a node from one of its heartbeats.
+
+        ``is_direct`` is true if the heartbeat came from that node itself, rather than through
+        another one. In that case, the result is whether the status report in the same message is
+        recent enough to use.
+        """
         node = beat.writer.node
         if node == self.me.node:
             self._merge_own_beat(beat, effects)

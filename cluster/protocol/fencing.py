@@ -17,7 +17,10 @@ _SEARCH_MS = 30 * 86_400_000
 
 
 class Removals(Message, frozen=True, tag=0x0331):
-    """A node's identity, and the ``removed_at_ms`` of each node that its cluster has removed."""
+    """A message that lists the nodes that the sender knows to have been removed.
+
+    ``removed`` maps each of them to its ``removed_at_ms``. The other fields identify the sender.
+    """
 
     cluster: str
     node: NodeId

@@ -26,7 +26,11 @@ def leader_zones(nodes: Nodes) -> tuple[str, ...]:
 def preference(
     nodes: Nodes, zones: Sequence[str], meta: PartitionMeta, node: NodeId
 ) -> tuple[bool, int]:
-    """Sort key for a partition's leader: the pinned node's zone, then ``zones``, then the rest."""
+    """Returns a sort key that ranks ``node`` as a partition's leader by zone. Lower is better.
+
+    If the partition is pinned to a node, that node's zone comes first. It is followed by ``zones``
+    in the given order, and then by all other zones.
+    """
     zone, pinned = _zone_of(nodes, node), meta.policy.pinned
     is_away = pinned is not None and zone != _zone_of(nodes, pinned)
     return is_away, zones.index(zone) if zone in zones else len(zones)

@@ -125,13 +125,16 @@ class Announce(msgspec.Struct, frozen=True):
 
 
 class Lead(msgspec.Struct, frozen=True):
-    """The announcement is applied: start timers, invocations, the outbox and responses."""
+    """Start the leader's work: timers, invocations, the outbox and responses."""
 
     epoch: int
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """Stop or resume starting attempts. A leader stops while it is isolated or can't commit."""
+    """Set whether the leader holds off starting new invocation attempts.
+
+    A leader pauses while it is cut off from the other nodes or can't commit.
+    """
 
     is_paused: bool
 
@@ -261,14 +264,14 @@ class LeadershipCore:
         return []
 
     def on_bootstrapped(self) -> list[Effect]:
-        """Starts following, because the tables are complete."""
+        """Starts following the log. Call this once the replica's tables are ready."""
         if self.state is not ReplicaState.BOOTSTRAPPING:
             return []
         self.state = ReplicaState.FOLLOWING
         return [Follow()]
 
     def on_broken(self, reason: str) -> list[Effect]:
-        """Takes the replica out of service, because its tables and log are inconsistent."""
+        """Takes the replica out of service. Call this if its tables and log are inconsistent."""
         effects: list[Effect] = []
         if self.state in _WRITING:
             effects = self._step_down(reason)
@@ -279,14 +282,14 @@ class LeadershipCore:
         return effects
 
     def on_repaired(self) -> list[Effect]:
-        """Starts over as a new replica, because the broken tables have been emptied."""
+        """Starts over as a new replica. Call this once the broken tables have been emptied."""
         if self.state is not ReplicaState.BROKEN:
             return self.on_gap()
         self.state, self.broken_reason = ReplicaState.IDLE, None
         return self._match_replica_sets()
 
     def on_gap(self) -> list[Effect]:
-        """Replaces the tables, because the log no longer has the records after them."""
+        """Requests new tables. Call this if the log no longer has the next record to apply."""
         if self.state is not ReplicaState.FOLLOWING and self.state not in _TAKING_OVER:
             return []
         effects: list[Effect] = [Abandon()] if self.state in _TAKING_OVER else []
@@ -305,7 +308,11 @@ class LeadershipCore:
         return self._claim_if_vacant(now, 0.0)
 
     def on_offer(self, epoch: int) -> list[Effect]:
-        """Claims the partition: the leader of ``epoch`` has sealed its segment for this node."""
+        """Claims the partition when the leader of ``epoch`` offers to hand it over.
+
+        That leader has already sealed its segment. The offer is ignored if it is outdated, or if
+        this node isn't a follower.
+        """
         opened = segment_chain.open_segment(self.meta)
         # A delayed offer must not depose a leader that has taken over since.
         is_stale = opened is not None and epoch < opened.epoch
@@ -343,7 +350,7 @@ class LeadershipCore:
         return []
 
     def on_opened(self, epoch: int) -> list[Effect]:
-        """Announces the leadership, because the chain shows this node's segment of ``epoch``."""
+        """Announces this node as leader. Call this once it has opened the segment of ``epoch``."""
         # Ignore the late result of a takeover that has been abandoned.
         if self.state is not ReplicaState.RECOVERING or epoch != self.epoch:
             return []
@@ -385,7 +392,11 @@ class LeadershipCore:
         return [TakeOver(seen_epoch, reason)]
 
     def _claim_if_vacant(self, now: int, draw: float) -> list[Effect]:
-        """Claims a vacant partition once this node is nominated or its staggered delay expires."""
+        """Claims the partition if it has no leader and it is this node's turn.
+
+        A node that the controller has nominated claims immediately. Any other node first waits for
+        a delay that grows with its position in the order of succession.
+        """
         reason = self._vacancy_reason(now)
         if reason is None:
             self._vacant_since = self._recheck_at = None
@@ -413,7 +424,11 @@ class LeadershipCore:
         return is_open and not self._detector.state(self._draining_to).is_gone
 
     def _is_eligible(self) -> bool:
-        """Returns whether this replica may lead: it is current, or all current ones are gone."""
+        """Returns whether the partition's replica sets allow this node to lead.
+
+        A member of the current set may always lead. A member of the next set may lead only if all
+        current replicas are gone.
+        """
         current = self.meta.replicas.current
         if self._me.node in current:
             return True

@@ -98,7 +98,10 @@ class TrimSegment(Message, frozen=True, tag=0x010B):
 
 
 class WriterConfirmed(Message, frozen=True, tag=0x010D):
-    """True for each segment that still belongs to the requesting writer and isn't sealed."""
+    """The response to ``ConfirmWriter``, with one flag per requested segment.
+
+    A flag is true if the segment still accepts records from the requesting writer.
+    """
 
     confirmed: tuple[bool, ...]
 
@@ -141,7 +144,7 @@ class ReadSegment(Request[Records], frozen=True, tag=0x010E):
 
 
 class TailState(Message, frozen=True, tag=0x0111):
-    """A segment's readable tail at a replica, and whether the segment ends there."""
+    """How far a replica's segment can be read, and whether the segment is sealed or closed."""
 
     kgt: int
     is_sealed: bool

@@ -23,7 +23,10 @@ from perdure.storage.wal_format import Record, decode_record
 
 
 class ReadChain(msgspec.Struct, frozen=True):
-    """Read the register: the chain is unknown, or lacks the successor of a sealed segment."""
+    """Read the partition's register to get its chain of segments.
+
+    The reader either has no chain yet, or needs to know which segment follows a sealed one.
+    """
 
 
 class WaitTail(msgspec.Struct, frozen=True):

@@ -63,7 +63,10 @@ class Segment(msgspec.Struct):
     is_unsafe: bool = False
 
     def raise_kgt(self, kgt: int) -> None:
-        """Advances the kgt and drops the CRCs below it, which recovery never needs."""
+        """Advances the known committed tail, ``kgt``, and forgets the CRCs of records below it.
+
+        Recovery compares CRCs only for records that may be uncommitted.
+        """
         if kgt > self.kgt:
             if kgt - self.kgt <= len(self.crcs):
                 for offset in range(self.kgt, kgt):
@@ -73,7 +76,7 @@ class Segment(msgspec.Struct):
             self.kgt = kgt
 
     def add_crcs(self, first_offset: int, crcs: Iterable[int]) -> None:
-        """Remembers the CRCs of newly written records at or above the kgt."""
+        """Remembers the CRCs of newly written records, except those known to be committed."""
         for offset, crc in enumerate(crcs, first_offset):
             if offset >= self.kgt:
                 self.crcs[offset] = crc
@@ -203,7 +206,11 @@ class ReplicaCore:
         )
 
     def release(self, ref: SegmentRef, kgt: int) -> bool:
-        """Advances the kgt if ``ref`` matches the segment's writer. Returns whether it advanced."""
+        """Records that a segment's records below the offset ``kgt`` are committed.
+
+        The call is ignored unless ``ref`` names the segment's writer. Returns whether the replica's
+        committed tail advanced.
+        """
         segment = self._segments.get(ref.key)
         if segment is None or (segment.epoch, segment.incarnation) != (ref.epoch, ref.incarnation):
             return False
@@ -215,7 +222,7 @@ class ReplicaCore:
         return True
 
     def probe(self, ref: SegmentRef) -> bool:
-        """True if the segment still belongs to this writer and isn't sealed."""
+        """Returns whether the segment still accepts records from the writer named in ``ref``."""
         segment = self._segments.get(ref.key)
         return (
             self.is_authoritative
@@ -279,7 +286,10 @@ class ReplicaCore:
         return _meta_frame(FrameType.SEAL, ref.key, segment, segment.tail_at_seal, claim)
 
     def seal_reply(self, key: SegmentKey) -> SealOk:
-        """Returns the response to a synced seal, with the records held above kgt."""
+        """Returns the response to a seal request. Call this once the seal is synced.
+
+        The response lists the replica's synced records that aren't known to be committed.
+        """
         segment = self._segments[key]
         invariant(segment.tail_at_seal is not None, "a seal response follows the seal", segment=key)
         assert segment.tail_at_seal is not None

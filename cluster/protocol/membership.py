@@ -36,7 +36,10 @@ class NodeRole(StrEnum):
 
 
 class StorageState(StrEnum):
-    """The state of a node's log. Only read-write and read-only storage is authoritative."""
+    """The state of a node's log storage.
+
+    Only ``READ_WRITE`` and ``READ_ONLY`` storage is trusted to have the records it acknowledged.
+    """
 
     PROVISIONING = "provisioning"
     READ_WRITE = "read_write"
@@ -173,7 +176,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
 
     @property
     def host_name(self) -> str:
-        """The failure domain below the zone: ``host``, or else the node's own name."""
+        """The name of the node's host, which defaults to the node's own name."""
         return self.host or self.name
 
     @property
@@ -248,9 +251,11 @@ def serve_storage(node: NodeMeta) -> NodeMeta:
 
 
 def restore_dropped(node: NodeMeta, published: NodeMeta) -> NodeMeta | None:
-    """Restores the host and leader zones of a process. Returns None if none is missing.
+    """Returns a node's register with ``host`` and ``leader_zones`` restored from ``published``.
 
     Release 0.5.0 doesn't know these fields, so it drops them when it edits another node's register.
+    ``published`` is the value that the node wrote at startup. Returns None if there is nothing to
+    restore.
     """
     is_same_run = node.incarnation == published.incarnation
     if not is_same_run or node.is_removed or node.host or node.leader_zones:

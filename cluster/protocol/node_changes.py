@@ -49,7 +49,10 @@ class QuorumState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Situation(msgspec.Struct, frozen=True, kw_only=True):
-    """The planner's input. A node that has only just fallen silent is neither running nor dead."""
+    """The cluster state from which a replacement or removal is planned.
+
+    A node that has only just stopped responding is in neither ``running`` nor ``dead``.
+    """
 
     view: View
     quorum: QuorumState
@@ -59,7 +62,11 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Plan(msgspec.Struct, kw_only=True):
-    """The actions that are due, in field order, and the conditions that the change waits for."""
+    """The next steps of a replacement or removal.
+
+    The actions from ``drain`` to ``remove`` are performed in the order of the fields. ``waiting``
+    describes what has to happen before the change can continue.
+    """
 
     drain: list[NodeId] = []
     fence: list[NodeId] = []
@@ -109,9 +116,10 @@ def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
 def plan_replacement(
     seen: Situation, name: str, targets: Sequence[NodeId], disks: Collection[str]
 ) -> Plan:
-    """Plans the next steps of a replacement.
+    """Plans the next steps of replacing the nodes in ``targets``.
 
-    Only ``disks`` may be fenced, so a repeated call never fences the replacement disk.
+    A dead node's disk is fenced, which bars it from further use, only if its id is in ``disks``. A
+    repeated call therefore never fences the replacement disk.
 
     Raises:
         MembershipRefused: a node is being drained.
@@ -196,7 +204,9 @@ def _wait_for_copies(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str
 
 
 def plan_removal(seen: Situation, targets: Sequence[NodeId], disks: Collection[str]) -> Plan:
-    """Plans the next steps of a removal. Only ``disks`` may be fenced.
+    """Plans the next steps of removing the nodes in ``targets``.
+
+    A dead node's disk is fenced, which bars it from further use, only if its id is in ``disks``.
 
     Raises:
         MembershipRefused: the other nodes couldn't store all copies of a record.
@@ -235,7 +245,7 @@ def _wait_for_drain(seen: Situation, targets: Sequence[NodeId]) -> list[str]:
 
 
 def _wait_for_stop(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str]:
-    """Reports the drained nodes that wouldn't stop gracefully if they were removed now."""
+    """Yields a ``Plan.waiting`` entry if the drained nodes can't stop gracefully yet."""
     nodes = seen.view.nodes
     if not (running := [node for node in targets if node not in seen.dead]):
         return
@@ -272,7 +282,7 @@ def _describe_copies(seen: Situation, tables: int, logs: int) -> Iterator[str]:
 
 
 def _wait_for_stranded_logs(seen: Situation) -> Iterator[str]:
-    """Reports the logs that have lost too many disks for a regular takeover."""
+    """Yields a ``Plan.waiting`` entry if any log has lost too many disks for a normal takeover."""
     stranded: list[str] = []
     for partition, meta in sorted(seen.view.partitions.items()):
         if (opened := segment_chain.open_segment(meta)) is not None:
@@ -285,7 +295,10 @@ def _wait_for_stranded_logs(seen: Situation) -> Iterator[str]:
 
 
 def find_losses(seen: Situation, fenced: Collection[NodeId]) -> Iterator[str]:
-    """Describes the data that may exist only on these disks, or on others that are down too."""
+    """Yields warnings about data that may be lost by giving up the ``fenced`` nodes' disks.
+
+    Copies on other nodes don't count as safe while those nodes are down.
+    """
     nodes = seen.view.nodes
     disks = {nodes[node].member(node) for node in fenced}
     logs: list[str] = []

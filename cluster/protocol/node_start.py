@@ -114,7 +114,7 @@ def plan_start(nodes: Nodes, marker: DiskMarker | None, profile: NodeProfile) ->
 
 
 def _was_never_published(nodes: Nodes, marker: DiskMarker) -> bool:
-    """Returns whether the first startup was interrupted between the marker and the register.
+    """Returns whether a node's first startup wrote the disk marker but not the node's register.
 
     The id in the marker may have been assigned to another node since.
     """
@@ -134,7 +134,10 @@ def _plan_join(nodes: Nodes, profile: NodeProfile, storage_uuid: str) -> StartPl
 
 
 def _check_hosts_known(nodes: Nodes, profile: NodeProfile) -> None:
-    """Rejects a shared host while any node's release might place two copies on one host."""
+    """Refuses to join as one of a host's several nodes while other hosts run old releases.
+
+    Releases before 0.6.0 don't know about hosts, and might place two copies of a record on one.
+    """
     if profile.host in ("", profile.name):
         return
     older = [

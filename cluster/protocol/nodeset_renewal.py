@@ -24,7 +24,7 @@ NODESET_RATINGS_MAX = 64
 
 
 class _Servers(msgspec.Struct, frozen=True):
-    """Two views of the log servers."""
+    """The cluster settings and candidate log servers from which nodesets are chosen."""
 
     cluster: ClusterMeta
     # As a leader would see them right now.
@@ -34,7 +34,10 @@ class _Servers(msgspec.Struct, frozen=True):
 
 
 class _Verdict(msgspec.Struct, frozen=True):
-    """Whether the segment of ``epoch`` could be improved, and the earliest time to renew it."""
+    """A cached decision on whether the segment of ``epoch`` could have a better nodeset.
+
+    ``not_before`` is the earliest time at which the segment may be replaced.
+    """
 
     request: NodesetRequest
     epoch: int
@@ -79,7 +82,10 @@ class NodesetRenewal:
         is_alive: Callable[[NodeId], bool],
         lost: Collection[NodeId],
     ) -> None:
-        """Starts a round. ``lost`` lists the nodes that have been dead long enough to replace."""
+        """Updates the known log servers. Call this before each round of controller decisions.
+
+        ``lost`` lists the nodes that have been dead long enough to be replaced.
+        """
         lasting = log_candidates(nodes, lambda node: node not in lost)
         servers = _Servers(cluster, log_candidates(nodes, is_alive), lasting)
         self._ratings_left = NODESET_RATINGS_MAX
@@ -89,7 +95,7 @@ class NodesetRenewal:
             self._choices.clear()
 
     def next_size(self, partition: int, meta: PartitionMeta) -> int:
-        """Returns the size of the nodeset that the leader would choose now, or 0 if it has none."""
+        """Returns how many replicas a new segment would have, or 0 if none could be opened."""
         ideal = self._choose(self._request(partition, meta))
         return len(ideal.nodeset) if ideal is not None else 0
 

@@ -140,7 +140,9 @@ class _ReplicaPlan:
         return len(self._hosted[node])
 
     def _crowding(self, node: NodeId, nodes: Sequence[NodeId], without: NodeId) -> _Crowding:
-        """Rates adding ``node`` to ``nodes``, disregarding ``without``. Lower is better.
+        """Scores how much ``node`` would share hosts and zones with ``nodes``. Lower is better.
+
+        The node ``without`` is treated as if it weren't in ``nodes``.
 
         A new zone always implies a new host, so comparing hosts first never leaves a zone unused.
         """
@@ -154,7 +156,7 @@ class _ReplicaPlan:
         return on_host, in_zone > 0, candidate.is_lost, in_zone, rank
 
     def _spread(self, nodes: Sequence[NodeId]) -> list[int]:
-        """Returns the crowding of a whole set, which doesn't depend on its order."""
+        """Returns the total ``_crowding`` score of a replica set, regardless of its order."""
         steps = (self._crowding(node, nodes[:index], node) for index, node in enumerate(nodes))
         return [sum(column) for column in zip(*steps, strict=True)]
 
@@ -187,7 +189,11 @@ class _ReplicaPlan:
         return crowding, self._nodes[node].is_down, self._load(node), hash_parts(partition, node)
 
     def _fill(self, partition: int) -> None:
-        """Adds missing replicas, but leaves a slot empty rather than share a host needlessly."""
+        """Adds nodes to a partition's replica set until it has the required number of copies.
+
+        The set is left short if only lost nodes remain on the hosts that it uses least. Filling it
+        would put more copies on one host than necessary.
+        """
         nodes = self._sets[partition]
         while len(nodes) < self._copies:
             ranks = {n: self._rank_add(partition, n, n) for n in self._nodes if n not in nodes}
@@ -291,7 +297,10 @@ class _LeaderPlan:
         self._led[node].add(partition)
 
     def _improve(self) -> bool:
-        """Shifts one unit of load along an augmenting path. Returns False if there is none."""
+        """Relieves a busy node of one leadership, and returns whether that was possible.
+
+        This may take a chain of moves through other nodes (an augmenting path).
+        """
         least = min((len(led) for led in self._led.values()), default=0)
         for source in sorted(self._led, key=lambda node: (-len(self._led[node]), node)):
             if len(self._led[source]) - least < 2:

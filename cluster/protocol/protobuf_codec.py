@@ -168,7 +168,7 @@ class _Source:
 
 
 def _read_nothing(_: Any) -> None:
-    """Reads an optional oneof that is missing."""
+    """Returns None, which is the value of an optional oneof that isn't set."""
 
 
 def _reject_missing(message: Any) -> Any:

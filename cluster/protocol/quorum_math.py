@@ -46,7 +46,10 @@ class QuorumRule(msgspec.Struct, frozen=True):
         return not self.is_write_quorum([m.node for m in self.nodeset if m.node not in nodes])
 
     def is_count_enough(self) -> bool:
-        """True if any R replicas are a write quorum, as with one replica in each zone."""
+        """Returns whether any ``replication`` replicas form a write quorum, whatever their zones.
+
+        This is the case if every replica is in a different zone, for example.
+        """
         return all(map(self.is_write_quorum, combinations(self.nodes, self.replication)))
 
     def complete_quorum(
@@ -85,7 +88,7 @@ def rule_of(params: SegmentParams) -> QuorumRule:
 
 
 def check_nodeset_size(nodes: int, replication: int) -> None:
-    """Raises unless ``R <= n <= 2R - 1``."""
+    """Asserts that ``replication`` copies fit on ``nodes`` replicas and are a majority of them."""
     invariant(
         1 <= replication <= nodes <= 2 * replication - 1,
         "a nodeset has between R and 2R - 1 replicas",
@@ -101,7 +104,11 @@ def committed_tail(acked_tails: Iterable[int], replication: int) -> int:
 
 
 def recovered_tail(kgt: int, held: Iterable[int]) -> int:
-    """Returns the smallest offset at or above ``kgt`` that no sealed replica holds."""
+    """Returns the offset at which a recovered segment ends.
+
+    Records below ``kgt`` are known to be committed, and ``held`` lists the offsets found on sealed
+    replicas. The segment ends at the first offset from ``kgt`` onwards that isn't in ``held``.
+    """
     offsets = set(held)
     tail = kgt
     while tail in offsets:

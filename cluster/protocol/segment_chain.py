@@ -70,7 +70,7 @@ class Replicas(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def all_nodes(self) -> tuple[NodeId, ...]:
-        """The nodes of both sets, current replicas first."""
+        """The current replicas, followed by the nodes that are only in the next replica set."""
         new_nodes = (node for node in self.following or () if node not in self.current)
         return (*self.current, *new_nodes)
 
@@ -183,9 +183,10 @@ def allow_unsafe_close(meta: PartitionMeta, close: UnsafeClose) -> PartitionMeta
 
 
 def record_unsafe_close(meta: PartitionMeta, close: UnsafeClose, holes_below: int) -> PartitionMeta:
-    """Adds the unsafe close that ``extend`` has just made to the register's list.
+    """Returns the register with ``close`` added to its history of unsafe closes.
 
-    Offsets of the closed segment below ``holes_below`` may be on no replica.
+    Call this right after ``extend`` has closed the segment. Records below the offset
+    ``holes_below`` may be missing from every replica, so they are marked as trimmed.
     """
     closed = meta.chain[-2]
     invariant(

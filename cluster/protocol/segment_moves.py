@@ -24,7 +24,11 @@ def is_writable(nodes: Nodes, member: Member) -> bool:
 
 
 def segments_to_move(nodes: Nodes, meta: PartitionMeta, replication: int) -> list[SegmentMeta]:
-    """Returns the closed segments to copy, provided that the open segment's disks are writable."""
+    """Returns the closed segments that have too few copies or use a disk that isn't writable.
+
+    They will be copied to the open segment's disks, so the result is empty unless all of those
+    disks are writable.
+    """
 
     def is_on_good_disks(segment: SegmentMeta) -> bool:
         return all(is_writable(nodes, member) for member in segment.nodeset)
@@ -40,10 +44,11 @@ def segments_to_move(nodes: Nodes, meta: PartitionMeta, replication: int) -> lis
 def move_segment(
     meta: PartitionMeta, copied: SegmentMeta, opened: SegmentMeta, first_offset: int
 ) -> PartitionMeta | None:
-    """Reassigns ``copied`` to the replicas of ``opened``, which store it from ``first_offset``.
+    """Returns the register with the segment ``copied`` assigned to the replicas of ``opened``.
 
-    Returns None if either segment changed during the copy. While ``opened`` is open, the chain
-    lists its replicas, so none of them can have finished draining.
+    Those replicas must already have its records from ``first_offset`` onwards. Returns None if
+    either segment changed during the copy. That check also ensures that no target has finished
+    draining, because a drain can't finish while the chain lists the node.
     """
     if copied not in meta.chain or open_segment(meta) != opened:
         return None

@@ -126,7 +126,7 @@ class RecoveryCore:
         self._unavailable.discard(repair.target)
 
     def on_unavailable(self, member: Member) -> None:
-        """Excludes a member as source and target until ``retry``."""
+        """Stops copying records from or to ``member`` until ``retry`` is called."""
         self._unavailable.add(member)
 
     def retry(self) -> None:
@@ -168,7 +168,10 @@ class RecoveryCore:
         return Recovered(self._tail, is_short)
 
     def _holes_below(self, tail: int) -> int:
-        """Returns the end of the last hole above kgt, or 0. Holes below kgt aren't visible here."""
+        """Returns the offset after the last record below ``tail`` that no replica has, or 0.
+
+        Seal responses don't list the records known to be committed, so those aren't checked.
+        """
         offsets = range(tail - 1, self._kgt - 1, -1)
         return next((offset + 1 for offset in offsets if offset not in self._copies), 0)
 
@@ -179,7 +182,11 @@ class RecoveryCore:
         return self._rule.is_seal_quorum([member.node for member in self._replies])
 
     def _targets(self, copies: Collection[Member]) -> tuple[list[Member], bool]:
-        """Returns the members to copy to, preferably sealed ones, and whether they are enough."""
+        """Chooses where to copy a record that the members in ``copies`` already have.
+
+        Sealed members are preferred. Returns the targets, and whether copying to them would put the
+        record on a write quorum.
+        """
         available = [m for m in self._members if m not in copies and m not in self._unavailable]
         available.sort(key=lambda member: member not in self._replies)
         needed = self._rule.complete_quorum([m.node for m in copies], [m.node for m in available])

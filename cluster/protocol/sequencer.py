@@ -71,7 +71,7 @@ _ROUND_TRIP_GAIN = 0.125
 
 
 class Batch(msgspec.Struct):
-    """A store that is retained until all replicas have acknowledged it."""
+    """Consecutive records that are kept in memory for replicas that haven't acknowledged them."""
 
     store: Store
     # The offset after the last record.
@@ -215,7 +215,10 @@ class SequencerCore:
         return self._retained_bytes
 
     def has_capacity(self) -> bool:
-        """Returns whether the window accepts another record, which may overshoot the byte limit."""
+        """Returns whether the uncommitted records are below their count and size limits.
+
+        The next record's size isn't considered, so it may take the total over the size limit.
+        """
         return (
             self.next_offset - self.committed < WINDOW_RECORDS_MAX
             and self._window_bytes < WINDOW_BYTES_MAX
@@ -362,7 +365,11 @@ class SequencerCore:
         return _join_batches(chosen, self.committed)
 
     def release(self, *, to_deferred: bool) -> list[NodeId]:
-        """Returns the nodes that haven't been sent the committed tail yet, and marks it as sent."""
+        """Returns the nodes that need to be told the current committed tail.
+
+        The caller must send it to them, because they are now recorded as up to date. Deferred
+        replicas are skipped unless ``to_deferred`` is set.
+        """
         recipients: list[NodeId] = []
         for node, peer in self._peers.items():
             if peer.kgt < self.committed and (to_deferred or not peer.is_deferred):
@@ -476,7 +483,10 @@ class SequencerCore:
             self._assign_deferred()
 
     def on_tick(self, now: float) -> Stalled | None:
-        """Replaces slow replicas, resends lost stores and frees memory. Returns a stall, if any."""
+        """Checks for slow replicas, schedules resends and frees batches that aren't needed.
+
+        Returns ``Stalled`` if records are pending and none has committed for ``COMMIT_STALL_MS``.
+        """
         for peer in self._peers.values():
             waits = peer.state is PeerState.LIVE and peer.sent > peer.acked
             waited_ms = (now - peer.waiting_since) * 1000 if waits else 0.0
@@ -559,7 +569,10 @@ class SequencerCore:
         self._has_new_round_trips = True
 
     def _order_by_distance(self) -> None:
-        """Puts the nearest replicas first. A deferred one moves up only if it is clearly nearer."""
+        """Sorts the remote replicas by round-trip time, and chooses again which ones to defer.
+
+        A deferred replica overtakes an active one only if it is faster by ``PEER_NEARER_MS``.
+        """
         self._has_new_round_trips = False
         self._remote_peers.sort(
             key=lambda peer: (peer.round_trip_s or 0.0) + peer.is_deferred * PEER_NEARER_MS / 1000

@@ -35,15 +35,16 @@ class WitnessedSegment(msgspec.Struct, frozen=True):
 
     @property
     def closed_tail(self) -> int | None:
-        """The segment's end, if a witness has learned it from the lost metadata."""
+        """The offset at which the segment was closed, or None if no witness knows of a close."""
         tails = (state.closed_tail for state in self.states.values())
         return next((tail for tail in tails if tail is not None), None)
 
 
 def mark_stale(meta: PartitionMeta, witnesses: Iterable[Member]) -> PartitionMeta:
-    """Prepares a register for a restore by listing its witnesses and skipping epochs.
+    """Returns a restored register marked as possibly outdated, with the disks to check.
 
-    The jump ensures that the next leader outranks any leader that only the lost metadata knew.
+    The epoch is also advanced by a wide margin, so that the next leader outranks any leader that
+    was recorded only in the lost metadata.
     """
     return replace(meta, epoch=meta.epoch + _EPOCHS_SINCE, witnesses=tuple(witnesses))
 
@@ -106,7 +107,10 @@ def complete(
 
 
 def known_tail(opened: SegmentMeta, sightings: Sequence[WitnessedSegment]) -> int | None:
-    """Returns where the open segment of a completed chain ends, or None if it must be recovered."""
+    """Returns the offset at which ``opened`` ends, if the witnesses' reports determine it.
+
+    Otherwise, this returns None and the segment must go through recovery.
+    """
     for sighting in sightings:
         if _ref_identity(sighting.ref) == _identity(opened):
             return sighting.closed_tail
@@ -118,7 +122,11 @@ def known_tail(opened: SegmentMeta, sightings: Sequence[WitnessedSegment]) -> in
 def finish(
     meta: PartitionMeta, sightings: Sequence[WitnessedSegment], lost: Sequence[Member] = ()
 ) -> PartitionMeta:
-    """Gives the new segment an index that no witness has used, and clears the witnesses."""
+    """Returns the register with its witnesses cleared, which marks the chain as complete.
+
+    The newly opened segment is renumbered if necessary, so that its index doesn't collide with a
+    segment on any witness.
+    """
     opened = meta.chain[-1]
     index = max([opened.index, *(each.ref.segment + 1 for each in sightings)])
     if lost:

@@ -119,13 +119,19 @@ def failure_domains(nodes: Nodes) -> dict[NodeId, str]:
 def required_domains(
     policy: TrimPolicy, nodes: Sequence[ReplicaDurability], *, has_zone_quorum: bool
 ) -> int:
-    """Computes ``Durability.domains_min``. ``nodes`` must include nodes without tables too."""
+    """Returns how many zones or hosts must have a record in their tables before it is trimmed.
+
+    ``nodes`` must also include the nodes that don't hold this partition's tables.
+    """
     domains = {each.domain for each in nodes if has_zone_quorum or _is_required(each)} - {None}
     return min(2, len(domains), policy.copies_min or 1)
 
 
 def _lsn_of_domains(durability: Durability) -> int:
-    """Returns the last LSN that survives the loss of a failure domain without the log."""
+    """Returns the last LSN that is in a snapshot, or in the tables of enough zones or hosts.
+
+    If ``domains_min`` is at most 1, this rule doesn't apply and the committed LSN is returned.
+    """
     if durability.domains_min <= 1:
         return durability.committed_lsn
     newest: dict[str, int] = {}
@@ -185,7 +191,10 @@ def _is_required(replica: ReplicaDurability) -> bool:
 
 
 class TrimCore:
-    """Tracks one partition's floor and applies the trim delay to it."""
+    """The state machine that decides when and how far to trim one partition's log.
+
+    A record is trimmed only after it has been unneeded for the policy's trim delay.
+    """
 
     def __init__(self, policy: TrimPolicy, trimmed_lsn: int) -> None:
         self.policy = policy

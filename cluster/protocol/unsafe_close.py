@@ -17,7 +17,7 @@ from perdure.cluster.protocol.segment_chain import SegmentMeta, UnsafeClose
 
 
 class SurvivingReplica(msgspec.Struct, frozen=True):
-    """A surviving replica that responds. ``committed_lsn`` and ``tail_lsn`` are exclusive."""
+    """The log positions reported by a replica whose disk survived. Both LSNs are exclusive."""
 
     member: Member
     committed_lsn: int

@@ -27,7 +27,10 @@ VOTER_RETRY_MS = 30 * 60 * 1000
 
 
 class VoterView(msgspec.Struct, frozen=True, kw_only=True):
-    """The planner's input, which exists only while the metadata is readable and not moving."""
+    """The cluster state from which ``VoterPlanner`` chooses the metadata voters.
+
+    It is built only while the metadata is readable and no change of voters is in progress.
+    """
 
     # The current quorum's sequence number.
     quorum: int
@@ -55,7 +58,10 @@ class VoterPlanner:
         self._proposed_at = 0
 
     def pause(self) -> None:
-        """Restarts all delays, because this node can't observe the quorum or may not move it."""
+        """Forgets the pending proposal, and how long each voter has been unresponsive.
+
+        Call this whenever this node can't observe the quorum or isn't allowed to change it.
+        """
         self._silent_since.clear()
         self._proposal = None
 
@@ -109,7 +115,10 @@ def can_vote(value: NodeMeta) -> bool:
 
 
 def choose_voters(nodes: Nodes, fit: Collection[NodeId], count: int) -> set[NodeId]:
-    """Chooses ``count`` fit nodes, spread over hosts and zones, preferring current voters."""
+    """Chooses ``count`` voters from the nodes in ``fit``, spread over hosts and zones.
+
+    Among equally well placed nodes, current voters are preferred.
+    """
     ordered = sorted(fit, key=lambda node: (nodes[node].metadata is not MemberState.VOTER, node))
     chosen: set[NodeId] = set()
     while len(chosen) < count:
@@ -172,7 +181,10 @@ def voters_without(
 def spread_voters(
     nodes: Nodes, voters: frozenset[NodeId], spare: Collection[NodeId]
 ) -> frozenset[NodeId] | None:
-    """Swaps one voter to improve the spread over hosts and zones, or returns None."""
+    """Returns the voters with one swapped for a ``spare`` node, to cover hosts and zones better.
+
+    Returns None if no single swap is an improvement.
+    """
     options = (
         voters - {old} | {new}
         for old in sorted(voters, reverse=True)

@@ -56,7 +56,10 @@ class ZoneQuorumState(StrEnum):
 
 
 class Continuation(msgspec.Struct, frozen=True):
-    """The registers with which a cluster continues in one zone. Write ``removed`` first."""
+    """The register updates that let a cluster continue in a single zone.
+
+    The caller must write the node registers in ``removed`` before it writes ``cluster``.
+    """
 
     removed: dict[NodeId, NodeMeta]
     cluster: ClusterMeta
@@ -89,7 +92,11 @@ def storing_zones(nodes: Nodes) -> set[str]:
 
 
 def advance(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> ClusterMeta | None:
-    """Returns the register after the controller's next step, or None if there is none."""
+    """Returns the cluster's register with stronger replication, or None if no change is due.
+
+    If the number of copies was lowered for lack of nodes, it is restored once enough nodes are
+    running. Otherwise, the zone quorum is enabled once the cluster is ready for it.
+    """
     if cluster.full_replication:
         running = sum(each.is_alive for each in _staying(nodes, detector.alive()))
         if running < cluster.full_replication:

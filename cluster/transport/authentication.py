@@ -114,7 +114,7 @@ class ClusterSecret(msgspec.Struct, frozen=True):
     verbatim: Secret[bytes] | None = None
 
     def reveal_forms(self) -> list[bytes]:
-        """Returns the value, followed by the verbatim form if there is one."""
+        """Returns the normalized secret and, if it differs, the form that older releases use."""
         return [each.reveal() for each in (self.value, self.verbatim) if each is not None]
 
 

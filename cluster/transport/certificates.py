@@ -70,7 +70,10 @@ def make_certificates(
 def _make_authority(
     cluster: str, secret: bytes
 ) -> tuple[ec.EllipticCurvePrivateKey, x509.Certificate]:
-    """Derives the certificate authority. scrypt slows brute-force attacks to 80 ms per guess."""
+    """Derives the certificate authority's private key and certificate from the cluster secret.
+
+    The secret is stretched with scrypt, so a brute-force attack costs about 80 ms per guess.
+    """
     stretched = scrypt(
         secret, salt=_PURPOSE + b"/" + cluster.encode(), n=2**14, r=8, p=1, maxmem=2**26, dklen=32
     )

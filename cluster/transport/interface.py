@@ -202,7 +202,11 @@ class Transport(Protocol):
         ...
 
     def expect_pipe(self, take: Take) -> PipeExpected:
-        """Issues a ticket for a requested pipe. ``take`` receives the connection once it opens."""
+        """Accepts another node's ``open_pipe`` request, and returns the response to send.
+
+        The response contains a single-use ticket. When the node connects with that ticket, ``take``
+        is called with the connection.
+        """
         ...
 
     async def request_at(self, address: str, request: Request[R], timeout_s: float) -> R:

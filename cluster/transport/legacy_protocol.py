@@ -17,7 +17,7 @@ _HEAD = Struct("<IHH")  # length of the frame, then number and length of its mes
 
 
 def upgrade_error() -> IncompatibleNode:
-    """Returns the error that both sides report."""
+    """Returns the error for a connection between this node and one from a release before 0.2."""
     return IncompatibleNode(
         "one of the two nodes runs a release before 0.2, and they can't talk to each other: stop "
         "all nodes of the cluster, upgrade them, and start them again"
@@ -33,7 +33,7 @@ def is_hello(data: bytes) -> bool:
 
 
 def rejection() -> bytes:
-    """Returns the rejection, encoded in the old protocol."""
+    """Returns a message in the old protocol that rejects a handshake with ``upgrade_error``."""
     error = upgrade_error()
     body = msgspec.msgpack.encode((_REJECTED, error.code, error.message))
     return _HEAD.pack(len(body) + 4, _REJECTED, len(body)) + body

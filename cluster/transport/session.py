@@ -250,7 +250,10 @@ class Session:
         return len(self._pending)
 
     async def run(self) -> None:
-        """Handles incoming messages until the session ends. Then call ``fail_pending``."""
+        """Handles incoming messages until the session ends.
+
+        The caller must call ``fail_pending`` afterwards.
+        """
         try:
             await self._stream.deliver_to(self._take)
             self.close("the connection was closed")

@@ -352,7 +352,7 @@ class RaftMetadata:
         return [*near, *connections[current:], *connections[:current]]
 
     def _prefer(self, connection: MemberConnection) -> None:
-        """Switches requests and the long poll to this member, as the last one may be down."""
+        """Makes ``connection`` the current member for requests and the long poll."""
         if connection in self._connections and connection is not self._connections[self._current]:
             self._switch_to(self._connections.index(connection))
 

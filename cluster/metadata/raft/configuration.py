@@ -51,7 +51,10 @@ class Quorum(msgspec.Struct, frozen=True):
 
 
 class Quorums(msgspec.Struct, frozen=True):
-    """The register's value. ``current`` is None for the initial quorum, which isn't recorded."""
+    """The value of the ``quorum`` register: the current quorum and, during a move, the next.
+
+    ``current`` is None while the cluster still uses its initial quorum, which isn't recorded.
+    """
 
     current: Quorum | None = None
     following: Quorum | None = None
@@ -81,7 +84,7 @@ def decode_quorums(value: bytes) -> Quorums:
 
 
 def begin_move(known: Quorums | None, target: Quorum) -> Quorums | None:
-    """Returns the register with ``target`` numbered and set as the next quorum.
+    """Returns the register value that starts a move to the quorum ``target``.
 
     Returns None if that move is already in progress, so the request can be retried safely.
 
@@ -121,10 +124,11 @@ def finish_move(known: Quorums | None, number: int) -> Quorums | None:
 def make_restored_quorum(
     target: Quorum, seen: Iterable[Quorums], now_ms: int, nodes: Collection[str] = ()
 ) -> Quorum:
-    """Turns ``target`` into a quorum that is restored from a copy of the registers.
+    """Returns ``target``, prepared as a quorum that starts from a copy of the registers.
 
-    Its number exceeds all numbers in ``seen``, with a gap for moves that they don't reflect.
-    ``nodes`` lists the cluster's members according to the copy, which are never fenced.
+    Its number is higher than all quorum numbers in ``seen``, and leaves a gap in case there were
+    later quorums. Nodes that were fenced before stay fenced, unless they are in ``nodes``, the
+    cluster's members according to the copy.
     """
     numbers, restored, fenced = [FIRST], [0], set(target.fenced)
     for known in seen:

@@ -163,7 +163,11 @@ class RaftMember:
             self._connections[peer].reset()
 
     def submit(self, command: Command, finished: Finished) -> None:
-        """Proposes a command, directly or through the leader. ``finished`` may never be called."""
+        """Proposes a command, forwarding it to the leader if necessary.
+
+        ``finished`` receives the command's outcome, or None if the outcome is unknown. It may never
+        be called, so the caller needs a timeout.
+        """
         request = (command.client, command.number)
 
         def done(result: Any, error: int) -> None:
@@ -325,9 +329,11 @@ class RaftMember:
         self._journal.barrier()
 
     def _election_timeout(self, timing: Timing) -> float:
-        """Returns a timeout from this member's slice of the range, which rotates by term.
+        """Returns this member's election timeout for the current term, in seconds.
 
         Fully random timeouts often differ by less than the network latency, which splits the vote.
+        Each member therefore draws from its own slice of the allowed range, and the slices rotate
+        with every term.
         """
         members = sorted(self.identity.storages)
         part = (members.index(self.identity.node) + self.term()) % len(members)

@@ -24,7 +24,11 @@ class Vote(msgspec.Struct, frozen=True, tag=2, array_like=True):
 
 
 class Append(msgspec.Struct, frozen=True, tag=3, array_like=True):
-    """Raft's AppendEntries. The ``previous`` fields are None if the leader lacks that entry."""
+    """Raft's AppendEntries request.
+
+    ``previous_index`` and ``previous_term`` identify the entry just before ``entries``. They are
+    None if the leader's log doesn't have that entry.
+    """
 
     term: int
     commit_index: int

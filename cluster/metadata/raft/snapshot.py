@@ -34,7 +34,10 @@ Chunk = tuple[bytes, bool, bool]
 
 
 class Dump(msgspec.Struct, frozen=True, array_like=True):
-    """The registers after the entry ``last``. ``previous`` is needed to check the next append."""
+    """A snapshot of the registers, taken after the log entry ``last`` was applied.
+
+    ``previous`` is the entry before ``last``. It is needed to check the next append.
+    """
 
     last: Entry
     previous: Entry

@@ -75,7 +75,7 @@ class Conflicting(msgspec.Struct, frozen=True, tag=2, array_like=True):
 
 
 class Passed(msgspec.Struct, frozen=True, tag=3, array_like=True):
-    """A barrier was applied, or the map is stopped."""
+    """The outcome of a successful ``Barrier`` or ``Stop`` command."""
 
 
 class Expired(msgspec.Struct, frozen=True, tag=4, array_like=True):
@@ -89,14 +89,17 @@ class CommandRejected(msgspec.Struct, frozen=True, tag=5, array_like=True):
 
 
 class Moved(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """The map had been stopped before this request. The next quorum may execute it."""
+    """The request wasn't executed because this quorum has stopped. Retry it on the next one."""
 
 
 Outcome = Written | Conflicting | Passed | Expired | CommandRejected | Moved
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True):
-    """An outcome tagged with its request's id, which callers must check against their own."""
+    """The outcome of a command, with the client id and request number that identify it.
+
+    pysyncobj can report another command's outcome, so callers must check both fields.
+    """
 
     client: int
     number: int
@@ -121,7 +124,7 @@ def encode_command(command: Command) -> bytes:
 
 
 def encode_registers(registers: dict[str, Versioned]) -> bytes:
-    """Encodes a map with these registers and no requests, as the initial state of a quorum."""
+    """Encodes ``registers`` as the initial state of a new quorum."""
     rows = sorted((key, at.version, at.value) for key, at in registers.items())
     return _encoder.encode(_Encoded(0, 0, rows, []))
 
