@@ -19,7 +19,10 @@ _USER_SEED = "_PERDURE_USER_HASH_SEED"
 
 
 def has_fixed_seed() -> bool:
-    """Returns whether the user has set a fixed hash seed, which the workers probably share."""
+    """Returns whether ``PYTHONHASHSEED`` is set to a number.
+
+    If so, the workers probably use the same seed, which would hide any dependence on set order.
+    """
     return os.environ.get(VARIABLE, "").isdecimal()
 
 
@@ -36,7 +39,11 @@ def rerun_with_random_seed(context: click.Context) -> int:
 
 
 def find_worker_seeds(admin: AdminClient) -> list[str]:
-    """Returns the hash seeds that workers may use: the user's, and the server's if readable."""
+    """Returns the hash seeds that the workers may be using.
+
+    These are the seed that the user set, if any, and the seed that the server gives to its workers.
+    The latter is omitted if the request for it fails.
+    """
     seeds = [os.environ[_USER_SEED]] if _USER_SEED in os.environ else []
     with suppress(AdminApiError, NodeUnreachable, UnexpectedAnswer):
         if isinstance(seed := admin.get("/perdure/workers/hash-seed").get("seed"), int):

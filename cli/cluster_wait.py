@@ -73,7 +73,11 @@ def wait(context: CliContext, timeout: int) -> None:
 
 
 def _read_blockers(client: AdminClient, is_last_try: bool) -> tuple[list[str], float]:
-    """Returns the reasons why a restart is unsafe, and how many seconds they must stay absent."""
+    """Returns the reasons why a restart is unsafe now, and a settling time in seconds.
+
+    A restart is safe once the list has stayed empty for the settling time. That time is 0 unless
+    the node is too old to report the reasons itself.
+    """
     try:
         status: Any = client.get("/perdure/cluster")
     except (NodeUnreachable, AdminApiError) as error:

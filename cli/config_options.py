@@ -118,7 +118,10 @@ def _add_options(
     load_with: Callable[[Path | None, Flags], ResolvedConfig],
     notes: Mapping[str, str],
 ) -> Command:
-    """Adds ``--config-file``, ``--set``, and the flags in ``names`` with their former names."""
+    """Adds ``--config-file``, ``--set`` and the flags in ``names`` to a command.
+
+    ``names`` maps each flag to its former names, which are still accepted.
+    """
 
     @functools.wraps(command)
     def wrapped(

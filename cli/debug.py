@@ -122,7 +122,11 @@ def debug(
 
 
 def _load_subject(source: str, url: str | None, ca_file: Path | None) -> "tuple[Subject, str]":
-    """Loads the invocation, along with a note on the hash seed to show if the replay diverges."""
+    """Loads the invocation to debug. ``source`` is an invocation ID or a file path.
+
+    Also returns a warning to show after a journal mismatch, which says that this process may not
+    have the workers' hash seed. The warning is empty if it doesn't apply.
+    """
     from perdure.cli.debugging.subject import fetch_subject, read_subject
     from perdure.cli.journals import JournalClient
 
@@ -137,7 +141,11 @@ def _load_subject(source: str, url: str | None, ca_file: Path | None) -> "tuple[
 
 
 def _adopt_hash_seed(admin: "JournalClient") -> str:
-    """Restarts with the workers' hash seed if needed, or returns a note if that's impossible."""
+    """Restarts this command with the workers' hash seed, so that sets iterate in the same order.
+
+    Returns an empty string without restarting if a seed is already set. Returns a warning for the
+    user if the workers' seed is unknown, or if a restart would detach a debugger.
+    """
     from perdure.cli.check_seeds import find_worker_seeds
     from perdure.cli.debugging.editor import find_editor
 

@@ -101,7 +101,10 @@ def erase(context: CliContext, /, **options: Any) -> None:
 
 
 def _is_worth_waiting(files: Any) -> bool:
-    """Returns False once the data is gone, or remains only in snapshots with pinned sets."""
+    """Returns whether erased data remains in any files that will be cleaned up automatically.
+
+    Snapshots don't count while there are pinned sets, which stay until an operator unpins them.
+    """
     return bool({*files["pending"]} - ({"snapshots"} if files.get("pinned_sets") else set()))
 
 

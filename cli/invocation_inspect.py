@@ -85,7 +85,11 @@ def inspect(context: CliContext, invocation_id: str, first: int, limit: int) -> 
 
 
 def _read_response(document: object) -> "InspectionResponse":
-    """Parses a response. Under ``manage.py perdure``, the project's codec decodes its report."""
+    """Parses the response to an inspection request.
+
+    If a payload codec has encoded the report, it is decoded with the program's codec. This works
+    only if the environment names the program, as it does under ``manage.py perdure``.
+    """
     from perdure.proto.inspection import InspectionReport
     from perdure.sdk.client.inspection import InspectionResponse
     from perdure.sdk.errors import UndecodablePayload
@@ -106,7 +110,11 @@ def _read_response(document: object) -> "InspectionResponse":
 
 
 def _show(context: CliContext, path: str, inspection: "Inspection") -> None:
-    """Prints a report, followed by the commands that its stacks refer to and the root cause."""
+    """Prints an inspection report.
+
+    For a long journal, the steps and calls that the report's stacks refer to are listed separately.
+    If another invocation is blocking this one, it is shown last.
+    """
     from perdure.sdk.client.inspection import format_command
 
     commands, subjects = inspection.commands, []
@@ -136,7 +144,11 @@ def _is_default(parameter: str) -> bool:
 def _fetch_subjects(
     context: CliContext, path: str, inspection: "Inspection"
 ) -> "list[InspectedCommand]":
-    """Returns the steps and calls that the stacks refer to, unless they are on screen anyway."""
+    """Returns the steps and calls that the report's stacks refer to.
+
+    A limited number are fetched from other pages of the report. Returns an empty list if the whole
+    journal fits on the screen, since there is then no need to repeat them.
+    """
     if inspection.next_from is None and len(inspection.commands) <= _SCREEN_COMMANDS:
         return []
     known = {command.index: command for command in inspection.commands}

@@ -35,7 +35,11 @@ def event_word(event: Document) -> str:
 
 
 def entry_duration(entry: Document, milliseconds: int) -> str:
-    """Formats the time since a journal entry. For a short step, only an upper bound is known."""
+    """Formats a duration that was measured from a journal entry's timestamp.
+
+    A step's entry may be recorded up to ``RUN_HOLD_MS`` after the step started, so the duration of
+    a short step is shown as an upper bound.
+    """
     if entry["type"] == "Run" and milliseconds < RUN_HOLD_MS:
         return f"≤{format_duration(milliseconds + RUN_HOLD_MS)}"
     return format_duration(milliseconds) if milliseconds > 0 else "<1ms"

@@ -219,7 +219,7 @@ def _why(context: CliContext, path: str) -> Document:
 
 
 def _fetch_awaited(context: CliContext, path: str, document: Document) -> list[Document]:
-    """Fetches the awaited journal entries that aren't among those displayed."""
+    """Fetches the journal entries that the invocation is waiting on, if ``document`` lacks them."""
     reason, shown = cast(Document, document.get("reason", {})), len(rows_of(document, "journal"))
     indexes = (cast(int, each.get("index", -1)) for each in rows_of(reason, "waits_for"))
     queries = ({"from": str(index), "limit": "1"} for index in indexes if index >= shown)

@@ -173,7 +173,10 @@ def confirm_option(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def confirm(question: str, yes: bool) -> None:
-    """Asks for confirmation on stderr unless ``yes`` is true, and exits if it isn't given."""
+    """Asks a yes/no question on stderr, and exits unless the user agrees.
+
+    The question is skipped if ``yes`` is true.
+    """
     if yes:
         return
     if not sys.stdin:  # the parent process has closed it

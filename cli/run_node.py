@@ -83,7 +83,7 @@ def serve(
 
 
 def _creates_data(config: Config, mode: Mode) -> bool:
-    """Returns whether starting appears to create a new node or cluster."""
+    """Returns whether this appears to be the first start of a new single node or cluster."""
     if mode is Mode.PROCESSES:
         return engine_process_count(config.base_dir) is None
     first = config.cluster.members[0][0] if config.cluster.members else None

@@ -324,9 +324,10 @@ def _cluster_name(destination: ObjectStore, generation: "Generation") -> str | N
 def _plan_takeover(
     source: ObjectStore, loaded: ResolvedConfig, document: SnapshotSet, *, accepts_loss: bool
 ) -> "Takeover":
-    """Decides whether the restored node may take over the source, its own destination or both.
+    """Decides which snapshot locations the restored node may take over for its new snapshots.
 
-    A location that has a newer snapshot set is taken over only if ``accepts_loss`` is true.
+    The candidates are ``source`` and the node's configured destination. A location that holds a
+    newer set than ``document`` qualifies only if ``accepts_loss`` is true.
     """
     from perdure.node.snapshots import takeover
 

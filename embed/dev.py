@@ -81,7 +81,10 @@ class Reloader:
                 port.close()
 
     def _has_changed(self) -> bool:
-        """Returns whether to reload. A version that is loading quickly is allowed to finish."""
+        """Returns whether a source file has changed, so that the program must be reloaded.
+
+        While a version is loading, changes are reported only once the load has become slow.
+        """
         files = self._files
         if self._loading is not None:
             files = self._loading.files if self._loading.is_slow else {}
@@ -119,7 +122,10 @@ class Reloader:
         return True
 
     def _take_loaded(self, process: "_Process") -> bool:
-        """Replaces the running version if the next one has loaded."""
+        """Handles a message from the loading process, and switches to that process once it loads.
+
+        Returns False if loading failed and there are no source files to watch for a fix.
+        """
         report = process.receive()
         if report is None:
             return True
@@ -157,7 +163,10 @@ class _Process:
         os.close(trace)
 
     def receive(self) -> Report | None:
-        """Returns the process's next report, or None if it only reported more files."""
+        """Reads the next message from the process, and returns it if it is a status report.
+
+        Other messages list source files. Those are added to ``files``, and None is returned.
+        """
         try:
             message: Report | dict[Path, int] = self.pipe.recv()
         except (EOFError, ConnectionResetError):
@@ -202,10 +211,11 @@ class _Process:
 
 
 def _open_ports(*addresses: str) -> list[socket.socket]:
-    """Opens a socket for each address, so that callers wait rather than fail during a reload.
+    """Binds a socket to each address, for all versions of the program to share.
 
-    Returns no sockets if an address is a host name, which may need several sockets, or if it is in
-    use, which the first version will report.
+    The sockets stay open during a reload, so callers wait rather than fail. Returns an empty list
+    if an address is a host name (which may need several sockets) or is in use. The child process
+    then binds the addresses itself, and reports any error.
     """
     ports = list[socket.socket]()
     try:

@@ -84,7 +84,7 @@ class Failed(msgspec.Struct, frozen=True, tag="failed"):
 
 
 class Blocked(msgspec.Struct, frozen=True, tag="blocked"):
-    """Reports that loading is slow, and is at line ``place`` while importing ``module``."""
+    """Reports that the import of ``module`` is slow. ``place`` is the current source location."""
 
     place: str
     module: str

@@ -17,9 +17,9 @@ from perdure.storage.disk import OsDisk
 
 
 def choose_seed(config: Config) -> HashSeed | None:
-    """Returns the data directory's seed, or a new one, which the engine stores when it starts.
+    """Returns the hash seed for the child processes, or None if the user has set one.
 
-    Returns None if the user has set a seed.
+    If the data directory has no seed yet, a new one is generated. The engine stores it at startup.
     """
     if hash_seed.is_set_by_user():
         return None

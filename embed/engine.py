@@ -247,7 +247,11 @@ class Embedded(Client):
 
 
 class ConfiguredEngine(Embedded):
-    """The engine of ``perdure dev``, which has both ports and a complete configuration."""
+    """The embedded engine that ``perdure dev`` runs.
+
+    Unlike ``Embedded``, it takes a complete ``Config``, and always opens the ingress and admin
+    ports.
+    """
 
     def __init__(self, config: Config, app: App) -> None:
         self._config = config

@@ -82,7 +82,10 @@ def _check_pair(where: str, certificate: Path, key_file: Path) -> Iterator[Findi
 
 
 def _check_signed(certificate: Path, authority: Path) -> Iterator[Finding]:
-    """Checks that the cluster's CA signed a certificate. Nodes drop untrusted peers silently."""
+    """Reports a certificate that wasn't signed by the cluster's CA.
+
+    This problem is otherwise hard to diagnose, because nodes drop untrusted peers silently.
+    """
     try:
         is_trusted = is_signed(read_certificates(certificate), read_certificates(authority))
     except (OSError, ValueError):

@@ -53,7 +53,7 @@ def check_cluster(document: Document) -> Iterator[Finding]:
 
 
 def check_disk_reserve(client: AdminClient, url: str) -> Iterator[Finding]:
-    """Reports the node's free space and reserve."""
+    """Reports the node's free disk space, as a warning if only the disk reserve is left."""
     if (disk := read_disk(client)) is None:
         return
     if disk["is_full"]:

@@ -330,7 +330,10 @@ def check_ports(config: Config, *, is_running: bool) -> Iterator[Finding]:
 
 
 def check_open_files() -> Iterator[Finding]:
-    """Checks the hard limit on open files, since a node raises its own soft limit."""
+    """Warns if the hard limit on open files is too low.
+
+    The soft limit doesn't matter, because a node raises it at startup.
+    """
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < OPEN_FILES_MIN:
         yield Finding(

@@ -39,7 +39,10 @@ class Account(msgspec.Struct, kw_only=True):
 
 
 def make_account(subject: Subject, replay: Replay, stacks: list[Stack], note: str) -> Account:
-    """Builds the report for a halted replay, adding ``note`` as a warning after a mismatch."""
+    """Builds the report for a replay that has stopped.
+
+    ``note`` is added to the report's warnings if the replay ended in a journal mismatch.
+    """
     description, step, error = subject.description, replay.failing_step, replay.halted.error
     failure, traceback = description.failure.message, description.failure.stacktrace
     if step is not None:

@@ -1,8 +1,10 @@
 """Rejects steps, calls and other durable operations that are typed at a debugger's prompt.
 
-Outside a handler, a step runs as a plain function. At a breakpoint it would be matched against the
-journal and derail the replay. The methods are patched, rather than given hooks, so that workers
-pay nothing for this. Editors have no hook for their prompt, so the check looks at the stack.
+Without this guard, a step called at a breakpoint would be matched against the journal and derail
+the replay. A step called outside the handler would run as a plain function, with its side effects.
+
+The guard monkeypatches the SDK, so it adds no overhead to workers. It recognizes calls from the
+prompt by looking for debugger frames on the stack, because editors provide no hook for that.
 """
 
 import sys

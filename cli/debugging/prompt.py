@@ -63,7 +63,10 @@ class ReplayDebugger(pdb.Pdb):
             threading.settrace(thread_trace)
 
     def explore(self, stacks: Sequence[Stack]) -> str | None:
-        """Opens a prompt on the first stack. Returns ``runstep``'s argument, or None to exit."""
+        """Opens a post-mortem prompt on the first stack, and blocks until the user leaves it.
+
+        If the user left with the ``runstep`` command, returns its argument. Otherwise returns None.
+        """
         self._stacks, self._selected, self._step_request = stacks, 0, None
         self.reset()
         self.interaction(None, stacks[0].to_traceback())

@@ -55,7 +55,9 @@ class Session:
         self._mismatch_note = mismatch_note
 
     def run(self, on_halt: Callable[[Account], T], debugger: ReplayDebugger | None = None) -> T:
-        """Replays the journal, and calls ``on_halt`` while the handler's frames exist.
+        """Replays the journal, then calls ``on_halt`` with a report and returns its result.
+
+        ``on_halt`` runs before the handler is unwound, so it can inspect the handler's frames.
 
         Raises:
             CannotDebug: The program can't replay this journal.
@@ -119,7 +121,10 @@ class Session:
             raised = self._run_step(choice, debugger)
 
     def _run_step(self, choice: str, debugger: ReplayDebugger | None) -> list[Stack]:
-        """Runs the chosen step, by default the failing one, and returns its exception's stacks."""
+        """Runs the step that ``choice`` selects on this machine, by default the failing step.
+
+        Returns the stacks to debug if the step raises an exception, and otherwise an empty list.
+        """
         if (step := self._choose_step(choice)) is None:
             return []
         print_message(plain(f"Running {_format_call(step)} on this machine. Nothing is recorded."))

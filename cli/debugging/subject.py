@@ -118,7 +118,10 @@ class Description(msgspec.Struct, frozen=True):
 
     @property
     def failure(self) -> Failure:
-        """The error that ended the invocation or its last attempt, unless it has recovered."""
+        """The error that ended the invocation or its last attempt.
+
+        This is an empty ``Failure`` if the invocation never failed, or has since recovered.
+        """
         if self.result.outcome == "failed":
             return Failure(self.result.message)
         if self.result.outcome == "killed" and self.events:

@@ -121,7 +121,7 @@ async def _fetch_page(admin: Admin, invocation: str, first: int) -> list[Frame]:
 
 
 def _run_of(frames: list[Frame]) -> list[object]:
-    """Returns the start message's fields that identify the journal's run."""
+    """Returns the fields of the start message that tell one run of an invocation from another."""
     start = dict(wire.fields(frames[0].payload)) if frames else {}
     return [start.get(field) for field in _RUN_FIELDS]
 

@@ -85,10 +85,10 @@ def _narrowed(old: Document, handler: Document) -> Iterator[str]:
 
 
 def _schema_for(old: Document, handler: Document) -> Document:
-    """Returns the schema that applies to callers of the handler's previous version.
+    """Returns the part of a handler's new input schema that existing callers must satisfy.
 
-    If that version had one argument, callers send just its value. This still works if the other
-    arguments have defaults.
+    This is normally the whole schema. But if the ``old`` handler had one argument, callers send
+    just its value. If all added arguments have defaults, only the first argument's schema applies.
     """
     schema: Document = handler["input"]["jsonSchema"]
     first, *others = _arguments(handler)

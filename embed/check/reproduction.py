@@ -29,10 +29,12 @@ _COMMAND_NUMBER = re.compile(r"recorded #(\d+)")
 
 
 class Replay:
-    """One replay of a journal. Its findings are available while ``on_halt`` runs.
+    """A single replay of a journal against an application's code.
+
+    Inspect the outcome from within the ``on_halt`` callback that is passed to ``run``.
 
     Attributes:
-        nondeterminism: A message for each line that has read a clock or a random number.
+        nondeterminism: A message for each source line that read a clock or a random number.
     """
 
     halted: Halted
@@ -79,7 +81,10 @@ class Replay:
 
     @property
     def runnable_steps(self) -> list[ReplayedCommand]:
-        """The steps that have failed or have no result, unless they diverge from the journal."""
+        """The steps that can be run locally: those that have failed or have no result.
+
+        After a journal mismatch, steps that aren't in the journal are excluded.
+        """
         diverges = isinstance(self.halted.error, JournalMismatch)
         return [
             command
@@ -112,7 +117,10 @@ class Replay:
 
     @property
     def first_cleanup(self) -> int | None:
-        """The index of the first step or call that the handler made because it had failed."""
+        """The journal index of the first step or call that cleaned up after the handler's failure.
+
+        A compensation is a typical example. This is None if there was no failure or no cleanup.
+        """
         if self.halted.error is None or not self._recording.has_failed:
             return None
         causes = {id(each) for each in _walk(self.halted.error)}
@@ -211,7 +219,7 @@ async def find_recurring_error(
 def _is_failure(
     replay: Replay, recording: Recording, run_step: int | None, failed_at: int | None
 ) -> bool:
-    """Returns whether the error that ended a replay fails a test."""
+    """Returns whether a test should fail because of the error that ended the replay."""
     error = replay.halted.error
     if isinstance(error, JournalMismatch):
         number = _COMMAND_NUMBER.search(str(error))

@@ -402,7 +402,7 @@ class Durable:
                 await self._engine.wait_up()
 
     def settle(self, run: Run[Any] | None = None, until_ms: int | None = None) -> None:
-        """Runs until ``run`` completes, or until nothing else is due before ``until_ms``."""
+        """Runs the engine until ``run`` completes, or nothing more is due by ``until_ms``."""
         if self._engine.is_open:
             self._do(self._settle(run, until_ms))
             if self._services.replay == "once":
@@ -642,7 +642,10 @@ class Durable:
         return self._run_interrupted(call)
 
     def _run_interrupted(self, call: Callable[[], Coroutine[Any, Any, Run[R]]]) -> Run[R]:
-        """Starts the run to be interrupted, and calls ``meanwhile`` whenever it waits."""
+        """Performs one run of ``crashes`` or ``cancels``.
+
+        The test's ``meanwhile`` callback is called whenever the handler waits for outside input.
+        """
         called = self._called = self.loop.create_future()
         run = self._do(call())
         called.set_result(run.id)
@@ -693,7 +696,11 @@ class Durable:
     async def _pause(
         self, seconds: float, step: Step[Any, Any], tries: int, error: BaseException
     ) -> None:
-        """Waits for a step's next attempt. Time isn't skipped for a step that always fails."""
+        """Waits for a step's retry delay, normally by skipping virtual time.
+
+        Once a step with unlimited retries has failed more than ``FAILURES_MAX`` times, its delays
+        no longer advance the clock. Otherwise the test would retry it forever.
+        """
         retry = step.options.retry
         if retry.tries is not None or retry.total is not None or tries <= FAILURES_MAX:
             await self._engine.pause(seconds)

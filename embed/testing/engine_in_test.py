@@ -108,7 +108,11 @@ class EngineInTest:
         self.note_repeat(f"{handler} was called")
 
     def keeping_results(self, on_end: Callable[[Termination], None]) -> Callable[..., None]:
-        """Wraps the engine's ``on_end`` transition to capture results that aren't retained."""
+        """Wraps ``on_end``, which the engine calls whenever an invocation finishes.
+
+        The wrapper saves results that the engine won't retain in ``unretained``, so that the test
+        can still read them.
+        """
 
         def keep(end: Termination) -> None:
             partitions = self._node.node.partitions if self._node and not end.is_retained else ()
@@ -154,7 +158,7 @@ class EngineInTest:
     # --- Time -------------------------------------------------------------------------------------
 
     async def settle(self, is_done: Callable[[], bool], until_ms: int | None) -> None:
-        """Runs until ``is_done`` is true, or until nothing else is due before the end time."""
+        """Runs the engine until ``is_done()`` is true, or nothing more is due by ``until_ms``."""
         self._is_done, self._until_ms, self._jumps = is_done, until_ms, 0
         self._repeats.clear()
         self._has_other_events.set()
@@ -172,9 +176,10 @@ class EngineInTest:
             heapq.heapify(self._pauses)
 
     async def wait_for_other_events(self) -> None:
-        """Waits while time is being skipped only because of a pool's rate limit or hold.
+        """Waits until virtual time advances for a reason other than a pool's rate limit or hold.
 
-        Each retry sets such a timer, so a step that always fails would keep time moving forever.
+        A step that always fails calls this before it retries. Each of its retries may set a new
+        timer in the pool, so the step would otherwise keep the clock moving forever.
         """
         await self._has_other_events.wait()
 
@@ -196,9 +201,9 @@ class EngineInTest:
             self._quiet.set_exception(Stuck(reason))
 
     def shuffled(self, function: Callable[..., None], seed: int) -> Callable[..., None]:
-        """Returns a function whose calls are delayed until the engine is idle.
+        """Wraps ``function`` so that calls to it are deferred, and then run in random order.
 
-        The seed then determines which of the delayed calls is made.
+        One deferred call runs each time the engine is idle. ``seed`` determines the order.
         """
         self._dice = random.Random(seed)
 
@@ -286,7 +291,7 @@ class EngineInTest:
 
 
 def _is_pool_due(partitions: Iterable[LocalPartition], at_ms: int) -> bool:
-    """Returns whether pools are the only reason for the durable timers up to this time."""
+    """Returns whether durable timers are due by ``at_ms``, and all of them belong to pools."""
     stores = (local.processor.store for local in partitions)
     timers = (split_timer_key(key) for store in stores for key in store.timers.earliest(2))
     return {kind for due_ms, kind, *_ in timers if due_ms <= at_ms} == {TimerKind.POOLS_DUE}

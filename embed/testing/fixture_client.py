@@ -51,7 +51,10 @@ class FixtureClient(Client):
         return response
 
     async def _pause(self, seconds: float) -> None:
-        """Doesn't wait, because each request lets the engine finish its jobs."""
+        """Skips the client's delay between polls or retries.
+
+        Waiting would achieve nothing, because each request runs the test's engine until it is idle.
+        """
 
     def _connect_admin(self, kind: type[Client] | None = None) -> Client:
         return FixtureClient(self._durable, self._run, is_admin=True)

@@ -19,9 +19,10 @@ from perdure.web.request_stream import RequestStream, StreamListener
 
 
 class Interruption(msgspec.Struct):
-    """Calls ``act`` when the services send entry number ``place``, counting from 1.
+    """A crash or cancellation to inject into a test run.
 
-    If ``is_crash`` is true, the engine receives neither this entry nor any later ones.
+    ``act`` is called when the services send the journal entry at crash point number ``place``,
+    counting from 1. If ``is_crash`` is true, the engine receives neither this entry nor later ones.
     """
 
     place: int
@@ -111,7 +112,10 @@ class ServiceLink(InProcessServer):
         return True
 
     def _find_place(self, data: bytes, is_crash: bool) -> int | None:
-        """Counts the crash points in some frames, and returns the interruption's offset."""
+        """Returns the offset of the frame in ``data`` at which to interrupt the run, or None.
+
+        Each crash point on the way is counted with ``reach_place``.
+        """
         at = 0
         while at < len(data):
             kind, size = int.from_bytes(data[at : at + 2]), int.from_bytes(data[at + 4 : at + 8])

@@ -34,7 +34,10 @@ _helper = Service("PerdureTest", elsewhere=True)
 
 @_helper.handler
 async def send_signals(invocation: str, name: str, content: bytes, times: int) -> None:
-    """Sends an encoded signal to another invocation, which only handlers can do."""
+    """Sends an encoded signal to an invocation on behalf of a test.
+
+    This is a handler because only handlers can send signals.
+    """
     for _ in range(times):
         await running(invocation).signal(name, content)
 
@@ -57,7 +60,7 @@ class ServicesInTest:
         self._asgi: AsgiService | None = None
 
     def add(self, service: Any) -> None:
-        """Serves an additional service, which may be declared as belonging to another program."""
+        """Serves an additional service, even if it is declared as part of another program."""
         self._added[service.service_name] = service
 
     def add_stubbed(self, handler: Handler[..., Any], *, has_started: bool) -> None:

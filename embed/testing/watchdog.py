@@ -32,9 +32,10 @@ _DEBUGGERS = ("bdb", "pdb", "pydevd", "_pydevd_bundle")
 
 
 class Watchdog:
-    """Writes reports to the file descriptor ``terminal``, without ever interrupting the test.
+    """Reports on a test that seems to hang, by writing to the file descriptor ``terminal``.
 
-    It has its own thread, because the code that hangs may be blocking the engine's event loop.
+    The watchdog has its own thread, because the code that hangs may be blocking the engine's event
+    loop.
     """
 
     def __init__(self, engine: EngineInTest, services: ServicesInTest, terminal: int) -> None:

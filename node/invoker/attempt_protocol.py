@@ -125,7 +125,10 @@ class Ended(msgspec.Struct, frozen=True):
 
 
 class Recalled(msgspec.Struct, frozen=True):
-    """The worker gave up the attempt on request, because its steps were waiting for a slot."""
+    """The worker ended the attempt at the node's request, so that it can be rescheduled.
+
+    The node requests this only if all of the attempt's steps are waiting for a slot in the worker.
+    """
 
 
 Terminal = Failed | Suspended | Ended | Recalled
@@ -202,7 +205,10 @@ class Attempt:
 
     @property
     def awaiting_on(self) -> Future | None:
-        """The future that the handler reported it is awaiting. Its next command clears this."""
+        """The future that the handler has reported waiting for, or None.
+
+        It is reset to None when the handler sends its next command.
+        """
         if isinstance(self._awaiting_on, pb.Future):
             self._awaiting_on = _decode_future(self._awaiting_on)
         return self._awaiting_on
@@ -498,7 +504,7 @@ class Attempt:
         flags.append(False)
 
     def _merge_labels(self, changes: Labels) -> Labels:
-        """Returns the invocation's labels with these changes, if they are within the limit."""
+        """Returns the invocation's labels with ``changes`` applied, after checking their number."""
         if self.labels is None:
             raise CommandPrecondition(LABELS_NEED_UPGRADE)
         labels = merge_labels(self.labels, changes)

@@ -63,7 +63,10 @@ def record_of_handler(
     *,
     is_disconnected: bool = False,
 ) -> RecordAttempt:
-    """Returns the effect for an attempt of the handler, with the SDK's report if there is one."""
+    """Returns the effect that adds an attempt to the handler's attempt history.
+
+    ``report`` holds any details that the SDK sent about the attempt.
+    """
     effect = record_of_report(report or AttemptReport(HANDLER), worker)
     attempt = replace(effect.attempt, started_at_ms=started_at_ms)
     if failure is None:
@@ -80,9 +83,10 @@ def record_of_handler(
 def restore_step_error(
     store: PartitionStore, id: InvocationId, completion: int, failure: AttemptFailure
 ) -> AttemptFailure:
-    """Replaces "waiting for its next attempt" with the error that the step last raised.
+    """Returns ``failure`` with the step's last error, taken from the step's attempt history.
 
-    After a restart or failover, the worker no longer has that error.
+    After a restart or failover, the worker no longer has that error, and reports only that the step
+    is "waiting for its next attempt". If the history has no error, ``failure`` is unchanged.
     """
     history = store.attempt_histories.get(id, index_suffix(completion))
     if history is None or history.step != failure.command_name or not history.latest.message:

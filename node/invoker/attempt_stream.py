@@ -262,7 +262,11 @@ class AttemptStream:
         )
 
     def suspend(self) -> None:
-        """Asks the service to suspend now, without shortening the time until an abort."""
+        """Asks the service to suspend before the inactivity timeout, by ending the request body.
+
+        If the service doesn't suspend, the attempt is aborted no sooner than it would have been
+        without this call.
+        """
         self._is_suspending_early = True
         self._half_close()
 
@@ -341,7 +345,10 @@ class AttemptStream:
             self._on_closed()
 
     def wind_down(self) -> None:
-        """Ends the request after the initial entries, so that the service suspends."""
+        """Ends the request body once the journal has been replayed.
+
+        The service then receives no more notifications, so it suspends when it next has to wait.
+        """
         self._is_bidirectional = False
         if not (self._is_half_closed or self._has_ended):
             self.last_activity = self._loop.time()
@@ -506,7 +513,11 @@ class AttemptStream:
         self.session.on_report(report)
 
     def _take_pool_frames(self) -> None:
-        """Proposes holds first, so that they apply to the retries that are requested with them."""
+        """Handles the service's requests to put pools on hold, and to permit retries of steps.
+
+        Holds are proposed first, so that they apply to retries that were requested at the same
+        time.
+        """
         holds, self.protocol.holds = self.protocol.holds, ()
         steps, self.protocol.permit_requests = self.protocol.permit_requests, ()
         version, flow = self.session.ports.store.apply_version, self._row.spec.flow
@@ -519,7 +530,11 @@ class AttemptStream:
                 self.session.request_permit(flow, step)
 
     def _publish(self, size: int) -> int:
-        """Publishes the stream messages received, and returns the size of the remaining data."""
+        """Appends the messages that the handler has published to their streams.
+
+        ``size`` is the number of bytes just received from the service. Returns how many of those
+        bytes weren't part of these messages.
+        """
         publications, self.protocol.publications = self.protocol.publications, []
         assert self._stream_writers is not None
         for publication in publications:
@@ -568,7 +583,7 @@ class AttemptStream:
             self._hold_timer = self._loop.call_later(RUN_HOLD_MS / 1000, self._check_held)
 
     def _take_held(self) -> tuple[list[Effect], int]:
-        """Removes and returns the held effects, and their size in the response."""
+        """Removes and returns the effects held back for batching, and their received byte count."""
         held = self._held_effects
         size = self._held_bytes
         self._held_effects = []
@@ -576,7 +591,11 @@ class AttemptStream:
         return held, size
 
     def _check_held(self) -> None:
-        """Proposes held effects once their delay is over. The timer may be from an older batch."""
+        """Proposes the effects that were held back for batching, once ``RUN_HOLD_MS`` has passed.
+
+        The timer that calls this may have been set for an earlier batch. In that case, it is
+        restarted for the remaining time.
+        """
         self._hold_timer = None
         if not self._held_effects or self._has_ended:
             return

@@ -24,6 +24,9 @@ _BEFORE_ALL_IDS = InvocationId(b"")
 class Backlog:
     """Round-robin access to the ``invoked`` index, which has one queue per handler and host.
 
+    A queue's *window* is its front part, which is cached in memory. If the queue is longer than its
+    window, its *horizon* is the position in the index at which reading continues.
+
     Invariant: a waiting invocation is in its queue's window, or in the index at or after the
     queue's horizon. A queue with a horizon always has a non-empty window. During an upgrade, while
     the index doesn't exist yet, windows are unbounded.
@@ -71,7 +74,11 @@ class Backlog:
             self._windows.put(queue, (session, id))
 
     def reopen(self, queue: str) -> None:
-        """Reads a queue from its start. The window is small, because its host may be missing."""
+        """Reloads a queue from the index, starting at its oldest invocation.
+
+        Only one invocation is cached at first, because the queue will be dropped again if its host
+        has no worker.
+        """
         self.drop(queue)
         self._refill(queue, (0, _BEFORE_ALL_IDS), 1)
 
@@ -81,7 +88,7 @@ class Backlog:
         self._horizons.pop(queue, None)
 
     def is_short(self, queue: str) -> bool:
-        """Returns whether a queue has a backlog, and all of it fits in the window."""
+        """Returns whether a queue is non-empty, and short enough to be entirely in memory."""
         return queue in self.queues and queue not in self._horizons
 
     def queue_of(self, id: InvocationId, row: Invoked) -> str:
@@ -89,9 +96,10 @@ class Backlog:
         return queue_name(row.spec.target.handler_name(), host)
 
     def take(self, can_start: Callable[[str], bool]) -> tuple[str, InvocationId, Invoked] | None:
-        """Removes and returns the next invocation of a queue that can start one.
+        """Removes the next invocation, and returns its queue, ID and row, or None if there is none.
 
-        An invocation may be returned twice.
+        Queues for which ``can_start`` returns False are skipped. The same invocation may be
+        returned twice, so the caller must check whether it already has a session.
         """
         while taken := self._windows.take(can_start):
             queue, position = taken
@@ -133,7 +141,10 @@ class Backlog:
             self._windows.put(queue, position)
 
     def _row_at(self, position: Position) -> Invoked | None:
-        """Returns None if the invocation was killed or paused while it waited."""
+        """Returns the row of the invocation at a queue position, or None if the entry is stale.
+
+        An entry becomes stale if, for example, its invocation is killed or paused while queued.
+        """
         row = self._store.invocations.get(position[1])
         return row if isinstance(row, Invoked) and row.session == position[0] else None
 

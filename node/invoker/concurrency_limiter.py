@@ -96,7 +96,7 @@ class WaitingStarts:
         return queued
 
     def release(self, event: str = "") -> None:
-        """Starts an event's attempts in order, in the next iteration of the event loop."""
+        """Starts the attempts waiting for ``event``, in order, in the next event loop iteration."""
         for queued in self._by_event.pop(event, ()):
             asyncio.get_running_loop().call_soon(queued.start)
 

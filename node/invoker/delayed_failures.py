@@ -13,9 +13,10 @@ DELAYED_CHECKS_MAX = 2_000
 
 
 class DelayedFailures:
-    """The set of failing invocations, cached because scanning on every metrics scrape is too slow.
+    """The set of persistently failing invocations that are waiting to retry without a session.
 
-    There is no notification when one is killed or paused, so ``count`` rechecks a few each time.
+    The set is cached, because scanning the tables on every metrics scrape would be too slow. It
+    isn't notified when an invocation is killed or paused, so ``count`` rechecks a few on each call.
     """
 
     def __init__(self, store: PartitionStore) -> None:

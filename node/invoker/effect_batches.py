@@ -19,9 +19,10 @@ _SLEEP_COMMAND = int(MessageType.SLEEP_COMMAND)
 
 
 def batches(effects: list[Effect], flags: list[bool]) -> list[tuple[list[Effect], list[bool]]]:
-    """Splits effects and their flags into batches that each fit in one record.
+    """Splits effects into batches that each fit in one log record.
 
-    Order is preserved, and there is always at least one batch.
+    ``flags`` says for each effect whether the service wants an acknowledgement, and is split in the
+    same way. Order is preserved, and there is always at least one batch.
     """
     if len(effects) < 2:
         return [(effects, flags)]

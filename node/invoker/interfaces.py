@@ -189,7 +189,10 @@ class Workers(Protocol):
     def is_responsive(self, id: str) -> bool: ...
 
     def state_of(self, worker: Worker, grace_ms: int) -> WorkerState:
-        """Returns a worker's state. It is gone once it has been absent for ``grace_ms``."""
+        """Returns whether a worker is present, temporarily absent, or gone.
+
+        A worker counts as gone once it has been disconnected for ``grace_ms``.
+        """
         ...
 
     def has_crashed(self, worker: Worker) -> bool:
@@ -197,7 +200,7 @@ class Workers(Protocol):
         ...
 
     def wait_for(self, worker: Worker, grace_ms: int, start: Callable[[], None]) -> QueuedStart:
-        """Calls ``start`` once an absent worker is present or gone."""
+        """Calls ``start`` once a disconnected worker has reconnected, or counts as gone."""
         ...
 
     def deployments_on(self, host: str) -> set[str]:
@@ -215,9 +218,10 @@ class Workers(Protocol):
         ...
 
     def subscribe(self, on_claims: OnClaims, done: Callable[[], None]) -> None:
-        """Reports every worker's claims to ``on_claims``, now and whenever a worker connects.
+        """Asks each worker which steps it is running, and passes the responses to ``on_claims``.
 
-        ``done`` is called once the current workers have responded or timed out.
+        Workers that connect later are asked too. ``done`` is called once the current workers have
+        responded or timed out.
         """
         ...
 

@@ -335,7 +335,11 @@ class InvocationSession:
         return self._placement
 
     def _stop_if_expired(self, row: Invoked) -> bool:
-        """After the deadline, lets an attempt start only to deliver the cancellation."""
+        """Enforces the invocation's deadline. Returns True if no attempt may start now.
+
+        After the deadline, an invocation that never started fails immediately. Any other waits for
+        the deadline's cancel signal to be recorded, so that its next attempt delivers the signal.
+        """
         store, deadline_ms = self.ports.store, row.spec.deadline_ms
         has_fired = store.timers.get(store.timers.deadline_key(self.id, row.spec)) is None
         if not has_fired and self.ports.clock.now_ms() < deadline_ms:
@@ -348,7 +352,11 @@ class InvocationSession:
         return not has_fired
 
     def _pause_if_due(self, row: Invoked) -> bool:
-        """Pauses at an operator's request, or at the journal's limit unless a step is running."""
+        """Pauses the invocation if necessary, and returns whether it did.
+
+        An invocation is paused at an operator's request, or when its journal has reached the length
+        limit. The limit isn't enforced while a worker is still running one of its steps.
+        """
         if row.is_pausing:
             self._yield()
             return True
@@ -411,7 +419,10 @@ class InvocationSession:
         has_grant: bool,
         host: str | None,
     ) -> str | None:
-        """Returns a worker with a free slot, or "" for any. Otherwise queues the attempt."""
+        """Returns the ID of the worker for the next attempt, or "" if any worker will do.
+
+        If no slot is free, this queues the attempt and returns None.
+        """
         waiting = self.waiting_steps
         if waiting is not None and (reserved := waiting.take_reserved(slots, host or "")):
             return reserved
@@ -509,7 +520,11 @@ class InvocationSession:
         return replace(failed, failure=failure)
 
     def _with_history(self, effects: list[Effect], failed: Failed | None) -> list[Effect]:
-        """Returns an attempt's last effects, and one that adds it to the handler's history."""
+        """Returns ``effects`` plus an effect that adds the current attempt to the attempt history.
+
+        Nothing is added if the attempt never reached the service, or the partition's apply version
+        has no attempt histories.
+        """
         attempt = self._attempt
         is_reached = failed is None or failed.is_reached
         if attempt is None or not is_reached or self.ports.store.apply_version < ATTEMPT_HISTORIES:
@@ -558,7 +573,10 @@ class InvocationSession:
         enqueue: Callable[[Callable[[], None]], QueuedStart],
         missing_host: str = "",
     ) -> None:
-        """Waits for a compatible worker, or ends the invocation if a cancellation needs one.
+        """Makes the session wait until a suitable worker connects.
+
+        A cancelled invocation ends instead of waiting if it has had a journal mismatch, or if its
+        host is missing and it hasn't started yet.
 
         Args:
             row: The invocation's row.
@@ -638,7 +656,10 @@ class InvocationSession:
                 self.retry_now()
 
     def _restart_if_cancelled(self) -> None:
-        """Replaces an attempt that is winding down, if its step would miss a cancellation."""
+        """Restarts the attempt if that is the only way to deliver a cancellation to its step.
+
+        This is the case if the request body ended before the cancel signal could be sent.
+        """
         attempt = self._attempt
         if attempt is None or not attempt.is_request_closed_mid_step or self._is_pausing():
             return
@@ -817,7 +838,11 @@ class InvocationSession:
         return back_off(store, flow, failed, retry, self.retry_state, now_ms, known_entries)
 
     def _stalled_ms(self, effects: list[Effect]) -> int:
-        """Returns the time since the last progress. It is stored, so a new leader knows it too."""
+        """Returns the milliseconds since the invocation last made progress.
+
+        The time of that progress is read from the invocation's row, so it survives a change of
+        leader. Returns 0 if ``effects`` add to the journal, or earlier effects are still in flight.
+        """
         row = self.ports.store.invocations.get(self.id)
         has_new = any(isinstance(effect, Append | CompleteRun) for effect in effects)
         is_recording = self._attempt is not None and self._attempt.is_recording
@@ -937,7 +962,8 @@ class InvocationSession:
     def _may_have_missed_cancel(self) -> bool:
         """Returns whether a cancellation arrived during an attempt that ended in a step failure.
 
-        Retrying early is harmless in that case, because perdure's SDK enforces the step's delay.
+        If so, the next attempt should start immediately to deliver the cancellation. The step won't
+        be retried too early, because perdure's SDK enforces the step's retry delay itself.
         """
         attempt, failed, store = self._attempt, self.last_failure, self.ports.store
         if attempt is None or failed is None or not failed.failure.command_name:
@@ -985,9 +1011,10 @@ class InvocationSession:
 
 
 def hook_effects_at_end(store: PartitionStore, attempts: int, state: RetryState) -> list[Effect]:
-    """Returns the effect that records the attempt count for hooks, before an end or a pause.
+    """Returns the effects that tell hooks the attempt count of an invocation that ends or pauses.
 
-    ``state`` also counts the retries of earlier sessions that a long retry delay ended.
+    The list is empty if there are no hooks, or there was only one attempt. ``attempts`` covers this
+    session, while ``state`` also covers earlier sessions that ended for a long retry delay.
     """
     attempts = max(attempts, state.retries + 1)
     return [Attempted(attempts)] if attempts > 1 and store.ruleset.hooks else []
@@ -996,7 +1023,11 @@ def hook_effects_at_end(store: PartitionStore, attempts: int, state: RetryState)
 def hook_effects_at_retry(
     store: PartitionStore, attempts: int, state: RetryState, failure: AttemptFailure
 ) -> list[Effect]:
-    """Returns the effect that fires the ``retrying`` hook if due, and marks it as fired."""
+    """Returns the effects that fire the ``retrying`` hook for a persistently failing invocation.
+
+    This sets ``state.is_reported``, so that further failures don't fire the hook again. The list is
+    empty if the hook isn't due.
+    """
     failures = max(state.retries, state.failures_in_a_row)
     if RETRYING not in store.ruleset.hooks or state.is_reported or failures < PERSISTENT_FAILURES:
         return []

@@ -284,9 +284,11 @@ class Invoker:
         return waiting
 
     def longest_waits(self) -> Iterator[tuple[str, int]]:
-        """Yields handlers that queue for slots, with the wait in ms at the head of each queue.
+        """Yields (handler, milliseconds waited) for the oldest invocations waiting for capacity.
 
-        Time without a leader doesn't count. Handlers without a worker are left out.
+        A handler may appear several times, because its invocations can wait in different queues.
+        Time before this node became the leader doesn't count. Handlers without a worker are
+        omitted.
         """
         heads = {name: next(iter(queue)) for name, queue in self._retry_queue.queues.items()}
         since = [(name, each.next_retry_at_ms) for name, each in heads.items()]
@@ -310,7 +312,11 @@ class Invoker:
                 yield name, now_ms - max(since_ms or now_ms, self._took_over_at_ms)
 
     def on_catalogue_change(self) -> None:
-        """Retries attempts that never reached an SDK: a new deployment may help."""
+        """Retries the invocations that a new or changed deployment may have unblocked.
+
+        These are the ones that are waiting for a worker, or whose last attempt didn't reach the
+        service.
+        """
         for session in list(self._sessions.values()):
             failed = session.last_failure
             is_unreached = failed is not None and not failed.is_reached
@@ -401,7 +407,11 @@ class Invoker:
             session.start(row=row)
 
     def _on_back_off(self, session: InvocationSession) -> None:
-        """Releases a waiting session's slot, and closes its queue if its host is missing."""
+        """Releases the slot of a session that has started waiting.
+
+        If the session is waiting for a worker on a particular host, this also stops starting the
+        handler's other invocations for that host.
+        """
         self._release_slot(session)
         host, queue = session.missing_host, session.host_queue
         if host and self._owners is not None and queue == queue_name(session.handler, host):
@@ -444,9 +454,10 @@ class Invoker:
         return (attempt.find_worker() or None) if attempt and not attempt.is_closed else None
 
     def _on_claimed(self, invocation: InvocationId, row: Invoked) -> None:
-        """Starts the session of an invocation with running steps, even without a free slot.
+        """Starts an invocation's session when a worker reports that it is still running its steps.
 
-        The worker keeps their results only for a limited time, after which they would run again.
+        The session starts even if no slot is free. The worker retains the steps' results only for a
+        limited time, after which the steps would have to run again.
         """
         if not self._is_held and invocation not in self._sessions:
             self._run(self._backlog.queue_of(invocation, row), invocation, row.session, row)

@@ -1,4 +1,4 @@
-"""Parks the queues and sessions of hosts that have no connected worker."""
+"""Sets sticky invocations aside while the host that they are bound to has no connected worker."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -34,7 +34,11 @@ class HostWait(msgspec.Struct, frozen=True):
 
 
 class MissingHosts:
-    """Closes a host's queue until a worker connects from it, and then calls ``reopen``."""
+    """Tracks the queues and sessions that are waiting for a worker on a particular host.
+
+    Such a queue is *closed*: none of its invocations start. When a worker connects from the host,
+    ``reopen`` is called with the queue's name.
+    """
 
     def __init__(self, index: InvokedIndex, reopen: Callable[[str], None]) -> None:
         self._index = index
@@ -48,14 +52,22 @@ class MissingHosts:
             self.closed[queue] = workers.wait_for_host(host, partial(self._open, queue))
 
     def park(self, session: InvocationSession) -> InvocationSession | None:
-        """Parks a session. Returns a surplus session that the caller must end, if any."""
+        """Adds a session to those that are waiting for their host.
+
+        Returns a session that the caller must end to save memory, or None. That is ``session``
+        itself if it has made no attempts, or the oldest session if too many are waiting.
+        """
         self.parked[session] = None
         if not session.attempt_count and not session.retry_state.retries:
             return session  # All of its state can be recovered from the tables.
         return next(iter(self.parked)) if len(self.parked) > PARKED_SESSIONS_MAX else None
 
     def open_connected(self, workers: Workers) -> None:
-        """Reopens the queues of hosts with workers, whose deployments may now serve them."""
+        """Reopens every closed queue whose host has a connected worker.
+
+        Call this after the deployments change, since those workers may now be able to serve the
+        queue.
+        """
         for queue in [*self.closed]:
             if workers.deployments_on(split_queue(queue)[1]):
                 self._open(queue)

@@ -131,9 +131,10 @@ class Placement:
         session.start_within_limits(row, route, version, step_report, is_admitted, has_grant)
 
     def bind_host(self, route: Route, worker: str) -> bool:
-        """Records the host of a sticky invocation's first attempt. Returns False if it can't.
+        """Binds a sticky invocation to the host of ``worker``, which will run its first attempt.
 
-        The attempt need not wait: whatever it records follows this effect in the log.
+        Returns False if the binding can't be proposed now. The attempt can start before the binding
+        is committed, because the attempt's effects come after it in the log.
         """
         if self._unrecorded_host:
             return True
@@ -147,7 +148,7 @@ class Placement:
         return True
 
     def on_effects(self, effects: list[Effect]) -> None:
-        """Lifts any suspicion once the invocation completes a step."""
+        """Stops suspecting the invocation of crashing workers if ``effects`` complete a step."""
         if self._deaths is not None and any(isinstance(each, CompleteRun) for each in effects):
             self._deaths = None
             self._release_permit()
@@ -162,7 +163,7 @@ class Placement:
             self._permit.isolated.is_reusable = end in (AttemptEnd.COMPLETED, AttemptEnd.SUSPENDED)
 
     def on_retry(self) -> None:
-        """Ends a suspect's turn, which lasts for only one attempt."""
+        """Drops the invocation's ``RunPermit``, which covers only one attempt."""
         self._permit = None
 
     def on_session_end(self) -> None:
@@ -198,7 +199,11 @@ class Placement:
         self._unrecorded_host = ""
 
     def _count_death(self, deaths: CrashHistory, row: Invoked) -> bool:
-        """Counts the death of the last attempt's worker. Returns True if no attempt starts now."""
+        """Adds a crash to ``deaths`` if the worker that ran the last attempt has died.
+
+        Returns True if the next attempt must not start now, either because the invocation has been
+        identified as the cause, or because the worker's exit status isn't known yet.
+        """
         session, lost, isolated = self._session, deaths.lost, self._isolated
         if lost is None or not self._owners.workers.has_crashed(lost):
             deaths.lost = None
@@ -260,7 +265,11 @@ class Placement:
     def _isolate(
         self, deaths: CrashHistory, row: Invoked, route: Route, step_report: bytes
     ) -> bool:
-        """Queues a suspect, or starts its isolated attempt. Returns False if it did neither."""
+        """Isolates the next attempt if the invocation is suspected of crashing workers.
+
+        Returns True if the attempt was queued for a ``RunPermit`` or started on an isolated worker,
+        and False if the caller should place it as usual.
+        """
         session, workers = self._session, self._owners.workers
         host = row.progress.host  # empty unless the invocation is sticky
         if not deaths.is_suspect or route.deployment_id not in workers.deployments_on(host):
@@ -285,9 +294,10 @@ class Placement:
         self._permit, self._isolated = permit, permit.isolated
 
     def _is_using_permit(self) -> bool:
-        """Returns whether the suspect still holds its permit.
+        """Returns whether the invocation still holds its ``RunPermit``.
 
-        A handler that is only waiting gives it up, since it may be waiting for another suspect.
+        If the handler is only waiting, this releases the permit first. The handler may be waiting
+        for another suspect, which can't run without a permit.
         """
         attempt = self._session.attempt
         if self._has_ended or (attempt is not None and attempt.is_only_waiting):
@@ -295,7 +305,11 @@ class Placement:
         return self._permit is not None
 
     def _release_permit(self) -> None:
-        """Gives up the permit. In an isolated worker, the attempt has to suspend first."""
+        """Releases the invocation's ``RunPermit``, so that the next suspect can run.
+
+        An attempt in an isolated worker is asked to suspend instead, and keeps the permit until it
+        ends.
+        """
         if not self.is_isolated or self._has_ended:
             self._permit = None
         elif (attempt := self._session.attempt) is not None:

@@ -92,9 +92,11 @@ class CrashHistory:
             self.crash = StepCrash(step.completion, step.name, step.attempts, cause)
 
     def release(self, worker: str) -> bool:
-        """Lifts the suspicion if it stems from a worker's death that has since been explained.
+        """Clears the invocation of suspicion if its latest crash was on ``worker``.
 
-        This works only once, or a series of culprits could keep interrupting the invocation.
+        Call this once another invocation is known to have caused that crash. Returns whether the
+        invocation was cleared. It can be cleared only once, because otherwise a series of culprits
+        could keep interrupting it.
         """
         if self.was_released or self.has_crashed_alone or not self.last or self.last.id != worker:
             return False
@@ -116,7 +118,10 @@ class _Waiting(NamedTuple):
 
 
 class _Queue:
-    """The suspects of one deployment and machine. Each lane runs one of them at a time."""
+    """The suspects that are waiting to run, for one deployment and machine.
+
+    Each task in ``lanes`` takes suspects from the queue and runs them one at a time.
+    """
 
     def __init__(self) -> None:
         self.waiting: list[_Waiting] = []
@@ -170,7 +175,10 @@ class PoisonDetector:
                     queue.waiting.append(suspect)
 
     def remember(self, invocation: InvocationId, deaths: CrashHistory) -> None:
-        """Keeps a culprit isolated after a long retry delay, a suspension or a pause."""
+        """Saves a culprit's crash history for its next session.
+
+        The invocation then stays isolated after a long retry delay, a suspension or a pause.
+        """
         self.culprits[invocation] = deaths
         if len(self.culprits) > CULPRITS_REMEMBERED_MAX:
             del self.culprits[next(iter(self.culprits))]
@@ -201,7 +209,11 @@ class PoisonDetector:
 
 
 async def _run_next(queue: _Queue, permit: RunPermit) -> None:
-    """Runs the likeliest culprit: the suspect whose attempt was youngest at the first crash."""
+    """Gives ``permit`` to the next suspect, and waits until the suspect has finished with it.
+
+    The suspect whose attempt started closest to its first crash goes first, because it is the
+    likeliest culprit.
+    """
     waiting = queue.waiting = [each for each in queue.waiting if not each.queued.is_cancelled]
     if not waiting:
         return

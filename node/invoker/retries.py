@@ -63,7 +63,10 @@ class RetryState:
         self._last_failure: AttemptFailure | None = None
 
     def on_progress(self, has_commands: bool) -> None:
-        """Resets the connection loss count, and the failure counts if the attempt sent commands."""
+        """Resets the count of lost connections when an attempt makes progress.
+
+        If the progress includes new commands, the counts of consecutive failures are reset too.
+        """
         self._silent_retries = 0
         if has_commands:
             self.failures_since_command = self.failures_in_a_row = 0

@@ -17,7 +17,10 @@ REJECTED_MS = 1_000
 
 
 class RetryPermits:
-    """The pending request of one attempt. It passes through the pools one at a time."""
+    """Tracks an attempt's request for permission to retry a step.
+
+    The invocation's pools are asked one at a time, and each of them must grant the request.
+    """
 
     def __init__(self, session: Session, attempt: AttemptStream, flow: FlowControl) -> None:
         self._session = session

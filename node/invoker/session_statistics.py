@@ -11,7 +11,10 @@ from perdure.engine.tables.partition_store import PartitionStore
 
 
 class AwaitedPermit(msgspec.Struct, frozen=True):
-    """A step's retry that is waiting for a pool. Without a rate limit, only a hold delays it."""
+    """A step that is waiting for a pool's permission to retry.
+
+    If ``has_rate_limit`` is false, the step can only be delayed by a hold on the pool.
+    """
 
     step: str
     pool: str

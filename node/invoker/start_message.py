@@ -44,8 +44,9 @@ def start_frame(
 ) -> bytes:
     """Encodes the Start frame for an attempt.
 
-    ``retry`` holds the failures since the last stored command and the milliseconds since the last
-    stored entry. ``step_report`` is the latest report, possibly empty, or None for a non-worker.
+    ``retry`` is (failures since the last stored command, milliseconds since the last stored entry).
+    ``step_report`` is the last report of running steps (possibly empty), or None if the attempt
+    doesn't go to a worker.
     """
     target = row.spec.target
     start = pb.StartMessage(
@@ -102,7 +103,10 @@ def pooled_frame(flow: FlowControl, route: Route, store: PartitionStore) -> byte
 
 
 def _will_expire(store: PartitionStore, id: InvocationId, row: Started | Completed) -> bool:
-    """Returns whether the deadline will still send a cancel signal, which the SDK waits for."""
+    """Returns whether the invocation has yet to be cancelled by its deadline.
+
+    The SDK is told the deadline only in that case, because it will wait for the cancel signal.
+    """
     is_cancelling = cancellation_of(store, id, row.spec, row.progress) is not None
     return not is_cancelling and not is_expired(store, id, row.spec)
 

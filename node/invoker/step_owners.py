@@ -95,7 +95,10 @@ class StepOwners:
         return steps
 
     def is_involved(self, invocation: InvocationId, row: Invoked) -> bool:
-        """Returns False if ``hold_back`` and ``begin_attempt`` have nothing to do, as is usual."""
+        """Returns whether running steps may affect where or when the next attempt starts.
+
+        This is usually False, in which case ``hold_back`` and ``begin_attempt`` can be skipped.
+        """
         return (
             row.progress.steps is not None
             or invocation in self._owners
@@ -127,7 +130,10 @@ class StepOwners:
         return None
 
     def begin_attempt(self, invocation: InvocationId, row: Invoked) -> RunningSteps | None:
-        """Returns the steps that the next attempt inherits, and their worker if it is present."""
+        """Returns the running steps that the next attempt inherits, if any.
+
+        If their worker is no longer connected, it loses ownership, and the result has no worker.
+        """
         steps = self.steps_of(invocation, row)
         if steps is None or steps.worker is None:
             return steps
@@ -164,7 +170,11 @@ class StepOwners:
             )
 
     def on_timeout(self, invocation: InvocationId, worker: Worker) -> None:
-        """Revokes ownership from a worker that has been frozen for both timeouts."""
+        """Handles an attempt that stayed silent through its inactivity and abort timeouts.
+
+        If the worker doesn't respond to pings either, it loses ownership of the invocation's steps.
+        Otherwise the timeout is treated as a lost connection.
+        """
         if self.workers.is_responsive(worker.id):
             # It may have yet to miss a ping. The request could still arrive and start a step.
             self.on_connection_lost(invocation, worker)
@@ -176,7 +186,11 @@ class StepOwners:
         self.stop_steps(worker, invocation, b"")  # in case it recovers
 
     def follow_resume(self, invocation: InvocationId) -> None:
-        """Clears the retry delays in the last report, if a resume has cleared those in the row."""
+        """Clears the steps' retry delays in memory after an operator has resumed the invocation.
+
+        Resuming clears the delays in the invocation's row, but not in the worker's last report,
+        which is cached here.
+        """
         owner, row = self._owners.get(invocation), self._store.invocations.get(invocation)
         if owner is None or owner.steps is None or not isinstance(row, Invoked):
             return
@@ -190,7 +204,11 @@ class StepOwners:
         self._owners.pop(invocation, None)
 
     def stop_steps(self, worker: Worker, invocation: InvocationId, lock: bytes) -> None:
-        """Stops an invocation's steps. Until they have ended, nothing with this lock starts."""
+        """Tells a worker to stop an invocation's steps.
+
+        Until they have stopped, no attempt starts for an invocation whose ``_exclusion_key`` equals
+        ``lock``. An empty ``lock`` blocks nothing.
+        """
         if lock:
             self._stops[lock] = self._stops.get(lock, 0) + 1
         self.workers.stop_steps(worker, invocation, partial(self._on_stopped, lock))
@@ -212,7 +230,11 @@ class StepOwners:
             self.stop_run(steps.worker, invocation)
 
     def is_waiting_for_stop(self, invocation: InvocationId, row: Invocation) -> bool:
-        """Returns whether an earlier run, or another call to the key, is still stopping a step."""
+        """Returns whether the invocation must wait for a step that is still being stopped.
+
+        That step belongs to an earlier run of the invocation, or to another call to the same
+        object.
+        """
         return _exclusion_key(invocation, row) in self._stops
 
     # --- Private ----------------------------------------------------------------------------------

@@ -1,7 +1,8 @@
-"""Queues a step that is waiting for a slot in its worker, and moves it when another has one.
+"""Moves steps that are waiting for a slot in a full worker to a worker that has a free slot.
 
-The attempt stays where it is while it is in the queue, so waiting costs no replay. When its turn
-comes, the node reserves the free slot, recalls the step, and starts the next attempt there.
+The node queues such a step, but leaves its attempt open on the full worker, so waiting costs no
+replay. When another worker has a slot for the step, the node reserves it and *recalls* the step: it
+asks the full worker to end the attempt. The next attempt then starts in the reserved slot.
 """
 
 import asyncio
@@ -28,7 +29,10 @@ class HandlerSession(Session, Protocol):
 
 
 class WaitingSteps:
-    """Tracks an attempt whose steps are waiting for slots. It is *blocked* if none is running."""
+    """Tracks an attempt whose steps are waiting for slots in their worker.
+
+    The attempt counts as *blocked* while some of its steps are waiting and none is running.
+    """
 
     def __init__(self, session: HandlerSession, attempt: AttemptStream, workers: Workers) -> None:
         # When the steps started waiting, or 0 if none is waiting.
@@ -87,7 +91,10 @@ class WaitingSteps:
         return target
 
     def has_missed_entries(self, journal_length: int) -> bool:
-        """Returns whether anything has arrived since the recall, such as a timeout for the step."""
+        """Returns whether the journal has grown since the attempt was recalled from its worker.
+
+        A new entry could be the step's timeout, for example, which the handler has yet to see.
+        """
         return self._is_recalled and journal_length > self._journal_length
 
     def _read_row(self) -> Invoked | None:
@@ -127,7 +134,10 @@ class WaitingSteps:
         self._move.start(self._reserve_and_recall(slots), name="invoker.move")
 
     def _displace(self) -> None:
-        """Recalls the step so that it waits on this node, even though no other worker is free."""
+        """Recalls the step from its worker, even if no other worker has a free slot.
+
+        The invocation then waits in this node's queue instead.
+        """
         assert self._slots is not None and self._entry is not None, "it is in the queue"
         self._entry.cancel()
         self._move.start(self._reserve_and_recall(self._slots), name="invoker.move")

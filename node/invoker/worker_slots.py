@@ -40,7 +40,10 @@ _Line = tuple[str, str]
 
 
 class HeldStep(NamedTuple):
-    """A queued step that is also waiting in a worker. ``displace`` recalls it from there."""
+    """A step that is waiting for a slot both inside a worker and in this node's queue.
+
+    ``displace`` recalls the step from the worker, so that it waits only on this node.
+    """
 
     rank: Rank
     worker: str
@@ -73,9 +76,10 @@ class WorkerCredit:
     def available(self, handler: str) -> int:
         """Returns how many more attempts of a handler the worker can take.
 
-        Handlers may share a limit, so their attempts count against each other. But a handler with a
-        larger offer isn't subject to the limit behind a smaller one. Its attempts count only
-        against the largest offer, or its backlog would starve the other handler.
+        Handlers may share a limit in the worker, so the attempts of all handlers with an equal or
+        smaller offer are subtracted from this handler's offer. A handler with a larger offer can't
+        be subject to the same limit. Its attempts count only against the largest offer, because
+        otherwise its backlog would starve this handler.
         """
         if self.free is None:
             return 0
@@ -229,7 +233,11 @@ class DeploymentSlots:
         self._tasks.cancel()
 
     def _review(self) -> None:
-        """Recalls held steps that shouldn't get the next free slot on their current worker."""
+        """Periodically recalls steps that should no longer wait inside their current worker.
+
+        A step is recalled if its worker no longer takes new work, if an invocation with a higher
+        priority is waiting for that worker, or if too many steps are waiting there.
+        """
         self._drop_cancelled()
         if not self._held:
             return
@@ -253,7 +261,11 @@ class DeploymentSlots:
                 step.displace()
 
     def _drop_cancelled(self) -> None:
-        """Prunes cancelled entries, which pile up because most held steps never need to move."""
+        """Removes cancelled entries from the queues.
+
+        They accumulate because most waiting steps get a slot on their current worker, which cancels
+        their entry here.
+        """
         self._held = {entry: step for entry, step in self._held.items() if not entry.is_cancelled}
         for line, heap in [*self._waiting.items()]:
             heap[:] = [entry for entry in heap if not entry[2].is_cancelled]
@@ -267,9 +279,10 @@ class DeploymentSlots:
         return [(handler, queued) for _, _, queued, handler in entries]
 
     def _release(self, lines: list[_Line]) -> None:
-        """Hands queues that have no usable worker over to the limiter.
+        """Empties queues that have no usable worker, so that their attempts are routed again.
 
-        A worker is also unusable while its connections are full, so it must not be flooded.
+        The attempts still pass through the concurrency limiter. A worker may be unusable only
+        because its connections are full, and starting them all together would flood it.
         """
         for handler, queued in self._remove(lines):
             limiter = self._limiter
@@ -291,7 +304,10 @@ class DeploymentSlots:
         self._wake(is_admitted=True)
 
     def _is_admitted(self) -> bool:
-        """Returns whether the limiter lets an attempt start now. Otherwise queues for a turn."""
+        """Returns whether the concurrency limiter allows an attempt to start now.
+
+        If it doesn't, this arranges for ``_on_grant`` to be called once it does.
+        """
         assert self._limiter is not None, "something was enqueued"
         if self._limiter.can_start():
             return True

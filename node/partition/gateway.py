@@ -289,8 +289,9 @@ def find_holder(
 ) -> InvocationId | None:
     """Returns the newest unfinished invocation with a unique key, or None if the key is free.
 
-    A successor takes precedence, so that a client finds the replacement that it has just sent.
-    For a workflow's handler, ``workflow`` is the id that is derived from the workflow's key.
+    If an invocation is waiting to replace the key's current holder, that invocation is returned, so
+    that a client finds the call that it has just sent. For a workflow's handler, ``workflow`` is
+    the id that is derived from the workflow's key.
     """
     if workflow is not None:
         digest = group_in_latest_use(store, workflow, digest)

@@ -178,7 +178,10 @@ class InvocationHistory:
         return history
 
     def forget_examples(self) -> None:
-        """Drops everything but the numbers, because step names may contain erased data."""
+        """Discards the sampled steps and the lists of slowest invocations, but keeps the totals.
+
+        This is needed after an erasure, because step names may contain the erased data.
+        """
         for handler in self.handlers.values():
             handler.steps.clear()
             handler.slowest.clear()

@@ -107,7 +107,10 @@ def phases_of(course: InvocationTimeline) -> list[Phase]:
 def _with_recorded(
     phases: list[Phase], course: InvocationTimeline, attempt: EndedAttempt, until_ms: int
 ) -> list[Phase]:
-    """Replaces the phases from the start of a recorded attempt until the next one."""
+    """Returns ``phases``, corrected with the times of an attempt from the attempt history.
+
+    The phases between the start of ``attempt`` and the start of the next attempt are replaced.
+    """
     began_at_ms, ended_at_ms = attempt.started_at_ms, min(attempt.ended_at_ms, until_ms)
     is_latest = attempt is course.recorded_attempts[-1]
     retried_at_ms = attempt.retried_at_ms or (course.attempt_began_at_ms if is_latest else 0)
@@ -239,9 +242,10 @@ def steps_of(entries: Sequence[Entry], until_ms: int) -> list[Step]:
 
 
 def idle_waits(course: InvocationTimeline, is_waiting: bool) -> list[Step]:
-    """Returns the waits that end in a suspension, and the current one if ``is_waiting``.
+    """Returns the wait before each suspension, and the current wait if ``is_waiting`` is true.
 
-    The entries don't show these if a signal is awaited, or a call that precedes them.
+    Each wait is measured from the last journal entry before it. This covers waits that ``steps_of``
+    can't see: those for a signal, or for a call that is older than the loaded entries.
     """
     ends = [
         (event.after_index - course.first, event.appended_at_ms)

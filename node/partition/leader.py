@@ -121,9 +121,10 @@ class LeaderStatistics(msgspec.Struct, frozen=True):
 
 
 class Leader:
-    """Leads from the moment it applies its own announcement (I-14) until ``step_down``.
+    """A partition's leader role on this node, which proposes commands and performs actions.
 
-    ``start_term`` begins a new term. Each term gets a new invoker from ``make_invoker``, so no
+    ``start_term`` begins a new term. The node leads from the moment it applies its own announcement
+    record (I-14) until ``step_down``. Each term gets a new invoker from ``make_invoker``, so no
     attempt of an earlier term continues.
     """
 
@@ -362,11 +363,11 @@ class Leader:
         return forget
 
     def check(self, on_checked: Callable[[PartitionUnavailable | None], None]) -> None:
-        """Confirms that the tables contain all writes acknowledged so far, by reporting None.
+        """Checks that this node still leads, so that its tables have all acknowledged writes.
 
-        A node that was paused or cut off may have been replaced without knowing it, and its tables
-        would then lack what the new leader has acknowledged. If no other node can lead,
-        ``on_checked`` is called immediately.
+        ``on_checked`` receives None on success, and an error otherwise. It is called immediately if
+        no other node can lead. The check is needed because a node that was paused or cut off may
+        have been replaced without knowing it.
         """
 
         def respond(is_confirmed: bool) -> None:
@@ -457,9 +458,11 @@ class Leader:
             self._versions.raise_to(version, self._propose_own)
 
     def _drop_workflow(self, dropped: WorkflowDropped) -> None:
-        """Clears a dropped workflow's state on replicas whose older release would keep it.
+        """Proposes a command that explicitly clears a deleted workflow's state.
 
-        This can't erase the state of the workflow's next run, whose effects come later in the log.
+        This release deletes the state along with the run, but replicas on an older release don't.
+        The command can't erase the state of the workflow's next run, whose effects come later in
+        the log.
         """
         with suppress(PerdureError):
             self._propose_own(PatchState(dropped.service, dropped.key, False, None, ()))
@@ -581,7 +584,8 @@ class Leader:
 def _joins_queue(store: PartitionStore, command: Command) -> bool:
     """Returns whether a command calls an object that already has calls waiting for its lock.
 
-    The running call doesn't count, because its end may be in the log already.
+    The call that holds the lock doesn't count, because the record that completes it may already be
+    in the log.
     """
     if type(command) is not Invoke or command.target.kind != HandlerKind.EXCLUSIVE or command.flow:
         return False
@@ -607,7 +611,7 @@ class _VersionGate:
         """Checks that all replicas can apply the command.
 
         Raises:
-            PartitionUnavailable: The partition's version will be raised, or a node is too old.
+            PartitionUnavailable: The command needs a higher apply version than the partition has.
         """
         if self._version < APPLY_VERSION and self._version < (needed := needed_version(command)):
             raise PartitionUnavailable(

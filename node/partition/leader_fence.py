@@ -40,7 +40,10 @@ class Fence:
         self._confirming: asyncio.Task[None] | None = None
 
     def on_append(self) -> None:
-        """Samples the time of an append. Call it before the record is appended."""
+        """Notes when a record is appended, so that its commit confirms leadership as of that time.
+
+        Call this just before the append. At most one time is noted per ``FENCE_SAMPLE_MS``.
+        """
         now = self._clock.monotonic()
         if not self._appended or now - self._appended[-1][1] >= FENCE_SAMPLE_MS / 1000:
             self._appended.append((self._log.tail_lsn, now))

@@ -1,4 +1,7 @@
-"""A leader's timers: the handlers' queues and the shared queue, and how far behind they are."""
+"""Fires a leader's durable timers, and measures how overdue they are.
+
+A timer is stored either in its handler's queue, or in a queue that the whole partition shares.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
@@ -13,9 +16,10 @@ from perdure.node.partition.timers import Fire, TimerService, TimerWindow
 
 
 class LeaderTimers:
-    """All timers other than expiries, during one term.
+    """Fires a partition's timers during one leader term.
 
-    ``get_invoker`` returns that term's invoker.
+    The timers that delete expired results are handled separately. ``get_invoker`` returns the
+    term's invoker.
     """
 
     def __init__(

@@ -395,7 +395,10 @@ class Processor:
         self._when_flushes_idle(on_idle)
 
     def flush_held(self, on_idle: Callable[[], None]) -> None:
-        """Flushes everything applied so far despite the hold, then calls ``on_idle``."""
+        """Flushes everything applied so far, then calls ``on_idle``.
+
+        Call this only while ``hold_flushes`` is blocking ordinary flushes, and none is running.
+        """
         invariant(
             self._is_held and self.store.frozen is None,
             "flushes are held and none is in progress",

@@ -37,9 +37,9 @@ class Propose(Request[Applied], frozen=True, tag=0x0402):
 
 
 class ResultPushed(Message, frozen=True, tag=0x0418):
-    """Sends the result of an invocation to the node that proposed it, which saves a request.
+    """Carries an invocation's result to the node that proposed it, without being requested.
 
-    Without a result, or if this message is lost, that node sends ``WatchInvocation``.
+    If ``result`` is None or this message is lost, that node falls back to ``WatchInvocation``.
     """
 
     ticket: int

@@ -50,20 +50,24 @@ class Attempts(Protocol):
 
 
 class Overdue(msgspec.Struct, frozen=True):
-    """A queue that is behind. ``handler`` is empty until one of its invocations has been found.
+    """Statistics of a queue that has a backlog of due timers."""
 
-    ``count`` is an estimate: it lags at the start of a burst, and includes timers that were deleted
-    after they had been counted. ``since_ms`` is when the oldest timer was due.
-    """
-
+    # Empty until one of the queue's invocations has been looked up.
     handler: str
+    # The estimated number of due timers. It lags at the start of a burst, and includes timers that
+    # were deleted after they had been counted.
     count: int
+    # When the oldest timer was due.
     since_ms: int
     has_deadlines: bool
 
 
 class _Queue:
-    """The position of one timer queue. It is either scheduled for ``visit_at_ms`` or in line."""
+    """The in-memory state of one timer queue.
+
+    The queue is next read at ``visit_at_ms``. If that is None, it has a backlog of due timers, and
+    is served round-robin with the other queues that have one.
+    """
 
     def __init__(self, head: bytes) -> None:
         self.name = head[TIMER_KEY_BYTES:]
@@ -94,7 +98,7 @@ class TimerQueues:
         return len(self._queues) + len(self._sleeps)
 
     def add(self, key: bytes) -> bool:
-        """Adds a timer that was just stored. Returns True if the next visit may now be earlier."""
+        """Adds a timer that was just stored. Returns True if ``next_at_ms`` may now be earlier."""
         is_first = self._lower_head(key)
         if key[8] != TimerKind.SLEEP or _time_of(key) > self._store.time_ms + _SLEEP_MS_MAX:
             return is_first
@@ -153,7 +157,7 @@ class TimerQueues:
             yield Overdue(queue.handler, count, _time_of(queue.head), has_deadlines)
 
     def _lower_head(self, key: bytes) -> bool:
-        """Returns True if the timer has become the first of its queue."""
+        """Makes a timer the head of its queue if it is the earliest, and returns whether it is."""
         queue = self._queues.get(key[TIMER_KEY_BYTES:])
         if queue is None:
             queue = self._queues[key[TIMER_KEY_BYTES:]] = _Queue(key)
@@ -183,7 +187,11 @@ class TimerQueues:
         return None
 
     def _take(self, queue: _Queue, now_ms: int, limit: int) -> list[bytes]:
-        """Takes a queue's next due timers, and schedules the queue or puts it in line."""
+        """Takes up to ``limit`` due timers from a queue.
+
+        If more are due, the queue joins the round-robin of queues that are behind. Otherwise it is
+        scheduled for its next timer, or forgotten if it is empty.
+        """
         keys = self._store.timers.read(queue.head, limit + 1)
         until_ms = now_ms
         # A timer must not fire ahead of an earlier deadline.
@@ -238,9 +246,10 @@ class TimerQueues:
                 return
 
     def _take_sleeps(self, now_ms: int, limit: int) -> set[bytes]:
-        """Takes the due sleeps of running attempts out of queues that are behind.
+        """Takes the due sleep timers of running attempts, ahead of the backlog in their queues.
 
-        These attempts have their slots already, and would hold them for the rest of the burst.
+        These attempts already occupy slots. If their timers had to wait, the slots would stay
+        occupied until the backlog had cleared.
         """
         due = set[bytes]()
         while self._sleeps and _time_of(self._sleeps[0]) <= now_ms and len(due) < limit:
@@ -254,7 +263,11 @@ class TimerQueues:
         return due
 
     def _sleeps_until(self, last: bytes, queue: _Queue) -> list[bytes]:
-        """Returns an attempt's pending sleeps up to ``last``, unless its deadline comes first."""
+        """Returns an attempt's pending sleep timers, up to and including the timer key ``last``.
+
+        Returns an empty list if the invocation's deadline is earlier than ``last``, or if the
+        attempt has too many sleeps to check.
+        """
         at_ms, _, id, _ = split_timer_key(last)
         row, sleeps = self._store.invocations.get(id), self._attempts.sleeps_of(id)
         if row is None or 0 < row.spec.deadline_ms < at_ms or len(sleeps) > _SLEEPS_PER_ATTEMPT_MAX:

@@ -93,7 +93,7 @@ class Runtime(ABC):
 
     @property
     def is_read_only(self) -> bool:
-        """True if the partitions reject calls, because of the setting or of a split."""
+        """True if calls are rejected, due to the ``read-only`` setting or a split in progress."""
         return self._options.is_read_only
 
     @property

@@ -96,7 +96,11 @@ class CallPlacement:
         return service_bucket_partition_key(service, bucket)
 
     def advise(self, service: str, partition_key: int) -> bytes:
-        """Returns the buckets for a client's next keys, or empty bytes if this key was suitable."""
+        """Returns a routing hint: the buckets that a client's next idempotency keys should map to.
+
+        ``partition_key`` belongs to the client's current call. The hint is empty if this node leads
+        that partition and isn't shifting load to other nodes.
+        """
         if self._placed == _SHARES and self._leads(partition_of(partition_key, self._count)):
             return b""
         advice = self._advice.get(service)

@@ -4,10 +4,11 @@ from perdure.core.clock import Clock
 
 
 class ClusterClock:
-    """Derives wall time from the monotonic clock, plus an offset that is updated on each tick.
+    """A wall clock that is computed from the monotonic clock and a periodically updated offset.
 
     A jump in the system clock has no effect until it has been checked against the other nodes. A
-    node with a wrong clock adopts their time, so it can accept calls although it doesn't lead.
+    node whose system clock is wrong doesn't lead partitions, but it adopts the other nodes' time so
+    that it can still accept calls.
     """
 
     def __init__(self, machine: Clock) -> None:

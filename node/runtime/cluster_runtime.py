@@ -368,7 +368,11 @@ class ClusterRuntime(Runtime):
         }
 
     def _are_others_full(self) -> bool:
-        """Returns True if new work would use up the reserves of the nodes that a quorum needs."""
+        """Returns whether most of the other live nodes have a full or unresponsive disk.
+
+        A write quorum would then need some of those nodes, so new work would use up their disk
+        reserves.
+        """
         detector = self.plane.detector
         others = [node for node in detector.alive() if node != self.identity.node_id]
         return 2 * sum(detector.report_of(node).is_disk_unfit for node in others) > len(others)
@@ -420,7 +424,7 @@ class ClusterRuntime(Runtime):
         return sorted(others, key=lambda node: node != leader)
 
     def is_replica(self, partition: int) -> bool:
-        """Returns False only if this node is known not to follow or lead a partition."""
+        """Returns whether this node follows or leads a partition, or True if that is unknown."""
         meta = self.plane.membership.partitions.get(partition)
         if meta is None or not meta.replicas.current:
             return True

@@ -107,9 +107,10 @@ class Compactor:
         self._requested |= self.rewrites
 
     def check(self, free_bytes: int, *, is_space_short: bool) -> bool:
-        """Starts the due compaction that reclaims the most space and whose copy fits on disk.
+        """Starts a compaction if one is due and none is running.
 
-        Returns False if compactions are due but there isn't enough free space for any of them.
+        Among the partitions whose copy fits in ``free_bytes``, it picks the one with the most space
+        to reclaim. Returns False if compactions are due but none of them fits.
         """
         due = self._find_due(is_space_short=is_space_short)
         if self._run is not None:

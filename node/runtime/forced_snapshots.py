@@ -1,7 +1,7 @@
-"""Replaces all retained snapshots for a forced scrub, on one node of the cluster.
+"""Replaces a cluster's retained snapshots when an operator forces a scrub of erased data.
 
 Every node scrubs its own files, but a snapshot set covers all partitions, and only one can be taken
-at a time. The nodes therefore ask the controller, which also takes the scheduled sets.
+at a time. The nodes therefore delegate this to the controller, which also takes the scheduled sets.
 """
 
 import asyncio
@@ -19,7 +19,10 @@ from perdure.node.snapshots.messages import ReplaceSnapshots, SnapshotsReplaced
 
 
 class ForcedSnapshots:
-    """Sends and serves requests to replace the snapshots. ``replace_here`` does the work."""
+    """The RPC client and server for ``ReplaceSnapshots``.
+
+    On the controller, ``replace_here`` is called to take the new snapshots.
+    """
 
     def __init__(
         self, plane: ControlPlane, replace_here: Callable[[], Coroutine[None, None, None]]

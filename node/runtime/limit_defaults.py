@@ -16,7 +16,11 @@ log = logger("pools")
 
 
 class LimitDefaults:
-    """Writes declared limits after each registration, and repairs them if that was interrupted."""
+    """Copies the limits that handlers declare into the cluster rules after each registration.
+
+    It also updates the rules whenever it finds them outdated, for example after an interrupted
+    registration.
+    """
 
     def __init__(
         self, registry: RegistryStore, rules: RuleStore, clock: Clock, start_task: StartTask

@@ -220,7 +220,11 @@ class PartitionReplica:
         self._leader.start_term(self._log, announcement, self._on_decided, fence, self._lost_epoch)
 
     def lead(self, epoch: int) -> None:
-        """Reports the new leader. The leader itself started when its announcement was applied."""
+        """Reports that this node now leads the partition.
+
+        There is nothing to start here: ``Leader`` became active when its announcement record was
+        applied.
+        """
         self._ports.on_leading(self._partition, epoch)
 
     def pause(self, is_paused: bool) -> None:

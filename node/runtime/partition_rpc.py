@@ -95,10 +95,11 @@ class PartitionRpc:
         ticket: _Ticket,
         respond: Respond,
     ) -> None:
-        """Includes the result in the response if the invocation ends soon, or else pushes it later.
+        """Responds to a proposed call, and delivers its result without a second request.
 
-        Either way the caller needs no second request, for which this node would have to confirm
-        its leadership if the invocation had ended in the meantime.
+        If the invocation finishes quickly, the response includes the result. Otherwise the result
+        follows in ``ResultPushed``. This also saves the leadership check that a request for a
+        finished invocation's result would need.
         """
         has_responded = False
         timer: asyncio.TimerHandle

@@ -453,7 +453,11 @@ class RoutedGateway:
     async def _wait(
         self, invocation: InvocationId, partition: PartitionId, waiter: Waiter, push_ticket: int = 0
     ) -> None:
-        """Requests a result. The first request reuses ``push_ticket`` to supersede the push."""
+        """Asks the leader for an invocation's result, and passes it or an error to ``waiter``.
+
+        ``push_ticket`` is set if the leader has already promised to push the result. The first
+        request then reuses that ticket, so that the leader drops the push.
+        """
 
         async def call_local(local: LocalPartition) -> Result:
             # This node's tables may be newer than those of the leaders that were asked before.

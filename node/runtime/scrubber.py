@@ -287,9 +287,12 @@ class Scrubber:
     ) -> None:
         """Causes the retained snapshots to be replaced until ``is_gone`` returns True.
 
-        An idle partition gets no new snapshots, so each round appends a record. Only a forced scrub
-        takes snapshots itself, which shortens their retention. It does so only while it is urgent,
-        because a node that joins months later finds the same row and must not delete backups.
+        An ordinary scrub waits for the scheduled snapshots. Those skip idle partitions, so it
+        periodically appends a record to every partition's log.
+
+        A forced scrub takes snapshots itself, which deletes older ones ahead of schedule. It does
+        so only for a limited time (see ``Scrub.is_urgent``), because a node that joins months later
+        finds the same request in the tables, and must not delete backups because of it.
         """
         loop, done = asyncio.get_running_loop(), self._scrubbed[scrub_target]
         next_at, forced_lsn, rounds_left = loop.time() + pause_s, 0, 0

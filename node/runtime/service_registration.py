@@ -37,17 +37,22 @@ def check_discovered(discovered: Discovered) -> None:
 async def prepare_hooks(
     rule_store: RuleStore, catalogue: Catalogue, services: Iterable[Service]
 ) -> None:
-    """Makes hooks apply the call options of services that are about to be registered."""
+    """Updates the hooks that target ``services``, before those services are registered.
+
+    A hook that calls its handler directly would bypass any call options that the handler declares.
+    Such hooks are switched to forwarding their events through a built-in handler.
+    """
     handlers = handlers_with_call_options(services)
     if forward_events(rule_store.ruleset, handlers, catalogue) != rule_store.ruleset:
         await rule_store.change(lambda ruleset: forward_events(ruleset, handlers, catalogue))
 
 
 class HookRepair:
-    """Switches a hook to forwarding once its stored call no longer matches its handler.
+    """Repairs hooks whose stored target is outdated because their handler has changed.
 
-    Registration normally prepares hooks in advance. This covers the remaining cases: a changed
-    retention, a hook created during a registration, and a hook stored by an older release.
+    Such a hook is switched to forwarding its events through a built-in handler. ``prepare_hooks``
+    normally does this in advance. This class covers the remaining cases: a changed retention, a
+    hook created during a registration, and a hook stored by an older release.
     """
 
     def __init__(

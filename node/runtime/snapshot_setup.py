@@ -164,9 +164,10 @@ async def wait_for_store(job: Callable[[], T], destination: str | None) -> T:
 async def _take_over_destination(
     config: Config, metadata: MetadataStore, context: SnapshotContext
 ) -> bool:
-    """Starts a restored cluster's generation, before anything runs. Later starts skip this.
+    """Starts a new generation at the snapshot destination, on the first startup after a restore.
 
-    Returns True if the node is a read-only copy, which leaves the destination alone.
+    A restored node that is read-only leaves the destination unchanged. Returns True in that case,
+    and False in all others.
     """
     url = config.snapshots.destination
     stored = await metadata.get(TAKEOVER_KEY) if url is not None else None

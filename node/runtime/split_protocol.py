@@ -79,7 +79,7 @@ async def read_members(registers: Registers) -> list[str]:
 
 
 class SplitParticipant:
-    """Takes one process through its phase of a split."""
+    """Performs this node's part of a split, for the phase in which the process started."""
 
     def __init__(self, name: str, registers: Registers, steps: SplitSteps) -> None:
         self._name = name
@@ -200,7 +200,10 @@ class SplitParticipant:
         await self._edit(state, edits.commit)
 
     async def _finish(self, state: SplitState) -> None:
-        """Rewrites the registers. All nodes do this concurrently, so that none is indispensable."""
+        """Completes a committed split by writing the new partitions to the cluster's metadata.
+
+        All nodes do this concurrently, so the split completes even if one of them fails.
+        """
         assert state.document is not None
         registers = self._registers
         stored = await registers.scan("p/")
@@ -227,9 +230,10 @@ class SplitParticipant:
     async def _edit(
         self, state: SplitState, change: Callable[[SplitState], SplitState | None]
     ) -> bool:
-        """Edits the register if its stage still matches ``state``.
+        """Applies ``change`` to the ``split`` register, unless the split has moved on.
 
-        Returns whether the stage matches after the edit.
+        The register must have the same split ID and phase as ``state``. Returns whether it still
+        has them afterwards.
         """
         stage = stage_of(state)
         edited = await edit_register(

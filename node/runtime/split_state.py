@@ -56,7 +56,7 @@ class SplitState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def stage_of(state: SplitState | None) -> Stage | None:
-    """Returns the stage of a split that is in progress, or None."""
+    """Returns the ID and phase of the split in progress, or None if there is none."""
     if state is None or state.phase in (Phase.DONE, Phase.CANCELLED):
         return None
     return state.id, state.phase
@@ -99,7 +99,10 @@ def report(state: SplitState, progress: str) -> SplitState:
 
 
 def switch(state: SplitState, document: SnapshotSet) -> SplitState:
-    """Records the split set, which makes all nodes leave their old partitions."""
+    """Enters the switching phase, in which all nodes leave their old partitions.
+
+    ``document`` is the snapshot set that contains the new partitions.
+    """
     bare: SnapshotSet = replace(document, registry=b"", registers=None)
     return replace(state, phase=Phase.SWITCHING, ready=(), progress="", document=bare)
 

@@ -30,7 +30,7 @@ class _Hold(msgspec.Struct, frozen=True):
 
 
 class UpgradeHold(WatchedRegister[_Hold]):
-    """This node's view of the hold.
+    """Tracks whether an upgrade is on hold, and which apply version this node may announce.
 
     ``known`` is the latest apply version of this release. ``reached`` returns the highest version
     among this node's tables.
@@ -46,7 +46,8 @@ class UpgradeHold(WatchedRegister[_Hold]):
     def held_version(self) -> int:
         """The apply version at which the upgrade is held, or 0 if it isn't.
 
-        A hold that came too late has no effect, because tables never return to an earlier version.
+        A hold has no effect if the tables have already reached this release's version, because they
+        can't return to an earlier one.
         """
         version = self._stored and max(self._stored, self._reached())
         return version if version < self._known else 0
@@ -88,13 +89,19 @@ class UpgradeHold(WatchedRegister[_Hold]):
 
 
 def oldest_version(nodes: Iterable[NodeMeta], known: int) -> int:
-    """Returns the apply version of the oldest release that a member last ran."""
+    """Returns the lowest apply version among the releases that the members last ran.
+
+    Returns ``known`` if there are no members.
+    """
     releases = (node.software for node in nodes if not node.is_removed)
     return min(map(version_of_release, releases), default=known)
 
 
 async def place_hold(metadata: MetadataStore, version: int, known: int) -> None:
-    """Holds the data at ``version``, unless it is already held or this isn't an upgrade.
+    """Puts an upgrade on hold at apply version ``version``.
+
+    Nothing changes if a hold already exists, or if ``version`` isn't older than ``known``, the
+    latest version that this release supports.
 
     Raises:
         MetadataConflict, MetadataUnavailable: See ``edit_register``.

@@ -99,7 +99,10 @@ class ConnectedWorkers:
         """Called with each newly connected worker."""
 
     def all(self) -> list[WorkerInfo]:
-        """Returns the connected workers, oldest first, and marks the others as departed."""
+        """Returns the connected workers, oldest first.
+
+        As a side effect, workers whose connections have all closed are moved to ``departed``.
+        """
         for id, connections in list(self._connections.items()):
             if all(each.is_closed for each in connections):
                 worker, is_orderly = self._connected_workers[id], self.has_said_goodbye(id)

@@ -23,7 +23,10 @@ registered under release 0.5.0 never get an owner, because their workers may use
 
 
 class Claimant:
-    """The caller behind a worker. ``has_key`` returns whether a named API key is still valid."""
+    """A worker's authenticated identity, for checking and claiming ownership of deployments.
+
+    ``has_key`` returns whether the API key with a given name is still valid.
+    """
 
     def __init__(self, caller: Caller, has_key: Callable[[str], bool]) -> None:
         self._caller = caller
@@ -50,7 +53,11 @@ class Claimant:
             raise Conflict(describe_owner(next(iter(deployment.services)), deployment))
 
     def claim(self, registry: Registry, program: str, services: set[str]) -> Registry:
-        """Makes this caller the owner of those versions of a program whose owner is gone."""
+        """Returns the registry with this caller as the owner of a program's orphaned deployments.
+
+        A deployment is orphaned if its owner's API key is no longer valid. It is claimed only if
+        ``services`` includes all of its services.
+        """
         claimed = {
             id: replace(deployment, metadata={**deployment.metadata, OWNER: self.name})
             for id, deployment in registry.deployments.items()

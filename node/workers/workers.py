@@ -144,7 +144,10 @@ class Workers:
         return not known.has_capacity(worker.id) and not known.has_said_goodbye(worker.id)
 
     def send_freeze_limits(self) -> None:
-        """Resends all freeze limits after a registry change, which may have changed timeouts."""
+        """Tells every worker how long it may be frozen before its supervisor replaces it.
+
+        Call this after a registry change, because the limit depends on the handlers' timeouts.
+        """
         for worker in self.processes.all() if self.processes is not None else ():
             self._run(self._send_freeze_limit(worker.id))
 
@@ -326,7 +329,10 @@ class Workers:
             await asyncio.sleep(CLAIMS_WAIT_MS / 1000)
 
     def _is_any_expected_back(self) -> bool:
-        """Returns whether a worker is reconnecting, as when the old leader was relaying for it."""
+        """Returns whether any recently disconnected worker is expected to reconnect.
+
+        This happens, for example, if the previous leader was relaying the worker's connection.
+        """
         departed = self.processes.departed() if self.processes is not None else []
         expected = (self.describe(id, "") for id in departed if not self._is_stranded(id))
         return WorkerState.ABSENT in (self.state_of(each, CONNECTED_RETURN_MS) for each in expected)
