@@ -91,6 +91,6 @@ class FolderStorage:
 
 
 def open_metadata(storage: NodeStorage, disk: Disk) -> FileMetadata:
-    """Opens a single node's metadata store. In-memory storage needs no thread pool."""
+    """Opens a single node's metadata store, with an I/O thread pool if it is on disk."""
     has_files = isinstance(storage, FolderStorage)
     return FileMetadata(disk, PoolExecutor("metadata", METADATA_THREADS) if has_files else None)

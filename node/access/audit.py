@@ -114,7 +114,10 @@ def digest_of(line: bytes) -> str:
 
 
 def shown_forms(values: Sequence[str]) -> frozenset[str]:
-    """Returns the values along with their truncated forms, since a subject may contain either."""
+    """Returns every form in which the values can appear in a line's ``subject`` field.
+
+    Long values may be truncated when they are logged, so their truncated forms are included.
+    """
     long = (value for value in values if len(value) > SHOWN_VALUE_MAX)
     return frozenset({*values, *(f"{value[:SHOWN_VALUE_MAX]}…" for value in long)})
 
@@ -133,7 +136,10 @@ def redact(data: bytes, erased: frozenset[str]) -> bytes:
 
 
 def _without(subject: str, erased: frozenset[str]) -> str:
-    """Replaces erased values. A value may contain separators, so the longest match wins."""
+    """Returns ``subject`` with erased object keys and label values replaced by a placeholder.
+
+    A value may itself contain separators, so the longest match at each position is replaced.
+    """
     starts = {match.end() for match in _BEFORE_KEY.finditer(subject)}
     for labels in _LABELS.finditer(subject):
         starts.update(at + 1 for at in range(*labels.span(1)) if subject[at] == "=")

@@ -17,7 +17,11 @@ class _Kind(msgspec.Struct, Generic[E]):
 
 
 class RepeatedEvents(Generic[E]):
-    """Lets the first event of each kind through, and counts its repeats for an interval."""
+    """Rate-limits audit events by kind.
+
+    The first event of a kind is logged immediately. Later ones are only counted, and ``take_due``
+    reports the count once per interval.
+    """
 
     def __init__(self, interval_ms: int, kinds_max: int) -> None:
         self._interval_ms = interval_ms
@@ -37,7 +41,10 @@ class RepeatedEvents(Generic[E]):
         return True
 
     def take_due(self, now_ms: float) -> list[tuple[E, int]]:
-        """Takes the latest event and the repeat count of each kind whose interval has elapsed."""
+        """Returns the latest event and the repeat count of each kind that is due to be logged.
+
+        The counts of those kinds are reset. A kind with no repeats in its interval is forgotten.
+        """
         due = [(key, one) for key, one in self._kinds.items() if self._is_over(one, now_ms)]
         for key, one in due:
             if one.count:

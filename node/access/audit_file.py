@@ -96,7 +96,8 @@ class AuditFiles:
     def redact(self, values: Sequence[str], now_ms: int) -> int:
         """Removes erased values from all lines, and returns the number of changed lines.
 
-        A new line confirms each change before it is made, so the chain verifies after a crash.
+        Before a file is rewritten, the new digests of its changed lines are appended to the log.
+        The hash chain therefore still verifies if the node crashes partway through.
 
         Raises:
             OSError: the disk is full, or failed.
@@ -147,7 +148,11 @@ class AuditFiles:
             self._create()
 
     def _find_end(self) -> Head:
-        """Returns the head found on disk, and points ``_path`` and ``_size`` at the newest file."""
+        """Returns the sequence number and digest of the last complete line on disk.
+
+        This also removes any partial line from the newest file, and stores that file's path and
+        size in ``_path`` and ``_size``.
+        """
         paths = list_files(self.folder)
         self._path, self._size = paths[-1] if paths else self.folder, 0
         for path in reversed(paths):

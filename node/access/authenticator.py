@@ -174,7 +174,10 @@ class Authenticator:
 
     @property
     def is_exposed(self) -> bool:
-        """True if the port is open to other machines without an explicit setting on this node."""
+        """True if other machines can use the port without credentials, perhaps unintentionally.
+
+        This is false if the node's configuration explicitly opens the port.
+        """
         return self.setting is AuthMode.AUTO and not self.is_local and not self.is_closed
 
     def has_key(self, name: str) -> bool:
@@ -267,7 +270,11 @@ class Authenticator:
         return sign(content, self._sessions(), self._clock.now_ms() + SESSION_MS)
 
     def _identify(self, credentials: Credentials, exchange: Exchange) -> tuple[Caller, bool]:
-        """Returns the caller, and whether a token in ``authorization`` identified it."""
+        """Identifies the caller from the request's credentials.
+
+        Returns the caller and a flag, which is true if the credential that was used is an issuer's
+        token in the ``authorization`` header.
+        """
         if credentials.key is not None:
             if self.identities is not None and credentials.key.count(".") == _TOKEN_DOTS:
                 caller = self.identities.by_token(credentials.key, exchange)
@@ -370,7 +377,10 @@ def _has_key(authorization: bytes) -> bool:
 
 
 def _read_authorization(value: str) -> tuple[str | None, str | None, str]:
-    """Parses an ``authorization`` value into the first three fields of ``Credentials``."""
+    """Parses an ``authorization`` header into ``(API key, bearer token, description)``.
+
+    The description is used in error messages when the header holds anything but an API key.
+    """
     scheme, _, token = value.partition(" ")
     if scheme.startswith(PREFIX):
         return value, None, ""

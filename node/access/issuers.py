@@ -66,7 +66,7 @@ def caller_name(issuer: str, subject: str) -> str:
 
 
 class _Source:
-    """The keys of one issuer. Times are monotonic, in seconds."""
+    """One issuer's cached public keys and fetch status. Times are monotonic, in seconds."""
 
     def __init__(self, name: str, issuer: Issuer) -> None:
         self.name = name
@@ -129,9 +129,10 @@ class Issuers:
     # --- Tokens -----------------------------------------------------------------------------------
 
     def find_fetch(self, token: str) -> asyncio.Future[None] | None:
-        """Returns a future for the fetch that may provide a token's key, requesting it if due.
+        """Requests the signing key of a token, and returns a future that completes after the fetch.
 
-        Returns None if the key is already cached, or if no fetch is running or due.
+        Returns None if there is nothing to wait for: the key is already cached, the token is
+        malformed or from an unknown issuer, or the previous fetch was too recent to start another.
         """
         if sha256(token.encode()).digest() in self._known:
             return None

@@ -84,7 +84,10 @@ def end_sessions(sessions: Sessions, caller: str, now_ms: int) -> Sessions:
 
 
 def has_ended(sessions: Sessions, caller: str, value: str) -> bool:
-    """Returns whether the caller was signed out after the verified cookie ``value`` was issued."""
+    """Returns whether a session has been revoked with ``end_sessions``.
+
+    ``value`` is the session's cookie, which must already have been verified.
+    """
     ended_at_ms = sessions.ended.get(caller)
     if ended_at_ms is None:
         return False
@@ -93,7 +96,10 @@ def has_ended(sessions: Sessions, caller: str, value: str) -> bool:
 
 
 def sign(content: bytes, sessions: Sessions, ends_at_ms: int, cookie: str = COOKIE) -> str:
-    """Returns a signed cookie value that is valid only for the given kind of ``cookie``."""
+    """Returns a signed cookie value that contains ``content`` and expires at ``ends_at_ms``.
+
+    The signature covers the name ``cookie``, so one kind of cookie can't pass for another.
+    """
     content += ends_at_ms.to_bytes(_TIME_BYTES)
     return urlsafe_b64encode(content + _signature(content, sessions.keys[0], cookie)).decode()
 
@@ -113,9 +119,10 @@ def read(value: str, sessions: Sessions, now_ms: int, cookie: str = COOKIE) -> b
 
 
 def find_sessions(headers: Headers, sessions: Sessions, now_ms: int) -> dict[str, str]:
-    """Returns a request's valid session cookies by name, starting with the current name.
+    """Returns a request's valid session cookies, keyed by cookie name.
 
-    Earlier releases used a name without a suffix, so that cookie may belong to another cluster.
+    This cluster's own cookie name comes first, followed by the name that all clusters shared in
+    earlier releases. Another cluster's cookie under the shared name fails verification.
     """
     cookies = {name: find_cookie(headers, name) for name in (sessions.cookie, COOKIE)}
     return {

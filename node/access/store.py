@@ -170,7 +170,11 @@ class AccessStore(WatchedRegister[Access]):
         return changed
 
     def _use_file(self, access: Access) -> None:
-        """Applies new content. An empty file is usually an accident, so it opens no port."""
+        """Applies the access file's new content.
+
+        An empty file is usually an accident, so ports that the previous content closed continue to
+        require authentication.
+        """
         assert self._file is not None
         if self._file.is_empty:
             closed = {port.value: AuthMode.CLOSED for port in self._closed_by_file}

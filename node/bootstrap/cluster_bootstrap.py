@@ -106,7 +106,7 @@ _NOT_CREATED = "this member has not created the cluster yet"
 
 
 class _StorageLost(Exception):
-    """The cluster already exists, so this node must have lost its first quorum's storage."""
+    """Signals that this node's metadata member has no storage, although the cluster exists."""
 
 
 class OpenRegisters(Registers, Protocol):
@@ -330,7 +330,10 @@ class ClusterBootstrap:
         log.info("cluster.formed", fingerprint=plan.cluster, members=list(self._members))
 
     def _wrong_member_count(self, storages: dict[int, str], advice: str) -> InvalidConfiguration:
-        """Builds the error for a changed member list, which could prevent reaching a majority."""
+        """Returns the error for a ``cluster.members`` list whose length has changed.
+
+        With a different number of members, the metadata quorum might never reach a majority.
+        """
         return InvalidConfiguration(
             f"cluster.members has {len(self._members)} nodes, but the metadata of this cluster was "
             f"created for {len(storages)}: {advice}"
@@ -407,9 +410,9 @@ class ClusterBootstrap:
         raise _StorageLost
 
     def _skip_to(self, current: Quorum | None) -> None:
-        """Switches directly to a later quorum, unless this node is one of its members.
+        """Adopts the cluster's current quorum directly, unless this node is one of its members.
 
-        A member has to follow the normal move instead, because that creates its storage.
+        A member must instead follow the steps in ``metadata_quorum``, which create its storage.
         """
         if current is not None and self._config.node_name not in current.members:
             self._metadata_member.save(Quorums(current))
@@ -538,7 +541,10 @@ class ClusterBootstrap:
 
 
 async def _hold_upgrade(registers: Registers) -> None:
-    """Places the upgrade hold. Call this before joining publishes the node's new release."""
+    """Keeps the cluster at its current apply version if this node's release is an upgrade.
+
+    Call this before joining, because joining publishes the node's new release.
+    """
     nodes = decode_nodes(await registers.scan(NODES_PREFIX))
     await place_hold(registers, oldest_version(nodes.values(), APPLY_VERSION), APPLY_VERSION)
 

@@ -72,7 +72,11 @@ class Fencing:
         self._reported: set[NodeId] = set()
 
     def serve(self, transport: Transport) -> None:
-        """Serves ``CompareRemovals``, allowing guests since removed nodes can't open sessions."""
+        """Serves ``CompareRemovals`` requests.
+
+        Guests (peers that haven't joined the cluster) may also send them, because a removed node
+        can't connect as a member.
+        """
 
         def compare(_: Peer, request: CompareRemovals, respond: Respond) -> None:
             respond(self._mine)
@@ -124,7 +128,10 @@ class Fencing:
                 await guest.aclose()
 
     def _compare(self, theirs: Removals) -> bool:
-        """Acts on the removals of another node. Returns True if that node has to stop."""
+        """Compares another node's list of removed nodes with ours, to decide if either must stop.
+
+        Returns True if the other node must stop. If this node must stop, the process is shut down.
+        """
         mine = self._mine
         verdict = judge(mine, theirs)
         if verdict in (Verdict.FENCED, Verdict.LOST_FORK):

@@ -82,7 +82,10 @@ class MemberPorts:
 
     @contextlib.asynccontextmanager
     async def closed(self) -> AsyncGenerator[None]:
-        """Keeps the port free while the block runs, so that it can start a member process."""
+        """Closes the temporary listener, and keeps it closed for the duration of the block.
+
+        Use this when starting a member process, which needs the same port.
+        """
         async with self._lock:
             if self._listens_until is not None:
                 self._listens_until = None

@@ -79,7 +79,10 @@ FindFenced = Callable[[Iterable[str]], Awaitable[Container[str]]]
 
 
 class _OwnMember:
-    """A stable connection to this node's member process, which restarts on each quorum change."""
+    """Forwards requests to this node's current member process.
+
+    The process is replaced whenever the quorum changes, but this object stays the same.
+    """
 
     def __init__(self) -> None:
         self.inner: MemberPipe | None = None
@@ -165,7 +168,10 @@ class MetadataMember:
         return MemberState.VOTER if self._me in names else MemberState.STANDBY
 
     def check_published_state(self, state: MemberState) -> None:
-        """Schedules a correction if this node's role changed while it was joining."""
+        """Schedules an update of the node registers if ``state`` is out of date.
+
+        ``state`` is the role that this node published when it joined the cluster.
+        """
         if state is not self.state:
             self._are_roles_published = False
             self._wakeup.set()
@@ -201,7 +207,10 @@ class MetadataMember:
         )
 
     def _is_near(self, member: MemberConnection) -> bool:
-        """Returns whether a member remains reachable if another zone is cut off."""
+        """Returns whether a member runs on this node, or on a connected node in the same zone.
+
+        Such a member remains reachable if another zone is cut off.
+        """
         if isinstance(member, RemoteMember):
             return self._get_fabric().has_session_in_zone(member.address)
         return self.own_member.inner is not None
@@ -351,7 +360,10 @@ class MetadataMember:
             raise MetadataUnavailable("the metadata quorum isn't responding yet") from None
 
     async def _is_ready(self, following: Quorum) -> bool:
-        """Creates this node's storage if needed, and returns whether a majority has storage."""
+        """Returns whether a majority of the next quorum's members have created their storage.
+
+        If this node is one of the members, it creates its own storage first.
+        """
         await self._ensure_storage(following)
         return await self._count_storages(following) >= following.majority
 
@@ -409,7 +421,10 @@ class MetadataMember:
             self._remove_old_storages(number)
 
     async def _publish_roles(self) -> None:
-        """Writes the roles of all nodes, because nodes that are down can't write their own."""
+        """Records in each node's register whether that node is a member of the current quorum.
+
+        This updates all nodes, because a node that is down can't update its own register.
+        """
         current = self.quorums.current
         names = current.members if current is not None else self._seeds
         for key in await self._registers.scan(NODES_PREFIX):
@@ -435,12 +450,17 @@ class MetadataMember:
     def withdraw(self) -> None:
         """Stops offering the current quorum to other nodes, until this process restarts.
 
-        It may still respond, for example if the lost nodes are frozen but their members aren't.
+        A quorum that is being replaced may still be able to respond. For example, the lost nodes
+        may be frozen while their member processes keep running.
         """
         self.is_withdrawn = True
 
     def replace_quorum(self, quorum: Quorum, base: bytes | None) -> None:
-        """Adopts a restored quorum for the next startup. Only its voter is given ``base``."""
+        """Saves a restored quorum, which this node will use after it restarts.
+
+        If this node is the quorum's only voter, ``base`` contains the encoded initial registers.
+        Otherwise, it is None.
+        """
         if base is not None:
             create_only_member(self._disk, self._root, quorum, base, self._entropy)
         failpoint("recovery.stored")
@@ -463,9 +483,10 @@ class MetadataMember:
         return response
 
     async def _find_new_addresses(self) -> None:
-        """Checks whether an unresponsive quorum's members have changed their addresses.
+        """Looks for members whose addresses have changed, and restarts our member if any have.
 
-        If they all have, no majority can form at the addresses recorded in the quorum.
+        This is needed when all addresses change together, because no majority can then form at the
+        addresses recorded in the quorum.
         """
         current = self.quorums.current
         before = dict(self._new_addresses)

@@ -196,7 +196,10 @@ async def _plan(config: Config, folder: Path, disk: Disk, entropy: Entropy) -> P
 
 
 def _check_has_leader(partition: int, registers: Mapping[str, Versioned]) -> None:
-    """Checks that the log has a writer, without which the tables' position in it is unknown."""
+    """Checks that a partition has had a leader at least once.
+
+    Until then, its log has no open segment, and the tables' position in the log is unknown.
+    """
     stored = registers.get(partition_key(partition))
     meta = (
         msgspec.msgpack.decode(stored.value, type=PartitionMeta)

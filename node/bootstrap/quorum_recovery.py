@@ -86,7 +86,10 @@ def newest_copy(surveys: Collection[Survey]) -> Backup:
 
 
 class QuorumRecovery:
-    """Surveys the survivors and switches them to a new quorum. ``seeds`` is ``cluster.members``."""
+    """Replaces a lost metadata quorum, using the surviving nodes' copies of the registers.
+
+    ``seeds`` maps the node names in ``cluster.members`` to their addresses.
+    """
 
     def __init__(
         self, guest: Transport, seeds: Mapping[str, str], clock: Clock, entropy: Entropy

@@ -61,7 +61,10 @@ class WaitReasons:
         self._clock = clock
 
     async def of_storage_wait(self, transport: Transport, usual: str) -> str:
-        """Explains a wait for member storage, returning ``usual`` if no rejection is found."""
+        """Explains why this node is still waiting for metadata storage to be created.
+
+        Returns the default explanation ``usual`` unless connections to other members are rejected.
+        """
         return await self._find_rejection(transport) or usual
 
     async def of_metadata_wait(

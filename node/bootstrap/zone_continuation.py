@@ -55,7 +55,7 @@ _AUTHORITATIVE = (StorageState.READ_WRITE, StorageState.READ_ONLY)
 
 
 class Continued(msgspec.Struct, frozen=True):
-    """The recovered registers, the removed nodes' names and the new replication factor."""
+    """The result of removing lost nodes from a copy of the registers."""
 
     registers: dict[str, Versioned]
     removed: tuple[str, ...]

@@ -32,7 +32,7 @@ class Send(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reply(msgspec.Struct, frozen=True):
-    """A result, along with state changes and one-way calls.
+    """A built-in handler's result, along with its state changes and one-way calls.
 
     These are stored atomically if they fit in one record (see ``EFFECTS_PER_RECORD_MAX`` and
     ``EFFECT_BYTES_PER_RECORD_MAX``).
@@ -45,7 +45,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class TerminalError(Exception):
-    """Fails the invocation without retrying."""
+    """Raised by a built-in handler to fail its invocation without a retry."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)
@@ -53,7 +53,7 @@ class TerminalError(Exception):
 
 
 class RetryLater(Exception):
-    """Retries after the given delay, overriding the handler's retry policy."""
+    """Raised by a built-in handler to retry after ``delay_ms``, overriding its retry policy."""
 
     def __init__(self, message: str, delay_ms: int) -> None:
         super().__init__(message)
@@ -61,7 +61,7 @@ class RetryLater(Exception):
 
 
 class PauseInvocation(Exception):
-    """Pauses the invocation until an operator resumes it."""
+    """Raised by a built-in handler to pause its invocation until an operator resumes it."""
 
 
 Function = Callable[[Call], Awaitable[bytes | Reply]]

@@ -51,7 +51,7 @@ class BuiltinServices:
         handlers: dict[str, BuiltinHandler],
         type: ServiceType = ServiceType.SERVICE,
     ) -> None:
-        """Adds a service, declaring it in the same form as a registered one."""
+        """Adds a built-in service, which is described by a ``Service`` like any deployed one."""
         declared = {
             handler: Handler(
                 name=handler,

@@ -39,7 +39,10 @@ def server_mode(config: Config) -> Mode:
 def find_ignored(
     loaded: ResolvedConfig, mode: Mode, *, has_program: bool = False
 ) -> Iterator[Ignored]:
-    """Yields the specified settings that have no effect, unless set to an empty default."""
+    """Yields the settings that the user specified but that have no effect.
+
+    A setting isn't reported if its value is empty and that is also its default.
+    """
     rows = list(loaded.rows())
     texts = {each.key: each.kind.show(value) for each, value, _ in rows if value not in _EMPTY}
     for setting, value, source in rows:
@@ -77,7 +80,11 @@ def check_ignored(
 def find_too_late(
     loaded: ResolvedConfig, fixed: Mapping[str, str], mode: Mode
 ) -> Iterator[Ignored]:
-    """Yields the settings that conflict with values ``fixed`` when the data was created."""
+    """Yields the settings that have no effect because they apply only to new data.
+
+    ``fixed`` maps the keys of such settings to the values that the existing data was created with.
+    A setting is reported only if the user specified a different value.
+    """
     for setting, value, source in loaded.rows():
         actual = fixed.get(setting.key)
         is_wanted = setting.key in loaded.given and value is not None

@@ -694,7 +694,10 @@ def settings() -> Iterator[Setting]:
 
 
 def advertised(explicit: str | None, address: Address, port: int, *, has_tls: bool = False) -> str:
-    """Returns a listener's advertised URL, deriving it from the address unless ``explicit``."""
+    """Returns the URL that a listener advertises to clients.
+
+    This is ``explicit`` if it is set. Otherwise, the URL is built from ``address`` and ``port``.
+    """
     if explicit is not None:
         return explicit
     return f"{'https' if has_tls else 'http'}://{Address(address.reachable_host, port)}/"

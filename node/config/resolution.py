@@ -98,7 +98,10 @@ class ResolvedConfig(msgspec.Struct, frozen=True):
             yield setting, value, self.sources.get(setting.key, DEFAULT)
 
     def document(self) -> dict[str, dict[str, Json]]:
-        """Returns all values with their sources by key, as JSON. Durations are in ms."""
+        """Returns each setting's value and source, as a JSON-serializable dict.
+
+        Durations are in milliseconds.
+        """
         return {
             setting.key: {
                 "value": setting.kind.json(value),
@@ -111,7 +114,7 @@ class ResolvedConfig(msgspec.Struct, frozen=True):
 
 
 class _Layers(msgspec.Struct):
-    """Values and sources found so far. A later ``put`` replaces an earlier one."""
+    """Accumulates settings from successive sources. Later values override earlier ones."""
 
     values: dict[KeyPath, object] = msgspec.field(default_factory=dict[KeyPath, object])
     sources: dict[str, ValueSource] = msgspec.field(default_factory=dict[str, ValueSource])
@@ -120,7 +123,11 @@ class _Layers(msgspec.Struct):
 
     @contextmanager
     def applying(self, path: KeyPath) -> Iterator[None]:
-        """In lenient mode, downgrades an error to a notice if the setting is safe to ignore."""
+        """Handles ``InvalidConfiguration`` errors from a block that applies one setting.
+
+        In lenient mode, the error becomes a notice if the setting is safe to ignore. Otherwise, it
+        propagates.
+        """
         try:
             yield
         except InvalidConfiguration as error:
@@ -266,7 +273,10 @@ def _apply_environment(layers: _Layers, environment: Mapping[str, str]) -> None:
 def _variables(
     environment: Mapping[str, str], prefix: str, is_setting: Callable[[str], bool]
 ) -> Iterator[tuple[KeyPath, str, object]]:
-    """Yields the key path, variable and value of each setting. A variable may hold a table."""
+    """Yields ``(key path, variable name, value)`` for each setting in the environment.
+
+    A variable that contains a TOML table can provide several settings.
+    """
     for name, text in environment.items():
         stem = name.removeprefix(prefix)
         if stem != name and is_setting(stem):
@@ -336,9 +346,10 @@ def _apply_bind_ip(layers: _Layers) -> None:
 
 
 def _apply_platform_port(layers: _Layers, text: str) -> None:
-    """Sets the ingress port from ``PORT``. The host is unchanged, so nothing new is exposed.
+    """Sets the ingress port from the ``PORT`` environment variable.
 
-    The variable may be meant for another program, so an invalid value is not an error.
+    The bind host stays the same, so this never exposes the ingress to more networks. An invalid
+    value causes only a notice, because the variable may be meant for another program.
     """
     if not text:
         return

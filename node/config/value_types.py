@@ -186,7 +186,7 @@ def _headers(raw: object) -> tuple[tuple[str, Secret[str]], ...]:
 
 
 def _host(raw: object) -> str:
-    """Parses a host without a port, so that an IPv6 address needs no brackets."""
+    """Parses a host that has no port. Brackets around an IPv6 address are optional."""
     text = _text(raw).strip()
     with suppress(ValueError):
         text = f"[{IPv6Address(text)}]"

@@ -311,7 +311,10 @@ class IngressApplication:
         )
 
     def _check_timed_keys(self) -> bool:
-        """Returns whether timed keys are supported. Once true, this never becomes false again."""
+        """Returns whether all nodes support idempotency keys that contain a timestamp.
+
+        Support is never withdrawn, so a positive result is cached in ``_has_timed_keys``.
+        """
         with suppress(NotImplementedHere):
             self._gateway.check_version(TIMED_KEYS, "timed keys")
             self._has_timed_keys = True
@@ -398,7 +401,10 @@ class IngressApplication:
             self._propose(command, command.id, signal, signal.on_applied)
 
     def _find_blocker(self) -> str:
-        """Returns why the node isn't ready, or "". The route is public, so this omits details."""
+        """Returns why the node isn't ready, or an empty string if it is.
+
+        The reason contains no details, because the readiness route requires no authentication.
+        """
         if reason := self._health.not_ready_reason():
             return reason
         if len(self._gateway.halted()) == self._gateway.partition_count:
@@ -496,7 +502,11 @@ class IngressApplication:
             self._gateway.check_version(REUSABLE_WORKFLOWS, reusable.FEATURE)
 
     def _needs_claim(self, call: Call, command: Invoke) -> bool:
-        """Returns whether the call's idempotency key might also arrive in another partition."""
+        """Returns whether a call's idempotency key must be claimed before the call is submitted.
+
+        A call with a unique key is routed by that key, so another call with the same idempotency
+        key could reach a different partition. See ``key_claims.py``.
+        """
         key = command.idempotency_key  # only a call with a unique key keeps it
         if key is None or is_automatic(key) or call.key is not None or call.scope is not None:
             return False

@@ -102,7 +102,10 @@ class PendingBulkSend(Pending):
         throttle: Throttle,
         trace: Callable[[Pending, int], None] | None,
     ) -> None:
-        """Passes each input to ``send``, which must ``track`` it or raise an error."""
+        """Calls ``send`` with a synthetic request for each input.
+
+        ``send`` must either pass the request to ``track`` or raise a ``PerdureError``.
+        """
         # The extra count holds back the response until the loop below has finished.
         self._bodies, self._remaining = [b""] * len(inputs), len(inputs) + 1
         self._trace, self._unavailable = trace, b""
@@ -153,7 +156,7 @@ class PendingBulkSend(Pending):
         return command
 
     def track(self, kind: type[P], exchange: Exchange, service: str, kind_name: str) -> P:
-        """Returns the pending request for one input."""
+        """Creates a pending request for one input, whose response this bulk send will collect."""
         return kind(self, exchange, self.started, service, kind_name)
 
     def wait(

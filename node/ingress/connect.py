@@ -138,7 +138,11 @@ class ConnectEndpoint:
         self._tasks.start(respond(), name="handlers.connect")
 
     def _reject_unauthenticated(self, exchange: Exchange, gate: Authenticator) -> None:
-        """Rejects an anonymous worker. On loopback, the response points to the Unix socket."""
+        """Rejects a worker that has no API key.
+
+        On a loopback port, the response includes the path of the node's Unix socket, where the
+        node's own user can connect without a key.
+        """
         error = CredentialsMissing(
             "workers need an API key with the `connect` permission: set PERDURE_AUTH_TOKEN"
         )
@@ -246,7 +250,7 @@ class ConnectEndpoint:
             )
 
     def _note(self, worker: WorkerInfo, deployment: Deployment, address: str) -> None:
-        """Writes one audit log entry per worker, rather than one per connection."""
+        """Records a worker's first connection in the audit log. Later ones aren't recorded."""
         audit = self._audit()
         if audit is None or worker.id in self._audited:
             return

@@ -17,10 +17,11 @@ from perdure.web.exchange import Exchange
 
 
 class EventReader:
-    """Sends a stream's data as events until the stream closes or the response's time limit.
+    """Sends a stream's data to one client as server-sent events.
 
-    If this node leads the stream's partition, new data is pushed to the reader. Otherwise, the
-    reader long-polls the leader.
+    The response ends when the stream closes or a time limit is reached. If this node leads the
+    stream's partition, new data is pushed to the reader. Otherwise, the reader long-polls the
+    leader.
     """
 
     __slots__ = (
@@ -110,7 +111,11 @@ class EventReader:
         return True
 
     def _encode(self, response: StreamResponse) -> bytes:
-        """Encodes a response, caching the result because a stream's readers receive it in turn."""
+        """Encodes a response as server-sent events.
+
+        All readers share a cache of the latest result, because the same response is often delivered
+        to many of them in a row.
+        """
         latest = EventReader._latest
         if latest is None or latest[0] is not response or latest[1] != self._cursor:
             latest = response, self._cursor, to_events(response, self._cursor)
@@ -122,7 +127,10 @@ class EventReader:
             self._next(is_pause=False)
 
     def _next(self, *, is_pause: bool) -> None:
-        """Waits for more data. ``is_pause`` delays a remote poll after reaching the tail."""
+        """Arranges to receive more data, by push if possible and otherwise by polling the leader.
+
+        If ``is_pause`` is set, the poll is delayed briefly. Set it once the reader has caught up.
+        """
         request = msgspec.structs.replace(self._request, at=self._at)
         self._cancel = self._access.follow(request, self._take)
         if self._cancel is None:

@@ -150,7 +150,11 @@ def _check_coalesced(call: Call, rule: CoalescingRule, key: str | None, is_delay
 
 
 def _drop_automatic_key(key: str | None) -> str | None:
-    """Drops a client-generated key, in case the client still thinks the workflow is reusable."""
+    """Returns an idempotency key, or None if the client generated it automatically.
+
+    A client may send such a key to an ordinary workflow if it still believes that the workflow is
+    reusable.
+    """
     return None if key is not None and is_automatic(key) else key
 
 
@@ -163,7 +167,7 @@ def _source(kind: int, entropy: Entropy) -> Source:
 
 
 def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Returns the headers that the handler receives: the request's path and its own headers."""
+    """Returns the request headers to pass to the handler, plus one with the request's path."""
     path = normalize(target)
     if not path.isascii():
         path = decode_text(path.encode("latin-1"))
@@ -171,7 +175,10 @@ def _forwarded(target: str, fields: Mapping[str, str]) -> tuple[tuple[str, str],
 
 
 def _always_recorded(fields: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Returns the priority and host headers, which worker slots, reruns and batches need."""
+    """Returns the priority and host headers, which are recorded whatever the configuration.
+
+    The node itself reads them later, to assign worker slots and to handle reruns and batches.
+    """
     if PRIORITY_HEADER in fields or HOST_HEADER in fields:
         names = (PRIORITY_HEADER, HOST_HEADER)
         return tuple((name, fields[name]) for name in names if name in fields)

@@ -77,7 +77,11 @@ class NodeHealth:
         self._progress = text
 
     def mark_started(self, cluster: ClusterHealth | None = None) -> None:
-        """Ends startup. The node is ready once its workers and ``cluster`` allow it."""
+        """Records that startup has finished.
+
+        The node becomes ready once its workers have connected and it has caught up with its
+        cluster.
+        """
         if self._phase is Phase.STARTING:
             self._phase, self._cluster = Phase.CATCHING_UP, cluster
 
@@ -93,9 +97,10 @@ class NodeHealth:
         return not self.readiness_blockers()
 
     def readiness_blockers(self) -> list[str]:
-        """Returns what this process is waiting for. Once ready, it stays ready until it stops.
+        """Returns the reasons why this process isn't ready, or an empty list if it is.
 
-        Otherwise, a metadata outage would take every node out of its load balancer.
+        Once ready, the process stays ready until it stops or is removed from the cluster. If
+        readiness were rechecked, a metadata outage would take every node out of its load balancer.
         """
         if self._phase is Phase.STARTING:
             return [self._progress or "the node is starting"]

@@ -146,9 +146,9 @@ class PendingCall(Pending):
         self._rules = rules
 
     def on_applied(self, outcome: Outcome) -> None:
-        """Waits for the result, or responds if there is one.
+        """Responds if the call was rejected or already has a result, and otherwise waits for one.
 
-        An earlier request with the same key may have started the invocation.
+        A result can already exist if an earlier request with the same key started the invocation.
         """
         if isinstance(outcome, Rejected):
             self.reject_to_queue(outcome)
@@ -226,7 +226,11 @@ class PendingFetch(Pending):
     __slots__ = ("_rules_of_target",)
 
     def expect(self, invocation: InvocationId, rules_of_target: Callable[[], OutputRules]) -> None:
-        """Sets the invocation. ``rules_of_target`` raises if its handler is not registered."""
+        """Records which invocation the request is for.
+
+        ``rules_of_target`` returns the output rules of the invocation's handler, or raises if that
+        handler isn't registered.
+        """
         self.id = invocation
         self._rules_of_target = rules_of_target
 

@@ -9,7 +9,10 @@ from perdure.node.streams.stream_access import StreamStatistics
 
 
 class Status(StrEnum):
-    """A request's outcome, except for ADMITTED, which is counted when the request starts."""
+    """The status label in request metrics.
+
+    ``ADMITTED`` is counted when a request starts. The other values describe how it ended.
+    """
 
     ADMITTED = "admitted"
     COMPLETED = "completed"

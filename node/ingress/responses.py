@@ -82,7 +82,10 @@ class _Health(msgspec.Struct, omit_defaults=True):
 
 
 def output(content_type: str, id_text: str, expires_at_ms: int, value: bytes) -> Response:
-    """Returns a handler's output. ``expires_at_ms`` is 0 unless it was read from storage."""
+    """Returns a 200 response that contains a handler's output.
+
+    ``expires_at_ms`` is when the stored result expires, or 0 if it wasn't read from storage.
+    """
     headers = _headers_for(id_text, expires_at_ms)
     if content_type and is_visible(content_type):
         headers.append((b"content-type", content_type.encode()))
@@ -128,7 +131,7 @@ def sent(id_text: str, execute_at_ms: int, is_new: bool) -> Response:
 
 
 def found(id_text: str) -> Response:
-    """Returns the invocation id for a lookup."""
+    """Returns the response to a successful lookup, which contains the invocation ID."""
     return Response(200, [_JSON], _ENCODE(_Sent(id_text)))
 
 
@@ -144,7 +147,10 @@ def status(id_text: str, is_started: bool, result: Result | None) -> Response:
 
 
 def health(services: Iterable[str], caller: Caller, halted: list[PartitionId]) -> Response:
-    """Returns a health response with the services visible to the caller and halted partitions."""
+    """Returns the response to a health check.
+
+    It lists the halted partitions, and the services that the caller has permission to call.
+    """
     known = sorted(each for each in services if caller.has_partial_access(Permission.CALL, each))
     return Response(200, [_JSON], _ENCODE(_Health(known, halted)))
 

@@ -127,7 +127,10 @@ class KnownCalls:
         return self._calls.get(target)
 
     def add(self, target: str, call: Call) -> None:
-        """Caches a call, if eligible. Call ``get`` first, so that the catalogue is current."""
+        """Caches a call, unless it has a key, its target is too long or the cache is full.
+
+        Call ``get`` first, because that is where a change of catalogue is detected.
+        """
         if call.key is None and len(self._calls) < _KNOWN_CALLS_MAX and len(target) < _KNOWN_MAX:
             self._calls[target] = call
 

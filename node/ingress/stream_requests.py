@@ -94,7 +94,10 @@ def split_control(name: str) -> ControlPath | None:
 
 
 def is_for_worker(target: str) -> bool:
-    """Returns whether a target is a stream consumer's token-authenticated route or the JWKS."""
+    """Returns whether a request target is a route that stream consumers use without an API key.
+
+    These are the routes that take a consumer's token, and the public JSON Web Key Set.
+    """
     return target.startswith(PREFIX) and _FOR_WORKERS.search(target.partition("?")[0]) is not None
 
 

@@ -146,7 +146,11 @@ class StreamEndpoint:
     def _authorize(
         self, exchange: Exchange, verb: str, name: str, proceed: Callable[[], None]
     ) -> None:
-        """Calls ``proceed`` if the caller may read or write a stream, possibly after a lookup."""
+        """Calls ``proceed`` if the caller has permission to read or write a stream.
+
+        If the stream belongs to an invocation, that invocation may have to be looked up first, so
+        ``proceed`` can be called after this method returns.
+        """
         caller: Caller = exchange.caller
         if split_stream_name(name) is None:
             check_permission(caller, Permission.CALL, STREAMS, verb, name)
@@ -156,7 +160,10 @@ class StreamEndpoint:
         proceed()
 
     def _check_invocation(self, exchange: Exchange, name: str, proceed: Callable[[], None]) -> None:
-        """Calls ``proceed`` if the caller may fetch the owning invocation's result."""
+        """Calls ``proceed`` if the caller may fetch the result of the stream's invocation.
+
+        Otherwise, the request is rejected.
+        """
         caller: Caller = exchange.caller
         require_any_target(caller, Permission.CALL)
         owner = split_stream_name(name)
@@ -288,7 +295,10 @@ class StreamEndpoint:
             exchange.on_disconnect = on_disconnect
 
     def _count(self, exchange: Exchange) -> Callable[[], None]:
-        """Counts a request towards its caller's limit. Returns an idempotent release function."""
+        """Counts a request towards its caller's concurrency limit.
+
+        Returns a function to call when the request ends. Calling it more than once is harmless.
+        """
         self._gate.throttle.begin(exchange.caller)
         is_open = True
 

@@ -24,10 +24,12 @@ _SHOWN_CHARACTERS = 100  # Keys can be a megabyte long, so error messages trunca
 def check_lookup(
     target: ByUniqueKey, caller: Caller, catalogue: Catalogue, gateway: Gateway
 ) -> None:
-    """Checks that the caller could call the handler, because unique keys are easy to guess.
+    """Checks that a lookup by unique key is valid and permitted.
+
+    Unique keys are easy to guess, so the caller needs permission to call the handler itself.
 
     Raises:
-        PerdureError: The request is refused.
+        PerdureError: The request is rejected.
     """
     check_permission(caller, Permission.CALL, target.service, target.handler, target.key)
     name, service = f"{target.service}/{target.handler}", catalogue.service(target.service)
@@ -49,9 +51,10 @@ def look_up(
     pending: PendingFetch,
     fetch: Callable[[InvocationId], None],
 ) -> None:
-    """Resolves a unique key and passes the invocation's ID to ``fetch``.
+    """Finds the invocation that holds a unique key, and passes its ID to ``fetch``.
 
-    Errors and plain lookups are answered directly instead.
+    If the lookup fails, or the client asked only for the ID, this responds to ``pending`` without
+    calling ``fetch``.
     """
 
     def on_found(holder: InvocationId | PerdureError | None) -> None:

@@ -53,7 +53,10 @@ _SOURCE = Source(SourceKind.INGRESS)
 
 
 class _Rejection(NamedTuple):
-    """The rejection of a webhook's latest request. Reconfiguring the webhook invalidates it."""
+    """Records why and when a webhook's latest request was rejected.
+
+    The record is discarded once the webhook's settings no longer equal ``webhook``.
+    """
 
     webhook: Webhook
     reason: str
@@ -79,7 +82,10 @@ class WebhookReceiver:
         self._last_rejections: dict[str, _Rejection] = {}
 
     def failing(self) -> dict[str, str]:
-        """Returns the reason for each webhook whose latest request was rejected in the past day."""
+        """Returns the reasons for recent rejections, by webhook name.
+
+        A webhook is included if its latest request was rejected within the past day.
+        """
         webhooks = self._ruleset().webhooks
         begin_ms = self._clock.now_ms() - WEBHOOK_REJECTION_SHOWN_MS
         current = self._last_rejections = {

@@ -95,9 +95,10 @@ def check_declared(services: Iterable[Service]) -> None:
 def resolve_options(
     declared: DeclaredOptions | None, values: TemplateValues, due_ms: int
 ) -> tuple[Labels, int]:
-    """Returns a call's overrides of inherited labels, and its absolute deadline (0 for none).
+    """Returns a call's labels, and its deadline in Unix milliseconds (0 if it has none).
 
-    A relative deadline is measured from ``due_ms``, the time when the call is due to start.
+    The labels override any that the call inherits from its caller. A relative deadline is measured
+    from ``due_ms``, the time when the call is due to start.
 
     Raises:
         ValueError: A label or the deadline is invalid, or a label can't be evaluated.
@@ -140,7 +141,7 @@ def evaluate_label(
     """Returns the value of a declared label, or None if the call has no value for it.
 
     Raises:
-        ValueError: The value is too long, or it is hidden in an encoded input.
+        ValueError: The value is too long, or comes from an input that can't be read as JSON.
     """
     if (value := template.fill_if_complete(values)) is not None:
         check_label(name, value)

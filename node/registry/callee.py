@@ -207,7 +207,10 @@ class CatalogueResolver:
         return msgspec.structs.replace(call, child=child, coalescing=coalescing)
 
     def _enter_pools(self, callee: Callee, key: str | None) -> FlowControl | None:
-        """Returns flow control for a call with a priority or shared pools, or None otherwise."""
+        """Returns the call's ``FlowControl``, with its priority and shared pools filled in.
+
+        Returns None if there is nothing to add, or if some nodes don't support shared pools yet.
+        """
         pools = self._catalogue().pools_of(callee.service, callee.handler)
         if (pools is None and callee.flow is None) or self._version() < SHARED_POOLS:
             return None

@@ -138,7 +138,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_embedded(self) -> bool:
-        """True if the handler runs in this process, which then stands in for every host."""
+        """True if the handler runs in this process, regardless of which host a call asks for."""
         return self.origin.host == EMBEDDED_HOST
 
     @property
@@ -310,7 +310,7 @@ class Catalogue:
 
 
 def _is_alike(newest: Route, other: Route) -> bool:
-    """Returns whether a call of the newest version's handler may run in another version."""
+    """Returns whether a call that is meant for ``newest`` can safely be sent to ``other``."""
     one, two = newest.handler, other.handler
     is_keyed = newest.service.type.is_keyed or other.service.type.is_keyed
     return (

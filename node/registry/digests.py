@@ -20,7 +20,7 @@ _SAMPLE_VALUES = frozenset({"default", "example", "examples"})
 
 
 def with_digest(service: Service) -> Service:
-    """Returns a service from a manifest with its ``digest`` set."""
+    """Returns a copy of a newly discovered service, with its ``digest`` field computed."""
     return replace(service, digest=_digest(service))
 
 

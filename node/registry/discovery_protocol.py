@@ -214,7 +214,10 @@ def _check_http_response(
 
 
 def _reason(response: DiscoveryResponse) -> str:
-    """Returns a plain-text error body as a message suffix, ignoring proxies' HTML pages."""
+    """Returns a response's body as ``": text"``, to be appended to an error message.
+
+    Returns an empty string unless the body is plain text, which excludes proxies' HTML pages.
+    """
     if not (response.header(b"content-type") or "").lower().startswith("text/plain"):
         return ""
     text = " ".join(response.body[:_REASON_BYTES_MAX].decode(errors="replace").split())

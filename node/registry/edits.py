@@ -313,7 +313,10 @@ def make_latest(
 
 
 def _next_revision(registry: Registry, name: str) -> int:
-    """Returns the next revision number. After a rollback, the latest isn't the highest."""
+    """Returns a revision number that is higher than any of the service's existing ones.
+
+    All deployments are searched, because after a rollback the active revision isn't the highest.
+    """
     known = (each.services.get(name) for each in registry.deployments.values())
     return 1 + max((service.revision for service in known if service is not None), default=0)
 

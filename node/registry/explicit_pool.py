@@ -18,7 +18,11 @@ class TakenPool(HandlerPools):
         super().__init__([])
 
     def enter(self, flow: FlowControl | None, values: TemplateValues) -> FlowControl | None:
-        """Adds the requested pool to ``flow``. An invalid name makes the call fail later."""
+        """Returns ``flow`` with the shared pool that the call's input specifies.
+
+        If the pool name is invalid, ``flow`` is returned unchanged, and the call fails when it
+        runs.
+        """
         try:
             pool = name_of(values.input)
         except BadRequest:

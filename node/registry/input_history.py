@@ -16,7 +16,10 @@ _FOREVER_MS = 1 << 62
 
 
 def note_changes(before: Registry, after: Registry, now_ms: int) -> Registry:
-    """Returns ``after`` with the declarations that it supersedes added to the history."""
+    """Returns a copy of the registry ``after``, with its input history brought up to date.
+
+    Each input declaration that has changed or disappeared since ``before`` is added to the history.
+    """
     former = dict(before.former_inputs)
     for service, deployment in before.latest.items():
         later = after.service(service)

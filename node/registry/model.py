@@ -189,7 +189,10 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class FormerInput(msgspec.Struct, frozen=True):
-    """An input declaration (``input_history.METADATA``) that applied until ``until_ms``."""
+    """A handler's previous input type declaration, which was in effect until ``until_ms``.
+
+    See ``input_history.py``.
+    """
 
     until_ms: int
     declared: str
@@ -211,7 +214,10 @@ class Registry(msgspec.Struct, frozen=True):
 
 
 def declaring(services: Iterable[Service], *prefixes: str) -> set[str]:
-    """Returns ``Service/handler`` for each handler with a metadata key under ``prefixes``."""
+    """Returns the handlers that have a metadata key starting with one of ``prefixes``.
+
+    Each is given as ``Service/handler``.
+    """
     return {
         f"{service.name}/{handler.name}"
         for service in services

@@ -24,10 +24,11 @@ log = logger("admin")
 def options_for_rerun(
     catalogue: Catalogue, route: Route, spec: Spec, input_payload: bytes
 ) -> tuple[FlowControl | None, Labels]:
-    """Returns the flow and the labels of a rerun. It never fails.
+    """Returns the flow control settings and the labels for rerunning an invocation.
 
-    The scope, the limit key and the call's own priority are preserved. Pools, and a priority that
-    comes with them, follow the current code and rules. Declared labels are added where missing.
+    The original scope and limit key are preserved, as is a priority that the caller chose. Shared
+    pools and their priority are resolved again from the current code and rules. Declared labels are
+    added where missing. This function never rejects a rerun.
 
     Args:
         catalogue: The current catalogue, which holds the pools and batching rules.

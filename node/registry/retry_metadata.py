@@ -19,7 +19,7 @@ class _Declared(
 def with_metadata(
     policy: InvocationRetryPolicy, metadata: Mapping[str, str]
 ) -> InvocationRetryPolicy:
-    """Returns the policy with the total time and the jitter that the metadata declares."""
+    """Returns a copy of ``policy`` with the time limit and jitter declared in ``metadata``."""
     try:
         declared = msgspec.convert(metadata, _Declared, strict=False)
     except msgspec.ValidationError:

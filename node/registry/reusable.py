@@ -13,7 +13,10 @@ NEEDS_UPGRADE = f"{FEATURE} need release 0.7.0 or later on all nodes: upgrade th
 
 
 def reusable_kind(service: Service, handler: Handler) -> int:
-    """Returns the ``ReusableKind`` of a one-way call, or 0 unless this is a reusable workflow."""
+    """Returns the ``ReusableKind`` for a one-way call to a handler.
+
+    Returns 0 if the service isn't a reusable workflow.
+    """
     if service.type is not ServiceType.WORKFLOW or service.metadata.get(METADATA) != "true":
         return 0
     return ReusableKind.START if handler.kind == HandlerKind.WORKFLOW_RUN else ReusableKind.MESSAGE

@@ -87,11 +87,12 @@ class Template:
         return None if None in texts else "".join(filter(None, texts))
 
     def identify(self, values: TemplateValues, *, missing: str | None = None) -> Identity | None:
-        """Renders the template as a key that differs whenever the values differ.
+        """Renders the template as a tuple that differs whenever the placeholders' values differ.
 
-        ``{input:/a}/{input:/b}`` renders as ``a/b/c`` for two different inputs. If each value ends
-        at the first separator, the key is just the text, for compatibility with stored keys.
-        Otherwise, the lengths of the parts are appended. Callers must add the target and the scope.
+        The text alone can be ambiguous: ``{input:/a}/{input:/b}`` renders as ``x/y/z`` for both
+        ``("x/y", "z")`` and ``("x", "y/z")``. If a value contains the separator that follows it,
+        the tuple therefore also holds the length of each part. Otherwise, it holds only the text,
+        for compatibility with stored keys. Callers must add the call's target and scope themselves.
 
         Missing values are replaced by ``missing``, or make the result None if ``missing`` is None.
         """
@@ -118,7 +119,10 @@ class Template:
         return texts
 
     def _is_ambiguous(self, texts: list[str]) -> bool:
-        """Returns whether splitting the text at the first separator would cut a value short."""
+        """Returns whether a placeholder's value runs into the text between it and the next one.
+
+        For example, this is true of ``x/y`` as the first value in ``{input:/a}/{input:/b}``.
+        """
         variable = [at for at in range(1, len(texts), 2) if self._parts[at] not in _NAMES]
         for start, end in pairwise(variable):
             value, separator = texts[start], "".join(texts[start + 1 : end])

@@ -56,7 +56,10 @@ def find_version(registry: Registry, service: str, presence: Presence) -> str | 
 
 
 def preferred_version(registry: Registry, service: str) -> Deployment:
-    """Returns the deployment of a service that was last registered, or chosen by an operator."""
+    """Returns the deployment that should receive a service's calls whenever it has workers.
+
+    This is the most recently registered deployment, unless an operator has chosen another.
+    """
     latest = registry.deployments[registry.latest[service]]
     preferred = registry.deployments.get(latest.services[service].stands_in_for)
     return preferred if preferred is not None and service in preferred.services else latest

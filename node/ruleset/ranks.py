@@ -30,12 +30,12 @@ class Ranks:
         self._known = ranks_in(ruleset.rules.items(), ruleset.memberships.values())
 
     def choose(self, pool: str, requested: int | None) -> int | None:
-        """Returns the rank for one of a pool's rules or memberships, or None for a scope.
+        """Returns the rank to store in a pool's rule or membership, or None if it isn't shared.
 
         If ``requested`` is given, it becomes the rank of the whole pool.
 
         Raises:
-            Unprocessable: the rank is out of range, or the pool isn't shared.
+            Unprocessable: ``requested`` is out of range, or is given for a pool that isn't shared.
         """
         if not is_shared(pool):
             if requested is not None:

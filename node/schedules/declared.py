@@ -120,7 +120,7 @@ def _split_zone(text: str) -> tuple[str, str]:
 
 
 def _is_whole(when: str) -> bool:
-    """Returns whether an expression is complete, so that a further word must be a zone."""
+    """Returns whether ``when`` looks like a complete cron expression or interval."""
     return when.startswith("@") or len(when.split()) >= 5 or _is_interval(when)
 
 

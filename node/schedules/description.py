@@ -37,7 +37,10 @@ def status_of(row: Schedule) -> Status:
 
 
 def next_time(row: Schedule) -> int:
-    """Returns the next planned time or 0, computing it if the leader hasn't stored it yet."""
+    """Returns a schedule's next planned time in Unix milliseconds, or 0 if it has none.
+
+    The time is computed here if the partition's leader hasn't stored it yet.
+    """
     if row.next_ms or not row.look_at_ms:
         return row.next_ms
     try:

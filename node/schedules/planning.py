@@ -84,7 +84,10 @@ def _zone_data(row: Schedule) -> str:
 def _latest(
     name: str, timetable: Timetable, until_ms: int, now_ms: int
 ) -> tuple[list[int], int | None]:
-    """Returns the most recent due times and the next time, without walking a long backlog."""
+    """Returns the last few due times after ``until_ms``, and the first time that isn't due yet.
+
+    The search runs backwards from the present, so it is fast however many times were missed.
+    """
     next_ms = timetable.after(now_ms - timetable.jitter_ms_max - 1)
     while next_ms is not None and next_ms + timetable.jitter_ms(name, next_ms) <= now_ms:
         next_ms = timetable.after(next_ms)

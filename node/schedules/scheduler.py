@@ -252,7 +252,10 @@ class Scheduler:
         return self._clock.now_ms() / 1000 - self._clock.monotonic()
 
     def _notice_clock(self) -> None:
-        """Rechecks all schedules if the clock was set back, as their next times may be late."""
+        """Rechecks all schedules if the system clock has been set back.
+
+        Their next run times were computed with the old clock, and may now be too far in the future.
+        """
         lead_s = self._lead_of_clock()
         if self._clock_lead_s - lead_s > CLOCK_BACK_MS_MAX / 1000:
             self._check_all()
@@ -262,7 +265,11 @@ class Scheduler:
         self._scan_timer.start_soon(self._check_some, b"", set[str]())
 
     def _check_some(self, lower: bytes, from_code: set[str]) -> None:
-        """Checks one batch of schedules, and yields to the event loop before the next."""
+        """Scans one batch of schedules from the key ``lower``, and replans any that are outdated.
+
+        The next batch runs in a later event loop iteration. ``from_code`` collects the names of the
+        schedules that were declared in code, which are reconciled after the last batch.
+        """
         table, now_ms = self._store.schedules, self._clock.now_ms()
         rows = table.scan(lower, SCHEDULE_SCAN_COUNT)
         plans: list[SchedulePlan] = []

@@ -60,9 +60,9 @@ class ClusterSnapshots:
 
     @property
     def is_responsible(self) -> bool:
-        """True if this node is the cluster's controller, which takes the sets.
+        """True if this node is the cluster's controller, and so takes the scheduled snapshot sets.
 
-        If two nodes act as controller at the same time, the barriers reject one of them.
+        If two nodes act as controller at the same time, ``SnapshotBarrier`` rejects one of them.
         """
         return self._ports.plane.controller.core.is_active
 

@@ -66,7 +66,10 @@ def prune_erased(own: OwnGeneration, lsns: Mapping[int, int]) -> bool:
 
 
 def read_erased_pins(own: OwnGeneration, lsns: Mapping[int, int]) -> list[Pin]:
-    """Returns the pins in older generations that may hold data erased before ``lsns``."""
+    """Returns the pins in older generations whose snapshot sets may contain erased data.
+
+    ``lsns`` maps each partition to the LSN before which data was erased.
+    """
     current, destination = own.find(), own.destination
     return [
         pin
@@ -77,9 +80,10 @@ def read_erased_pins(own: OwnGeneration, lsns: Mapping[int, int]) -> list[Pin]:
 
 
 def delete_generation(destination: ObjectStore, folder: str) -> bool:
-    """Deletes a generation's sets and snapshots, unless pinned manually. Returns True when done.
+    """Deletes a generation's sets and snapshots, except for those that are pinned manually.
 
-    ``cluster.json`` remains, so that no cluster of an earlier release can claim the folder.
+    Returns True if nothing is left to delete. ``cluster.json`` is kept, so that a cluster running
+    an earlier release can't claim the folder.
     """
     store = open_folder(destination, folder)
     count = 0
@@ -115,11 +119,12 @@ def _has_set(own: OwnGeneration) -> bool:
 def _is_clean(
     destination: ObjectStore, generation: Generation, current: Generation, lsns: Mapping[int, int]
 ) -> bool:
-    """Returns True if the erasure was already complete in the generation that was restored.
+    """Returns True if an older generation is known to contain none of the erased data.
 
-    Restored tables still record their last erasure, however old it is. LSNs are comparable only up
-    to the restored set, where the two histories diverge. After a split, a partition continues its
-    parent's LSNs.
+    Restored tables still record their last erasure, which may have finished long before the
+    restore. This can be established only for the generation that ``current`` was restored from, and
+    only up to the restored set, because the two generations' LSNs diverge after it. A partition
+    that was split is compared with its parent, whose LSNs it continues.
     """
     if generation.fingerprint != current.source:
         return False

@@ -136,7 +136,7 @@ class OwnGeneration:
         self._found: Generation | None = None
 
     def find(self) -> Generation:
-        """Returns the cluster's generation. In an empty destination, that will be the first."""
+        """Returns the cluster's generation, or generation 1 if the destination is empty."""
         if self._found is not None:
             return self._found
         generations, owner = read_generations(self.destination), self._owner
@@ -153,7 +153,10 @@ class OwnGeneration:
         return self._found
 
     def open(self) -> ObjectStore:
-        """Returns the generation's store, which doesn't check for a later generation."""
+        """Returns a store that is rooted at this generation's folder.
+
+        Unlike this object, the returned store allows writes after a later generation has started.
+        """
         return open_folder(self.destination, self.find().folder)
 
     def get(self, key: str) -> StoredObject | None:

@@ -38,7 +38,10 @@ def reencrypt_documents(store: ObjectStore) -> int:
 
 
 def find_needed_keys(destination: SealedStore) -> dict[str, list[str]]:
-    """Maps each key id in use to the sets and snapshots that need it, even for missing keys."""
+    """Maps the ID of each encryption key in use to the sets and snapshots that need the key.
+
+    The result includes keys that this node doesn't have.
+    """
     needed: dict[str, dict[str, None]] = {}
     for position, generation in enumerate(_generations(destination)):
         for key, user in _objects_in_use(generation, is_newest=position == 0):
@@ -48,7 +51,7 @@ def find_needed_keys(destination: SealedStore) -> dict[str, list[str]]:
 
 
 def _objects_in_use(store: SealedStore, *, is_newest: bool) -> Iterator[tuple[str, str]]:
-    """Yields the object key of each document and manifest, with a description of its user.
+    """Yields the object key of each document and manifest, and a description of what needs it.
 
     Data objects are skipped, because they always share their manifest's encryption key.
     """

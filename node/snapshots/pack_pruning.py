@@ -64,9 +64,11 @@ def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> l
 
 @contextmanager
 def _keeping_older_if_refused(unused: set[str], lsn: int) -> Generator[None]:
-    """Keeps every pack that a snapshot could use, if its manifest's encryption key is gone.
+    """Lets pruning continue if the block is denied access to a snapshot's manifest.
 
-    Such a snapshot may be pinned, or belong to an idle partition, so pruning can't wait for it.
+    This happens if the manifest's encryption key is gone. The snapshot's packs are then unknown, so
+    all packs up to its ``lsn`` are removed from ``unused``. Pruning can't wait for the snapshot to
+    be deleted, because it may be pinned or belong to an idle partition.
     """
     try:
         yield

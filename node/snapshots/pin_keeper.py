@@ -72,7 +72,10 @@ class PinKeeper:
         return bool(self._wanted(recent) or pins.lapsed_pins(self.known, self._clock.now_ms()))
 
     async def update(self, recent: Sequence[SnapshotSet]) -> None:
-        """Reads the pins, pins the last set before an upgrade, and removes lapsed pins."""
+        """Reloads the pins, and brings the automatic ones up to date.
+
+        This pins the last set taken before an upgrade, and removes expired or superseded pins.
+        """
         await self._read()
         for document in self._wanted(recent):
             await self._pin_for_upgrade(document)
@@ -82,7 +85,10 @@ class PinKeeper:
             await self._repository.call(partial(pins.repair_set, pin=pin))
 
     async def release_erased(self, lsns: Mapping[int, int]) -> None:
-        """Removes the automatic pins of sets that hold data which was erased before ``lsns``."""
+        """Removes the automatic pins of snapshot sets that contain erased data.
+
+        ``lsns`` maps each partition to the LSN before which data was erased.
+        """
         for pin in await self._read():
             if pin.kind == "upgrade" and pins.holds_erased_data(pin, lsns):
                 await self._remove(pin, "erasure")
@@ -99,7 +105,10 @@ class PinKeeper:
         return sorted(pin.name for pin in found if pin.kind == "manual")
 
     async def are_published_clean(self, lsns: Mapping[int, int]) -> bool:
-        """Returns True if no published snapshot holds erased data, so that only pins can."""
+        """Returns True if none of the snapshots listed in ``latest.json`` contains erased data.
+
+        Older snapshots in pinned sets may still contain it.
+        """
 
         def is_clean(store: ObjectStore) -> bool:
             return all(

@@ -66,7 +66,10 @@ def lapsed_pins(pins: Sequence[Pin], now_ms: int) -> list[Pin]:
 
 
 def holds_erased_data(pin: Pin, lsns: Mapping[int, int]) -> bool:
-    """Returns True if a pinned set needs an object from before the erasures at ``lsns``."""
+    """Returns True if a pinned set uses an object that was uploaded before an erasure.
+
+    ``lsns`` maps each partition to the LSN before which data was erased.
+    """
     return any(oldest < lsns.get(partition, 0) for partition, oldest in enumerate(pin.oldest_lsns))
 
 
@@ -133,7 +136,10 @@ def save_pin(store: ObjectStore, pin: Pin) -> None:
 
 
 def pin_for_upgrade(store: ObjectStore, document: SnapshotSet, now_ms: int) -> Pin | None:
-    """Pins a set for a week. Returns None if it is gone, or has been pinned this way before."""
+    """Pins a snapshot set for a week, so that an upgrade can be rolled back.
+
+    Returns None if the set has been deleted, or has already been pinned for an upgrade.
+    """
     current = read_set(store, document.name, document.fingerprint)
     if current is None or current.was_pinned:
         return None
@@ -143,9 +149,10 @@ def pin_for_upgrade(store: ObjectStore, document: SnapshotSet, now_ms: int) -> P
 
 
 def repair_set(store: ObjectStore, pin: Pin) -> None:
-    """Ensures that a pinned set exists under its own name, and records an automatic pin there.
+    """Rewrites a pinned set's document from the pin's copy if it is missing or damaged.
 
-    Release 0.6.0 deletes that document like any other, but needs it to restore the set by name.
+    Release 0.6.0 deletes the document despite the pin, yet needs it to restore the set by name. For
+    an automatic pin, this also sets ``was_pinned`` in the document.
     """
     key, content = set_key(pin.name), encode(SnapshotSet(**_set_fields(pin)))
     try:
@@ -193,7 +200,11 @@ def read_pinned_keys(store: ObjectStore) -> set[str]:
 
 
 def _read_pin(store: ObjectStore, key: str, fingerprint: str) -> Pin | None:
-    """Returns a pin. A damaged one is rebuilt from its set, so that it can't stop all backups."""
+    """Reads the pin stored at ``key``, or returns None if there is none.
+
+    A damaged pin is rebuilt from its set's document, because raising an error would stop all
+    backups. If that document can't be read either, the pin is ignored.
+    """
     try:
         if (stored := store.get(key)) is None:
             return None

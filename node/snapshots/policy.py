@@ -31,7 +31,10 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """A partition's progress since its last snapshot. ``new_records`` excludes announcements."""
+    """The number of records applied and the time elapsed since a partition's last snapshot.
+
+    ``new_records`` may leave out the record in which this process announced its leadership.
+    """
 
     new_records: int
     since_ms: int
@@ -82,9 +85,9 @@ class Superseded(msgspec.Struct, frozen=True):
 
 
 class Outdated(msgspec.Struct, frozen=True):
-    """The snapshot can never be published, because its base is no longer the newest.
+    """The snapshot can't be published, because the one it builds on is no longer the newest.
 
-    The packs that it shares with its base may be deleted at any time.
+    The packs that the two snapshots share may be deleted at any time.
     """
 
 

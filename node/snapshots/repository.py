@@ -225,10 +225,11 @@ class SnapshotRepository:
         return len(orphans)
 
     async def delete_before(self, partition: int, lsn: int) -> bool:
-        """Deletes superseded snapshots without a grace period, if any object predates ``lsn``.
+        """Tries to delete a partition's objects from before ``lsn``. Returns True if none remains.
 
-        Returns True once no such object is left. Snapshots newer than every saved set are retained,
-        because another node may be about to save a set that references them.
+        If there are such objects, superseded snapshots are deleted without the usual grace period.
+        Snapshots newer than every saved set are retained, because another node may be about to save
+        a set that references them.
         """
         store = self._ports.store
         has_older = partial(has_objects_before, store, partition, lsn)
@@ -437,7 +438,7 @@ def _read_rows(image: TableImage, lower: bytes, packer: Packer) -> bytes | None:
 
 
 def _read_erased_lsn(image: TableImage) -> int:
-    """Returns the LSN of the last erasure whose scrub is due, or 0."""
+    """Returns the LSN of the last erasure whose data is due to be removed from files, or 0."""
     scrub_key = bytes([TableId.SCRUBS]) + SCRUB_KEY
     with closing(image.rows(scrub_key)) as rows:
         key, value = next(rows, (b"", b""))

@@ -43,9 +43,10 @@ class ChunkSizes(msgspec.Struct, frozen=True, kw_only=True):
     pack_bytes: int = SNAPSHOT_PACK_BYTES
 
     def chunk_bytes(self, tables_bytes: int, previous: int) -> int:
-        """Returns the average chunk size for tables of this size.
+        """Returns the average chunk size to aim for, in bytes, given the size of the tables.
 
-        Changing the size moves the chunk boundaries, so ``previous`` is kept unless it is far off.
+        ``previous`` is the last snapshot's chunk size. It is kept unless it is far from ideal,
+        because a new size moves the chunk boundaries and prevents chunks from being reused.
         """
         ideal = min(tables_bytes // SNAPSHOT_ROW_CHUNKS_TARGET, SNAPSHOT_ROW_CHUNK_BYTES_MAX)
         ideal = max(ideal, self.chunk_bytes_min)

@@ -179,7 +179,9 @@ class SnapshotScheduler:
         return self._repository.retain
 
     async def delete_before(self, lsns: Mapping[int, int]) -> bool:
-        """Deletes superseded snapshots for an erasure. Returns True once none predates ``lsns``.
+        """Deletes superseded snapshots that contain erased data. Returns True once it is all gone.
+
+        ``lsns`` maps each partition to the LSN before which data was erased.
 
         Raises:
             ErasedDataPinned: The erased data remains only in manually pinned sets.
@@ -206,7 +208,7 @@ class SnapshotScheduler:
 
     @property
     def _recent(self) -> list[SnapshotSet]:
-        """The sets that would exist without any pins."""
+        """The newest snapshot sets, which are retained whether or not they are pinned."""
         return self.sets[: max(2, self.retain)]
 
     def _on_created(self, task: "asyncio.Task[SnapshotSet]") -> None:
@@ -331,10 +333,11 @@ class SnapshotScheduler:
         )
 
     def _since_ms(self, created_ms: int) -> int:
-        """Returns the age of a snapshot.
+        """Returns the age of a snapshot in milliseconds.
 
-        If the clock was set back and the timestamp is in the future, this falls back to the time
-        since this node's last snapshot. Otherwise, none would be due until the clock caught up.
+        If the clock was set back and ``created_ms`` is in the future, this returns the time since
+        this node's last snapshot instead. A negative age would postpone all snapshots until the
+        clock caught up.
         """
         since_ms = self._ports.clock.now_ms() - created_ms
         return since_ms if since_ms >= 0 else self._age_ms(self._taken_at)
@@ -475,10 +478,11 @@ class SnapshotScheduler:
         log.info("snapshots.taken.alone", partition=processor.partition, lsn=held[0].lsn)
 
     async def _retire_sets(self) -> frozenset[str]:
-        """Deletes old sets to make room for the next, but keeps at least one in case that fails.
+        """Deletes old snapshot sets before a new one is taken.
 
-        Returns the ids of the snapshots that must stay published. This excludes older pinned sets,
-        which would otherwise prevent log trimming.
+        At least one set is kept, in case the new one fails. Returns the IDs of the snapshots that
+        must stay published. Older pinned sets aren't included, because keeping their snapshots
+        published would prevent log trimming.
         """
         kept = max(1, self._repository.retain - 1)
         await self.pins.update(self._recent)

@@ -125,7 +125,10 @@ class Latest(Document, frozen=True, kw_only=True):
 
     @property
     def archived_lsn(self) -> int:
-        """The LSN of the oldest listed snapshot, which every listed snapshot therefore covers."""
+        """The LSN of the oldest listed snapshot, or 0 if there is none.
+
+        Every listed snapshot reflects all records up to this LSN.
+        """
         return self.retained[-1].lsn if self.retained else 0
 
 
@@ -289,7 +292,7 @@ def parse_pack_key(key: str) -> tuple[int, str] | None:
 
 
 def lsn_of(key: str) -> int:
-    """Returns the LSN that an object was uploaded for. Unknown objects sort last."""
+    """Returns the LSN of the snapshot that uploaded an object, or ``sys.maxsize`` if unknown."""
     parsed = parse_snapshot_key(key) or parse_pack_key(key)
     return parsed[0] if parsed is not None else sys.maxsize
 

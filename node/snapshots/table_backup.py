@@ -91,7 +91,10 @@ class FolderImage:
 
 
 class LmdbTableBackup:
-    """A pinned state of an LMDB store. ``scratch`` is a folder that doesn't exist yet."""
+    """A committed state of an LMDB store, which stays available until it is copied or released.
+
+    ``scratch`` is the folder to create for the copy.
+    """
 
     def __init__(self, env: LmdbStore, scratch: Path) -> None:
         self._backup: LmdbBackup = env.begin_backup()

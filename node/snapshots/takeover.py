@@ -29,7 +29,10 @@ class Head(msgspec.Struct, frozen=True):
     set_name: str
 
     def covers(self, other: "Head") -> bool:
-        """Returns whether ``other`` is this head or, because listings can lag, an older one."""
+        """Returns whether ``other`` is in the same generation, and is no newer than this head.
+
+        An older head is accepted because an object store's listings can be stale.
+        """
         is_same = (other.fingerprint, other.generation) == (self.fingerprint, self.generation)
         return is_same and other.set_name <= self.set_name
 

@@ -66,7 +66,9 @@ class SnapshotWriter:
         self._prune_at = 0.0
 
     async def load_latest(self, led: Sequence[Processor]) -> list[Processor]:
-        """Reloads ``latest`` for partitions with a new leader epoch, and returns those.
+        """Reads ``latest.json`` for each partition whose leader epoch changed since the last read.
+
+        Returns the processors of those partitions.
 
         Raises:
             SnapshotForeign: This is a single node, but a snapshot is ahead of its tables.
@@ -184,9 +186,9 @@ class SnapshotWriter:
             self._unpruned.remove(partition)
 
     def _check_free_space(self, waiting: Sequence[HeldPartition]) -> None:
-        """Checks that the copies will fit without using the disk reserve.
+        """Checks that copies of the tables will fit on the disk without using its reserved space.
 
-        Otherwise, the node would reject new work until they had been uploaded.
+        If the copies used the reserve, the node would reject new work until they were uploaded.
         """
         needed, free = sum(item.tables.size for item in waiting), self.ports.free_bytes()
         reserve = self.ports.reserve_bytes()

@@ -31,7 +31,10 @@ class SourceRecord(msgspec.Struct, frozen=True):
 
 
 class SourceBatch(msgspec.Struct, frozen=True):
-    """Consecutive records and the position after them, which can advance without any records."""
+    """Consecutive records from a source, and the position at which to continue reading.
+
+    A batch may advance the position even if it contains no records.
+    """
 
     records: tuple[SourceRecord, ...]
     position: bytes

@@ -98,7 +98,10 @@ def check_properties(properties: Mapping[str, str]) -> None:
 
 
 def is_in_library(name: str) -> bool:
-    """Asks the installed librdkafka, which may be newer than our list, about a property."""
+    """Returns whether the installed librdkafka recognizes a property.
+
+    The library may support newer properties than the ones that perdure lists.
+    """
     if "_" in name or find_spec("confluent_kafka") is None:  # names with "_" are callbacks
         return False
     from confluent_kafka import KafkaException, Producer

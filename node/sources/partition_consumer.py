@@ -129,7 +129,7 @@ class PartitionConsumer:
             await asyncio.sleep(backoff.next_delay_ms() / 1000)
 
     def notify_capacity(self) -> None:
-        """Wakes the consumer to recheck its capacity and its handler."""
+        """Wakes the consumer if it is waiting for capacity, or for its handler to be registered."""
         self._capacity_freed.set()
 
     def statistics(self) -> SourcePartitionStatistics:
@@ -250,7 +250,11 @@ class PartitionConsumer:
         return ""
 
     async def _stop_at(self, index: int, record: SourceRecord, reason: str) -> None:
-        """Stops at a poison record, first rereading any records before it as a shorter batch."""
+        """Handles a record that can't be converted to a call. Always raises ``_Moved``.
+
+        If the record is the first in its batch, the source partition is stopped. Otherwise, the
+        batch is read again up to that record, so that the records before it are still delivered.
+        """
         if index:
             self._count_max = index
         else:

@@ -45,7 +45,7 @@ class StreamAppends(Protocol):
 
 
 class AttemptWriters:
-    """The writers of one attempt."""
+    """Tracks the stream writers that one attempt has opened, and appends their messages."""
 
     def __init__(self, appends: StreamAppends, invocation: InvocationId, attempt: int) -> None:
         self._appends = appends
@@ -54,7 +54,11 @@ class AttemptWriters:
         self._writers: dict[int, _WriterState] = {}
 
     def publish(self, publication: Publication, on_stored: OnStored) -> None:
-        """Appends a publication's messages. An empty publication waits for the earlier ones."""
+        """Appends a publication's messages, and calls ``on_stored`` with True if that succeeded.
+
+        A publication without messages acts as a flush: ``on_stored`` is called once the writer's
+        earlier publications have completed.
+        """
         writer = publication.writer
         if writer is not None:
             state = self._writers[publication.number] = _WriterState(self._invocation, writer)

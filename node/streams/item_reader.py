@@ -54,10 +54,11 @@ def read_items(
 def _near_end(
     store: PartitionStore, stream: Stream, position: int
 ) -> list[tuple[int, StreamItem]] | None:
-    """Returns the items from ``position`` on with their starts, or None if far from the tail.
+    """Returns ``(start position, item)`` pairs from ``position`` to the end of the stream.
 
-    Live readers need only the last few items. These can be found without a scan, because each
-    item's start is the key of the previous item.
+    This is a fast path for readers that have nearly caught up, and returns None if more than a few
+    items are needed. It walks backwards without a table scan, because each item's start is the key
+    of the previous item.
     """
     group, at = stream_group(stream.spec.number), stream.tail
     items: list[tuple[int, StreamItem]] = []
@@ -94,7 +95,7 @@ def _scan(
 
 
 def _cut(payload: bytes, is_json: bool, skip: int, keep: int) -> bytes:
-    """Returns the part of an item between two positions."""
+    """Returns the slice ``[skip:keep]`` of a payload, counting JSON messages or else bytes."""
     if not is_json:
         return payload[skip:keep]
     return b",".join(map(bytes, _MESSAGES(b"[" + payload + b"]")[skip:keep]))

@@ -52,7 +52,7 @@ class WebhookGuard(msgspec.Struct, frozen=True):
 
 
 class Delivery(msgspec.Struct):
-    """A wake that is to be delivered to a consumer."""
+    """A notification (a *wake*) that tells a consumer which streams have new content."""
 
     wake_id: str
     generation: int
@@ -90,7 +90,7 @@ class ConsumerResponse(msgspec.Struct):
 
 
 class WakeDelivery:
-    """Delivers wakes, and counts them in ``StreamAccess.wakes``."""
+    """Notifies consumers of new content, and counts the deliveries in ``StreamAccess.wakes``."""
 
     def __init__(
         self,
@@ -154,7 +154,10 @@ class WakeDelivery:
     async def _append(
         self, name: str, subscription: Subscription, delivery: Delivery
     ) -> ConsumerResponse:
-        """Appends a wake message, using the generation as the producer epoch to deduplicate it."""
+        """Notifies a consumer by appending a message to the subscription's wake stream.
+
+        The wake's generation is used as the producer epoch, so a retry doesn't add a duplicate.
+        """
         spec = subscription.spec
         message = WakeMessage(
             subscription_id=id_of(name),

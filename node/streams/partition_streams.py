@@ -148,7 +148,10 @@ class PartitionStreams:
                 self.followers.on_change(key, stream)
 
     def ended(self, invocation: InvocationId) -> None:
-        """Releases the readers of an invocation that completed without publishing anything."""
+        """Wakes the readers that are waiting for the output of a completed invocation.
+
+        If the invocation never published anything, there is no stream change to wake them.
+        """
         if self._readers.are_waiting:
             self._readers.proceed(invocation_streams(invocation))
 
@@ -312,10 +315,10 @@ class PartitionStreams:
         number: int,
         respond: Respond,
     ) -> None:
-        """Appends for attempt ``number`` (-1 if stale), creating the stream on first use.
+        """Appends to an invocation's stream, creating the stream if necessary.
 
-        A close is acknowledged but deferred until the invocation completes, because a later attempt
-        may still need to write.
+        ``number`` is the writer's attempt, or -1 if that attempt is over. A close is acknowledged
+        but deferred until the invocation completes, because a later attempt may need to write.
         """
         row = self._store.invocations.get(owner)
         if row is None or number < 0:
@@ -391,7 +394,11 @@ class PartitionStreams:
         self.append(append, on_done)
 
     def _free_capacity(self, stream: Stream, payload: bytes) -> None:
-        """Enforces the size limit by rejecting the append or dropping the oldest eighth."""
+        """Enforces a stream's size limit before ``payload`` is appended.
+
+        If the payload doesn't fit, this either raises ``BodyTooLarge`` or, where allowed, drops the
+        oldest content to free about an eighth of the limit.
+        """
         limit = self._limits.bytes_max
         if stream.size + len(payload) <= limit:
             return

@@ -187,7 +187,10 @@ class StreamFollowers:
         return StreamChanges(self._feed, number, grown, is_list=True, after=after)
 
     def _describe(self, key: bytes) -> GrownStream | None:
-        """Returns a stream's current end, or None if it is gone and its name is unknown."""
+        """Returns a stream's name and end offset. The offset is None if the stream was deleted.
+
+        Returns None for a deleted stream whose name can't be recovered from ``key``.
+        """
         stream = self._store.streams.get(key)
         if stream is not None and stream.state in _KNOWN_STATES:
             return GrownStream(stream.spec.name, _end(stream))

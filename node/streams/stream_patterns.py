@@ -61,7 +61,7 @@ def _fits(part: str, segment: str) -> bool:
 
 
 def _has_in_order(segment: str, texts: Sequence[str], begin: int, kept: int) -> bool:
-    """Returns whether ``texts`` occur in order between ``begin`` and the last ``kept`` chars."""
+    """Returns whether ``texts`` occur in order in ``segment[begin : len(segment) - kept]``."""
     for text in texts:
         index = segment.find(text, begin, len(segment) - kept)
         if index < 0:

@@ -161,7 +161,10 @@ class SubscriptionService:
         return self.ports
 
     def _changing(self, type: type[T], change: Change[T]) -> Callable[[Call], Awaitable[Reply]]:
-        """Wraps ``change`` in a handler that loads and saves the state, or responds with 404."""
+        """Returns a handler that loads a subscription, applies ``change`` and saves the result.
+
+        The handler responds with 404 if the subscription doesn't exist.
+        """
 
         async def run(call: Call) -> Reply:
             state = SubscriptionState.read(call.state)
@@ -419,7 +422,10 @@ class SubscriptionService:
     async def _query_partition(
         self, key: str, partition: int, state: SubscriptionState
     ) -> tuple[int, int, list[GrownStream], bool]:
-        """Returns a partition's feed, change number and streams, and whether that is a listing."""
+        """Fetches all pages of one partition's changes to the followed streams.
+
+        Returns ``(feed, number, streams, is_list)``. See ``StreamChanges`` for their meanings.
+        """
         access = self._opened().access
         after = ""
         feed, number = state.subscription.feeds.get(partition, (0, 0))
@@ -504,7 +510,11 @@ def _check_size(state: SubscriptionState) -> None:
 
 
 def _is_over(subscription: Subscription, delivery: Delivery) -> bool:
-    """Returns whether a wake has ended. A delivery can arrive before its wake has been saved."""
+    """Returns whether a delivery is obsolete, because its wake has already ended.
+
+    A delivery can run before its wake has been saved, so one whose generation is ahead of the
+    subscription's is still valid.
+    """
     if subscription.generation != delivery.generation:
         return subscription.generation > delivery.generation
     return subscription.wake is None or subscription.wake.id != delivery.wake_id

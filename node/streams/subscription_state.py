@@ -280,9 +280,10 @@ class SubscriptionState:
         )
 
     def begin(self, id: str, now_ms: int, worker: str = "") -> list[StreamLink]:
-        """Starts a wake or claims the current one, and returns its pending streams.
+        """Starts a wake, or assigns the current one to ``worker``.
 
-        A webhook's lease starts immediately. Any other lease starts when a consumer claims it.
+        Returns the streams that have pending content. For a webhook subscription, the lease starts
+        immediately. Otherwise, it starts only when ``worker`` is given.
         """
         known = self.subscription
         has_lease = bool(worker) or known.spec.type == WEBHOOK

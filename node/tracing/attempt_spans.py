@@ -84,7 +84,7 @@ class AttemptTrace:
         return _TracingResolver(inner, self.context)
 
     def sent(self, entry: Entry) -> None:
-        """Tracks pending steps from a journal entry that is sent to the service."""
+        """Updates the set of unfinished steps when a journal entry is sent to the service."""
         if not self.context.is_sampled:
             return
         if entry.type == T.RUN_COMMAND and self._is_replaying:  # `received` handles new commands

@@ -10,7 +10,7 @@ _SECURE = ("https", "grpcs", "otlp+https")
 
 
 class CollectorAddress(msgspec.Struct, frozen=True):
-    """One way to reach a collector."""
+    """The protocol and address with which to connect to an OpenTelemetry collector."""
 
     is_grpc: bool
     is_secure: bool

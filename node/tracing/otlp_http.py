@@ -68,7 +68,10 @@ class HttpExporter:
 
 
 def read_variable(name: str, prefix: str = "OTEL_EXPORTER_OTLP") -> str:
-    """Returns an exporter option. The variable for traces overrides the one for all signals."""
+    """Reads an exporter option from the environment, or returns an empty string.
+
+    ``{prefix}_TRACES_{name}`` takes precedence over ``{prefix}_{name}``.
+    """
     return os.environ.get(f"{prefix}_TRACES_{name}") or os.environ.get(f"{prefix}_{name}", "")
 
 

@@ -214,7 +214,11 @@ class Tracer:
         return self._entropy.bits(64) or 1
 
     def now_ns(self) -> int:
-        """Returns Unix nanoseconds from the monotonic clock, resynchronizing it if it drifts."""
+        """Returns the current Unix time in nanoseconds.
+
+        The time is the monotonic clock plus an offset, which is corrected if the result drifts too
+        far from the wall clock.
+        """
         now = self.at_ns(self._clock.monotonic())
         wall = self._clock.now_ms() * 1_000_000
         if abs(now - wall) > _CLOCK_DRIFT_NS_MAX:

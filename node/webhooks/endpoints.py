@@ -26,7 +26,10 @@ class Receiver(Protocol):
         ...
 
     def failing(self) -> dict[str, str]:
-        """Returns the webhooks that recently rejected their latest request, with the reasons."""
+        """Returns the reasons for recent rejections, by webhook name.
+
+        A webhook is included only if its latest request was rejected.
+        """
         ...
 
 

@@ -123,7 +123,7 @@ def _has_call_options(catalogue: Catalogue, service: str, route: Route) -> bool:
 
 
 def _forward(name: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
-    """Returns the target and retention periods for delivery through ``forward``."""
+    """Returns the target and retention periods of the built-in handler that forwards events."""
     route = catalogue.latest(SERVICE, FORWARD)
     assert route is not None
     kind = route.handler.kind
@@ -131,7 +131,10 @@ def _forward(name: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
 
 
 def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalogue) -> Ruleset:
-    """Returns the ruleset with every hook that targets one of ``handlers`` set to forwarding."""
+    """Returns a ruleset in which hooks no longer call any of ``handlers`` directly.
+
+    Their events go through ``WebhookDelivery.forward`` instead, which applies the call options.
+    """
     changed = dict(ruleset.hooks)
     for name, hook in ruleset.hooks.items():
         if f"{hook.target.service}/{hook.target.handler}" in handlers:
@@ -146,10 +149,11 @@ def handlers_with_call_options(services: Iterable[Service]) -> set[str]:
 
 
 def forward_outdated(ruleset: Ruleset, catalogue: Catalogue) -> Ruleset:
-    """Switches hooks to forwarding if their stored target no longer matches the handler.
+    """Returns a ruleset in which outdated hooks deliver through ``WebhookDelivery.forward``.
 
-    The switch is never reversed, so nodes with different registries or defaults can't keep
-    overwriting each other's changes.
+    A hook is outdated if its handler's kind or retention has changed, or if the handler now has
+    call options. The switch is never reversed, so nodes with different registries or defaults can't
+    keep overwriting each other's changes.
     """
     outdated = set[str]()
     for hook in ruleset.hooks.values():
