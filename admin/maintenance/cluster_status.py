@@ -234,7 +234,10 @@ def read_cluster_status(
 
 
 def _apply_version(runtime: Runtime) -> int:
-    """Returns the highest apply version of any local partition, which all nodes support."""
+    """Returns the highest apply version of any local partition.
+
+    A partition uses a version only once all nodes support it.
+    """
     stores = (local.processor.store for local in runtime.partitions)
     return max((store.apply_version for store in stores), default=1)
 
@@ -373,7 +376,7 @@ def _partition(
 
 
 def _is_moving(seen: View, partition: int, leaderless_ms: int) -> bool:
-    """True if the partition is between two leaders, and the previous one has not failed."""
+    """Returns whether a partition is briefly without a leader because of a planned handover."""
     report = acting_leader(seen, partition)
     opened = segment_chain.open_segment(seen.partitions[partition])
     if opened is None or (report is not None and report.role is Role.LEADER):

@@ -134,7 +134,11 @@ class LogMaintenance:
         return self._results.get(partition)
 
     def verifications(self) -> tuple[Verification, ...]:
-        """Returns each partition's latest verification, unless it is unfinished or transient."""
+        """Returns the latest verification of each partition's log.
+
+        A verification is omitted if it is still running, or if the next trim will resolve the
+        problem that it found.
+        """
         return tuple(
             verification
             for verification in self._results.values()

@@ -1,6 +1,7 @@
-"""The components of a started node that operators can inspect or change.
+"""The components of a running node that operators can inspect or change.
 
-The struct is frozen and complete, so the admin API never has to check whether a component is open.
+``NodeComponents`` is created after they have all been opened, and never changes. The admin API
+therefore doesn't have to check whether a component is ready.
 """
 
 from collections.abc import Callable
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 
 
 class NodeComponents(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of startup, as the admin API and maintenance see it."""
+    """The parts of a running node that the admin API and the maintenance service use."""
 
     config: Config
     supervisor: Supervisor

@@ -73,13 +73,17 @@ def replica_problems(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _is_damaged(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """True while a replica is about to set its damaged file aside."""
+    """Returns whether this node's replica has an unreadable tables file that it will replace."""
     reason = part.broken_because or ""
     return not status.is_single_node and reason.startswith(f"[{StoreUnreadable.code}]")
 
 
 def _of_damaged_tables(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports damaged files until they are deleted, because the disk may be failing."""
+    """Reports partitions whose tables were damaged on this node.
+
+    Damage may mean that the disk is failing. The report therefore remains after the tables have
+    been replaced, until the operator deletes the damaged file.
+    """
     damaged = [
         part
         for part in status.partitions
@@ -172,7 +176,10 @@ def _of_waiting(status: ClusterStatus, partitions: list[int], waiting: Wait) -> 
 
 
 def _of_unsafe(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports segments that were closed without a quorum, until they have been trimmed."""
+    """Reports log segments that were closed without a quorum, or are about to be.
+
+    A closed segment is reported until it has been trimmed from the log.
+    """
     pending, closed = dict[str, list[int]](), list[Problem]()
     advice = (
         "this is shown until the log is trimmed. If you use snapshots, take a set: perdure "
@@ -296,7 +303,10 @@ def _is_blocked(status: ClusterStatus, part: PartitionStatus) -> bool:
 
 
 def _is_under_replicated(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """True if a segment lacks copies, as after a disk loss or a single node's promotion."""
+    """Returns whether any segment of a partition's log has too few copies.
+
+    This happens after a disk is lost, or after a single node is turned into a cluster.
+    """
     return any(
         segment.is_under_replicated or segment.replication < status.cluster.replication
         for segment in part.meta.chain

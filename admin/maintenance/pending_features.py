@@ -39,7 +39,7 @@ FEATURES = {
 
 
 class HeldBack(msgspec.Struct, frozen=True):
-    """An apply version that no partition uses yet."""
+    """An apply version that the cluster can't use yet, and the reasons why."""
 
     version: int
     # The names of the nodes that don't support the version.
@@ -54,9 +54,10 @@ def features_after(version: int) -> list[str]:
 
 
 def find_held(held_version: int, nodes: Sequence[NodeMeta]) -> tuple[HeldBack, ...]:
-    """Describes a held upgrade.
+    """Returns the next apply version of an upgrade that is waiting to be finalized.
 
-    Held nodes announce the old apply version, so their releases are read from their registers.
+    Until then, even upgraded nodes announce ``held_version``. The nodes that still need an upgrade
+    are therefore identified by the release in their metadata.
     """
     return (HeldBack(held_version + 1, _not_upgraded(nodes), is_held=True),)
 

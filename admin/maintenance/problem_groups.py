@@ -69,7 +69,11 @@ def group_problems(detected: Iterable[Problem]) -> list[Problem]:
 
 
 def _explains(cause: Problem, problem: Problem) -> bool:
-    """Returns whether ``cause`` explains a problem, including all nodes that it affects."""
+    """Returns whether ``problem`` is a consequence of ``cause``.
+
+    The cause must affect at least one node in ``problem.caused_by``, and every node in
+    ``problem.nodes``.
+    """
     nodes = set(cause.nodes)
     return not nodes.isdisjoint(problem.caused_by) and nodes.issuperset(problem.nodes)
 

@@ -54,7 +54,7 @@ _LOG_FINDINGS = {
 
 
 def problems(status: ClusterStatus) -> list[Problem]:
-    """Returns the causes that this node knows of, with their consequences, most severe first."""
+    """Returns the problems that this node knows of, grouped by root cause, most severe first."""
     return group_problems(detect_problems(status))
 
 
@@ -221,7 +221,10 @@ def _of_log_servers(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _of_idle_nodes(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports more nodes than partitions, unless the extra nodes are needed for the copies."""
+    """Reports that the cluster has too few partitions for every node to lead one.
+
+    Nothing is reported if all of the nodes are needed to hold a partition's replicas.
+    """
     nodes = {node.node: node.value for node in status.nodes}
     zones = [value.zone for value in nodes.values() if value.may_work]
     home = next((zone for zone in leader_zones(nodes) if zone in zones), None)
@@ -303,6 +306,6 @@ def _voters(status: ClusterStatus) -> list[NodeStatus]:
 
 
 def _missing_voters(status: ClusterStatus) -> tuple[str, ...]:
-    """Returns the names of the voters that are down, or have lost their votes with their disk."""
+    """Returns the names of the metadata voters that are down or have lost their disk."""
     voters = _voters(status)
     return status.names_of(n.node for n in voters if not status.is_up(n) or n.value.is_disk_lost)

@@ -1,7 +1,8 @@
-"""The second half of ``perdure cluster recover``, which needs working metadata.
+"""Disaster recovery, which lets a cluster continue without permanently lost nodes.
 
-It removes the lost nodes, and permits an unsafe close of every log that can't continue otherwise.
-Each step is derived from the registers, so a recovery can be interrupted and repeated.
+``perdure cluster recover`` first restores the metadata quorum. This module then removes the lost
+nodes, and permits an unsafe close of every log that can't continue otherwise. Each step is derived
+from the registers, so a recovery can be interrupted and repeated.
 """
 
 from collections.abc import Sequence

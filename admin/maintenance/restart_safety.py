@@ -24,9 +24,10 @@ _IMPACTS = {
 
 
 def restart_blockers(status: ClusterStatus) -> list[str]:
-    """Returns why a restart would be unsafe now, apart from critical problems.
+    """Returns the reasons why restarting a node would be unsafe now.
 
-    A single node has no other node to rely on, so it only has to be serving.
+    The caller has to check for critical problems separately. A single node has no redundancy to
+    check, so it only needs a leader for every partition.
     """
     leaderless = [part.partition for part in status.partitions if part.leader is None]
     blockers = [f"no leader is known for {list_partitions(leaderless)}"] if leaderless else []
@@ -41,7 +42,7 @@ def restart_blockers(status: ClusterStatus) -> list[str]:
 
 
 def _is_standalone(status: ClusterStatus) -> bool:
-    """True if the nodes are one standalone machine's engine processes, without redundancy."""
+    """Returns whether all nodes run on one machine, without replication."""
     hosts = {node.value.addresses.fabric.rpartition(":")[0] for node in status.nodes}
     return len(hosts) == 1 and status.cluster.replication == 1
 
@@ -58,7 +59,7 @@ def _of_nodes(status: ClusterStatus) -> Iterator[str]:
 
 
 def _is_relied_on(status: ClusterStatus, node: NodeStatus) -> bool:
-    """True unless the node's votes, tables and open segments have all moved to other nodes."""
+    """Returns whether a node is a metadata voter, or stores tables or an open log segment."""
     segments = filter(None, (open_segment(part.meta) for part in status.partitions))
     return (
         node.value.metadata is MemberState.VOTER

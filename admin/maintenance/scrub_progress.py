@@ -1,4 +1,7 @@
-"""Estimates when erased data leaves a node's files, and finds scrubs that fail or are overdue."""
+"""The progress of scrubs, which remove erased data from a node's tables, log and snapshots.
+
+This module estimates when a scrub will finish, and detects scrubs that are failing or overdue.
+"""
 
 from perdure.admin.maintenance.node_components import NodeComponents
 from perdure.cluster.protocol.trim_policy import DurabilityMode
@@ -21,7 +24,11 @@ _CAUSES: dict[ScrubTarget, str] = {
 def estimate_wait_ms(
     node: NodeComponents, scrub_target: ScrubTarget, *, is_forced: bool = False
 ) -> int | None:
-    """Estimates how long a due scrub waits for snapshots and trimming, or returns None."""
+    """Estimates how long erased data remains in ``scrub_target`` after its scrub becomes due.
+
+    The delay comes from waiting for old snapshots to be replaced and for the log to be trimmed.
+    Returns None if, with the current configuration, that doesn't happen automatically.
+    """
     if scrub_target == "tables" or (scrub_target == "log" and not node.config.is_clustered):
         return 0
     policy, snapshots = trim_policy(node.config), node.config.snapshots

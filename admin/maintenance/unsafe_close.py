@@ -119,9 +119,10 @@ class UnsafeCloser:
     async def _request_state(
         self, partition: int, segment: SegmentMeta, member: Member
     ) -> tuple[SegmentState | None] | None:
-        """Returns a replica's state in a 1-tuple, or None without an authoritative response.
+        """Requests the state of a segment from one replica.
 
-        The state itself is None if the replica stores no part of the segment.
+        Returns ``(state,)`` if the replica stores part of the segment, ``(None,)`` if it confirms
+        that it doesn't, and None if there is no authoritative response.
         """
         request = GetSegmentStates((segment.params(partition).ref,))
         response = await query_replica(self._server, self._transport, member, request)

@@ -59,7 +59,10 @@ _WITHOUT_ZONE_QUORUM = {
 
 
 def outage_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Reports zones and hosts that are down, or that this node's own zone or host is cut off."""
+    """Reports zones and hosts that are down.
+
+    If this node's own zone or host appears to be cut off, only that is reported.
+    """
     if (own := cut_off_domain(status)) is not None:
         yield _of_cut_off(status, own)
         return
@@ -188,7 +191,10 @@ def _of_zone_quorum(status: ClusterStatus, risks: dict[Domain, Risks]) -> Iterat
 
 
 def _lacks_second_zone(status: ClusterStatus) -> bool:
-    """True if writes wait for a second zone, and ``outage_problems`` doesn't report that."""
+    """Returns whether writes are blocked because fewer than two zones can store records.
+
+    Returns False if the cause is an outage that ``outage_problems`` already reports.
+    """
     storing = (node for node in status.nodes if node.value.may_store and status.is_up(node))
     return (
         status.cluster.zone_quorum is ZoneQuorum.ON
@@ -230,7 +236,11 @@ def _of_leader_zones(status: ClusterStatus) -> Iterator[Problem]:
 
 
 def _is_unavoidable(status: ClusterStatus, domain: Domain, risks: Risks) -> bool:
-    """True for one of exactly two zones, if its loss would do no more than stop the cluster."""
+    """Returns whether the risks of losing ``domain`` are inherent in having only two zones.
+
+    Even a well-configured cluster may stop when it loses one of two zones. Losing data or all of
+    the metadata voters is avoidable.
+    """
     is_one_of_two = domain.level == "zone" and len(find_zones(status)) == 2
     is_safe = status.cluster.zone_quorum is ZoneQuorum.ON and bool(risks)
     has_other_voter = not _voters(status) or not _voters(status) <= domain.nodes
@@ -253,7 +263,10 @@ def _reduce_risks(status: ClusterStatus, domain: Domain, risks: Risks) -> str:
 
 
 def _spread_copies(status: ClusterStatus, domain: Domain, risks: Risks) -> Iterator[str]:
-    """Yields the steps that protect logs and tables. Waiting helps only if copies can move."""
+    """Yields advice on how to protect logs and tables against the loss of ``domain``.
+
+    It suggests waiting only if the cluster is able to move copies elsewhere automatically.
+    """
     cluster = status.cluster
     needs_zone_quorum = domain.level == "zone" and status.zone_quorum in _WITHOUT_ZONE_QUORUM
     if Impact.RECORDS_LOST in risks and needs_zone_quorum:

@@ -124,7 +124,11 @@ class MetricsEndpoint:
         return True
 
     def _respond_health(self, exchange: Exchange) -> None:
-        """Fails if another engine process hangs, so that a liveness probe restarts the machine."""
+        """Responds to ``GET /health``.
+
+        If this endpoint covers the whole machine and another engine process is unresponsive, the
+        status is 503, so that a liveness probe triggers a restart.
+        """
         document = self._read_health()
         unresponsive = self._health.unresponsive_siblings() if self._covers_machine else []
         if unresponsive:

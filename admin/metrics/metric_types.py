@@ -58,24 +58,24 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 def counter(name: str, meaning: str, read: Callable[[S], Value | Series], *labels: str) -> Row[S]:
-    """Returns a row for a counter."""
+    """Declares a counter whose value is returned by ``read``."""
     return Row(Metric(name, Kind.COUNTER, meaning, labels), read)
 
 
 def gauge(name: str, meaning: str, read: Callable[[S], Value | Series], *labels: str) -> Row[S]:
-    """Returns a row for a gauge."""
+    """Declares a gauge whose value is returned by ``read``."""
     return Row(Metric(name, Kind.GAUGE, meaning, labels), read)
 
 
 def summary(name: str, meaning: str, read: Callable[[S], Value | Series], *labels: str) -> Row[S]:
-    """Returns a row for a summary, whose values are ``SummaryStatistics``."""
+    """Declares a summary metric, whose values are ``SummaryStatistics``."""
     return Row(Metric(name, Kind.SUMMARY, meaning, labels), read)
 
 
 def count_only_summary(
     name: str, meaning: str, read: Callable[[S], Value | Series], *labels: str
 ) -> Row[S]:
-    """Returns a row for a summary that reports only ``_count``."""
+    """Declares a summary metric that reports only its ``_count`` series."""
     return Row(Metric(name, Kind.COUNT, meaning, labels), read)
 
 
@@ -84,7 +84,7 @@ def metrics_of(rows: Iterable[Row[S]]) -> tuple[Metric, ...]:
 
 
 def sample_rows(rows: Iterable[Row[S]], statistics: S) -> Iterator[Sample]:
-    """Reads the rows from one object, and yields their samples grouped by metric."""
+    """Reads each metric in ``rows`` from ``statistics``, and yields its samples."""
     for row in rows:
         yield from _sample(row, statistics, ())
 

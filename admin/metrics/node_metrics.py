@@ -559,5 +559,8 @@ SNAPSHOTS: tuple[Row[SnapshotStatistics], ...] = (
 
 
 def _lag(p: PartitionStatistics) -> int:
-    """Returns the number of unapplied records, or 0 on a follower, whose log tail is stale."""
+    """Returns the number of log records that the leader hasn't applied yet.
+
+    A follower reports 0, because its statistics don't track the current end of the log.
+    """
     return p.leader.log.tail_lsn - 1 - p.processor.applied_lsn if p.leader.is_leading else 0

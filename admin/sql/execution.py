@@ -242,7 +242,7 @@ def _resolve(future: asyncio.Future[None]) -> None:
 
 
 def _ignore() -> None:
-    """Acknowledges the last chunk, which the producer doesn't wait for."""
+    """A no-op ``on_consumed`` callback for the last chunk, which needs no backpressure."""
 
 
 def _session(tables: dict[str, Table], memory_bytes_max: int) -> Any:

@@ -21,7 +21,10 @@ _GROUPS_MAX = 256
 
 
 def searched_keys(need: ScanRequirements, service_column: str, key_column: str) -> list[str] | None:
-    """Returns the keys if there is a single scan that filters by key but not by service."""
+    """Returns the object keys to look up with a skip scan, or None if one can't be used.
+
+    The statement must scan the table only once, and filter by key but not by service.
+    """
     if len(need.scans) > 1:
         return None
     equal = need.scans[0].equal

@@ -18,7 +18,7 @@ log = logger("query")
 
 
 class LocalSnapshot(NamedTuple):
-    """Snapshots by partition, running sessions by invocation, and rules by pattern."""
+    """The table snapshots, invoker sessions and limit rules that a query reads on this node."""
 
     snapshots: dict[int, Snapshot]
     sessions: dict[InvocationId, SessionStatistics]

@@ -49,7 +49,10 @@ if TYPE_CHECKING:  # importing it loads the query engine
 
 
 class RemainingChunks:
-    """Iterates over a result after its first chunk. Each step acknowledges the previous chunk."""
+    """An async iterator over the chunks of a query result that follow the first one.
+
+    Requesting a chunk marks the previous one as consumed, which lets the query thread produce more.
+    """
 
     def __init__(self, chunks: AsyncGenerator[ResultChunk], first: ResultChunk) -> None:
         self._chunks = chunks

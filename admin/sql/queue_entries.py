@@ -166,7 +166,10 @@ def _status(r: InvocationRow) -> str:
 
 
 def _has_lock(r: InvocationRow) -> bool:
-    """Returns whether an invocation holds its object's lock, as it does from start to finish."""
+    """Returns whether an invocation holds its object's lock.
+
+    An invocation of an exclusive handler holds the lock from when it starts until it completes.
+    """
     is_exclusive = r.row.spec.target.kind == HandlerKind.EXCLUSIVE
     return is_exclusive and r.status not in (*_UNSTARTED, Status.COMPLETED)
 
@@ -189,7 +192,10 @@ def _next_at(r: InvocationRow) -> int | None:
 
 
 def _attempts(r: InvocationRow) -> int | None:
-    """Returns 0 if the invocation hasn't started, or None since no total is tracked."""
+    """Returns an invocation's number of attempts, or None if the number is unknown.
+
+    No total is tracked, so the number is known only before the invocation starts.
+    """
     return 0 if r.status in _UNSTARTED else None
 
 

@@ -228,7 +228,7 @@ class RemoteScanServer:
         return statement
 
     def _next_thread(self) -> Executor:
-        """Assigns a thread to a new scan, round-robin. It produces all of the scan's chunks."""
+        """Returns the thread that will run a new scan from start to finish, chosen round-robin."""
         if len(self._threads) < QUERY_REMOTE_SCAN_THREADS:
             self._threads.append(SingleThreadExecutor(f"query-remote-{len(self._threads)}"))
             return self._threads[-1]

@@ -465,7 +465,11 @@ def _subscriptions(
 
 
 def _with_root(name: str) -> Callable[[_SubscriptionRow], str | None]:
-    """Returns a column with a stream name or pattern, prefixed with the subscription's root."""
+    """Returns a column function that reads the attribute ``name`` of a stream subscription.
+
+    The attribute is a relative stream name or pattern, so the function prepends the subscription's
+    root path.
+    """
 
     def read(row: _SubscriptionRow) -> str | None:
         attribute: str = getattr(row.found.spec, name)

@@ -71,7 +71,11 @@ class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
             raise CrossSiteRequest("ui.mode is read-only, so the web UI can't make changes")
 
     def _is_known(self, host: str) -> bool:
-        """Returns whether a host name is trusted, because no other site can be using it."""
+        """Returns whether a ``Host`` header is safe from DNS rebinding.
+
+        IP addresses, private names and configured hosts are accepted, because another site can't
+        use them as its own name.
+        """
         name = _without_port(host)
         is_private = "." not in name or name.endswith(_PRIVATE_DOMAINS)
         return is_private or name in self.hosts or _is_ip(name)

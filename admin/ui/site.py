@@ -201,7 +201,10 @@ def _with_imports(contents: dict[str, bytes], files: list[str]) -> list[str]:
 def _shown_module(
     pages: dict[str, list[tuple[str, str]]], parts: list[str]
 ) -> list[tuple[str, str]]:
-    """Returns a list with the route's ``(bundle, module)`` pair, or an empty list if unknown."""
+    """Finds the JavaScript module that renders the page at the URL path ``parts``.
+
+    Returns a list with one ``(bundle, module)`` pair, or an empty list if there is no such page.
+    """
     for count in (2, 1):
         options = pages.get("/".join(parts[:count]), [])
         if 0 <= len(parts) - count < len(options):

@@ -45,10 +45,12 @@ class UnauthenticatedCaller(msgspec.Struct, kw_only=True):
 class PortAuthStatus(msgspec.Struct, kw_only=True):
     """Whether a port requires an API key, and why.
 
-    `setting` is this node's setting, which overrides the cluster-wide `cluster` unless it is
-    `auto`. `is_local` is true if the port listens on loopback. `strangers` lists the callers that
-    have sent no credentials since the nodes started, most recent first, and `refused` lists callers
-    with invalid credentials.
+    - `cluster` is the cluster-wide authentication mode.
+    - `setting` is this node's own mode. Unless it is `auto`, it overrides `cluster`.
+    - `is_local` is true if the port listens on loopback.
+    - `strangers` lists the callers that have sent requests without credentials since the nodes
+      started, most recent first.
+    - `refused` lists the callers that have sent invalid credentials.
     """
 
     port: Port
@@ -180,7 +182,7 @@ def _counted(callers: UnidentifiedCallers) -> list[UnauthenticatedCaller]:
 
 @ROUTES.add("DELETE", "/perdure/sessions/{caller}", permission=Permission.OWN, errors=(400, 503))
 async def end_sessions(context: Context, request: Request) -> None:
-    """Sign a caller out of all browser sessions. Its API key or rule remains valid."""
+    """Sign a caller out of all browser sessions, without revoking its API key or permissions."""
     caller = request.parameters["caller"]
     if "/" not in caller:
         raise BadRequest(

@@ -132,10 +132,11 @@ async def get_key(context: Context, request: Request) -> KeySummary:
 
 
 def check_role(context: Context, role: str | None, permissions: Iterable[str]) -> None:
-    """Checks that all nodes support a role and permissions, which matters during an upgrade.
+    """Checks that every node's release supports the given role and permissions.
 
     Raises:
-        NotImplementedHere: Older nodes would be unable to read a register containing them.
+        NotImplementedHere: Some nodes haven't been upgraded, and wouldn't be able to decode the
+            stored role or permissions.
     """
     permissions = {name.strip().lower() for name in permissions}
     if role == Role.SERVICE or Permission.CONNECT in permissions:

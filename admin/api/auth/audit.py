@@ -61,7 +61,10 @@ class AuditPage(msgspec.Struct, kw_only=True):
     errors=(501,),
 )
 async def list_audit_lines(context: Context, request: Request) -> AuditLines:
-    """List the latest audit log lines from all nodes, or from a partition's leader."""
+    """List the latest audit log lines from all nodes.
+
+    With `partition`, return only the lines from the node that leads that partition.
+    """
     audit, limit, text = _log(context), request.get(LIMIT), request.get(TEXT) or ""
     lines = _decode(await audit.run_reader(partial(read_newest, audit.folder, limit, text)))
     is_complete = True

@@ -38,7 +38,11 @@ class NewRule(GrantedPermissions, kw_only=True):
 
 
 class IdentityRule(NewRule, kw_only=True):
-    """A rule, whose ID is derived from its content. `is_in_file` marks access file rules."""
+    """A rule that grants permissions to callers from an identity source.
+
+    `id` is derived from the rule's content. `is_in_file` is true if the rule is defined in this
+    node's access file.
+    """
 
     id: str
     is_in_file: bool
@@ -197,7 +201,10 @@ def _is_in_file(context: Context, name: str) -> bool:
 
 
 def _check_changeable(context: Context, name: str) -> None:
-    """Rejects changes to a source in the access file, which overrides the register."""
+    """Raises Conflict if the identity source is defined in the access file.
+
+    The file takes precedence, so a change made through the API would have no effect.
+    """
     if _is_in_file(context, name):
         raise Conflict(f"{name} is defined in the access file: change it there")
 

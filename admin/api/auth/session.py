@@ -51,14 +51,16 @@ class Features(msgspec.Struct):
 
 
 class Session(msgspec.Struct, kw_only=True):
-    """The node, the user's permissions and the web UI settings.
+    """The node's details, the user's permissions and the web UI settings.
 
-    `rights` describes what the user can change and whether payloads are visible. `may_inspect` is
-    true if the user has the `inspect` permission for at least some invocations. `user` is the
-    caller's name, and `has_cookie` is true after a browser sign-in. `is_closed` is true if the
-    admin port requires an API key, and `is_local` if it listens only on localhost. `node_time` is
-    the node's clock, on which all times in responses are based. `problem` is the most severe
-    problem that prevents the cluster from working.
+    - `rights` describes what the user can change, and whether payloads are visible.
+    - `may_inspect` is true if the user has the `inspect` permission for at least some invocations.
+    - `is_local` is true if the admin port listens only on localhost.
+    - `is_closed` is true if the admin port requires an API key.
+    - `user` is the caller's name.
+    - `has_cookie` is true if the user has signed in with a browser.
+    - `node_time` is the current time on the node's clock, which all responses use.
+    - `problem` is the most severe problem that prevents the cluster from working.
     """
 
     version: str

@@ -119,10 +119,13 @@ class Consequence(msgspec.Struct):
 
 
 class Problem(msgspec.Struct):
-    """A root cause, with advice for fixing it. It is at least as severe as its consequences.
+    """A problem with the cluster, its consequences, and advice for fixing it.
 
-    `node` is set if only that node can detect the problem. `nodes` are the nodes that it takes out
-    of service. `caused_by` appears only before grouping, and refers to another problem's `nodes`.
+    - `severity` is at least as high as the severity of each consequence.
+    - `node` is the node that detected the problem. It is set only if no other node can detect it.
+    - `nodes` lists the nodes that the problem takes out of service.
+    - `caused_by` lists the nodes whose own problems may explain this one. It is present only if the
+      problems haven't been grouped by cause.
     """
 
     severity: Severities
@@ -135,11 +138,13 @@ class Problem(msgspec.Struct):
 
 
 class Cluster(msgspec.Struct, kw_only=True):
-    """The cluster's status as seen by the node in `seen_by`, most severe problem first.
+    """The cluster's status, as seen by the node named in `seen_by`.
 
-    `zone_quorum` is `on` if records are committed in two zones, and otherwise gives the reason.
-    `leader_zones` lists the zones that are currently preferred for leaders. `restart_blockers`
-    is empty when it is safe to restart a node.
+    - `problems` starts with the most severe problem.
+    - `zone_quorum` is `on` if records are committed in two zones. Any other value explains why they
+      aren't.
+    - `leader_zones` lists the zones that are currently preferred for leaders.
+    - `restart_blockers` is empty when it is safe to restart a node.
     """
 
     name: str

@@ -29,8 +29,9 @@ class PartitionDisk(msgspec.Struct, kw_only=True):
 
 
 class Disk(msgspec.Struct, kw_only=True):
-    """A node's disk usage. `is_full` is true while it rejects new work to protect its reserve.
+    """A node's disk usage.
 
+    `is_full` is true while the node rejects new work in order to keep `reserve_bytes` free.
     `reclaimed_bytes` is the space freed by compactions since the node started.
     """
 

@@ -89,7 +89,11 @@ class SegmentComparison(msgspec.Struct, kw_only=True):
 
 
 class TablesDifference(msgspec.Struct):
-    """The nodes with the authoritative tables and those with diverging tables, as of `lsn`."""
+    """A mismatch between the copies of a partition's tables, as of the record at `lsn`.
+
+    `right` lists the nodes with the authoritative copy, and `wrong` lists the nodes whose copies
+    differ from it.
+    """
 
     lsn: Count
     right: list[str]
@@ -189,7 +193,7 @@ def log_detail(part: PartitionStatus, status: ClusterStatus) -> LogDetail:
 
 
 def verification_json(verification: Verification, status: ClusterStatus) -> LogVerification:
-    """Converts a verification, which may still be running."""
+    """Converts a running or finished log verification to its API representation."""
     ended_at_ms, tables = verification.ended_at_ms, verification.tables
     return LogVerification(
         partition=verification.partition,
@@ -224,7 +228,10 @@ def seal_json(part: PartitionStatus, done: SealResult, status: ClusterStatus) ->
 def unsafe_close_json(
     part: PartitionStatus, examination: UnsafeCloseAssessment, status: ClusterStatus
 ) -> LogUnsafeClose:
-    """Converts an assessment, including how the segment was closed if it has been."""
+    """Converts the assessment of an unsafe close to its API representation.
+
+    If the segment has already been closed unsafely, the ``done`` field describes the outcome.
+    """
     segment = examination.segment
     done = unsafe_close_of(part.meta, segment.index)
     return LogUnsafeClose(

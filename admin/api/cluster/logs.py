@@ -206,7 +206,7 @@ def _is_reopened(part: PartitionStatus, before: int) -> bool:
 
 
 async def _refreshed(context: Context, request: Request) -> tuple[LogMaintenance, PartitionStatus]:
-    """Rereads the registers, then returns the log maintenance and the partition's status."""
+    """Returns the node's ``LogMaintenance`` and the requested partition's refreshed status."""
     if context.cluster.control_plane is not None:
         find_partition(context.cluster.status(), request)
         await context.cluster.control_plane.membership.refresh()

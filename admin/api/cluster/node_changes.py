@@ -27,10 +27,12 @@ _ERRORS = (404, 409, 503)
 
 
 class NodeChange(msgspec.Struct, kw_only=True):
-    """The progress of a replacement or removal.
+    """The progress of replacing a node's disk or removing a node.
 
-    `steps` are due (GET) or have been taken (PATCH), and may cause the `losses`. Pass `disks` with
-    every later request, so that it can't affect a disk that has been added since.
+    - `disks` identifies the affected disks. Pass it with every later request, so that the request
+      can't affect a disk that was added in the meantime.
+    - `steps` lists the next steps in a GET response, and the steps just taken in a PATCH response.
+    - `losses` describes what may be lost as a result of those steps.
     """
 
     nodes: list[str]

@@ -56,13 +56,13 @@ class Snapshots(msgspec.Struct, kw_only=True):
 
 
 class SnapshotStarted(msgspec.Struct):
-    """Snapshots are being taken; `GET /perdure/snapshots` shows the result."""
+    """Confirmation that snapshots have started. `GET /perdure/snapshots` shows the result."""
 
     is_taking: bool
 
 
 def set_json(document: snapshot_format.SnapshotSet, pins: Sequence[Pin] = ()) -> SnapshotSet:
-    """Converts a snapshot set. Pins that belong to other sets are ignored."""
+    """Converts a snapshot set to its API representation, looking up its pin in ``pins``."""
     pin = pin_of(pins, document.name)
     return SnapshotSet(
         name=document.name,

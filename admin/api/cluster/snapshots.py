@@ -88,7 +88,7 @@ async def pin_snapshot_set(context: Context, request: Request) -> SnapshotSet:
     "DELETE", _PIN_AT, permission=Permission.OWN, query=(_DRY_RUN,), errors=(404, 409, 500, 503)
 )
 async def unpin_snapshot_set(context: Context, request: Request) -> SnapshotSet:
-    """Remove a snapshot set's pins, so that newer sets replace it."""
+    """Unpin a snapshot set, so that it can be deleted as newer sets are created."""
     pins = _scheduler(context).pins
     return set_json(await pins.unpin(request.parameters["set"], dry_run=request.get(_DRY_RUN)))
 

@@ -77,7 +77,10 @@ def merged_status(
 
 
 def _with_silence(node: NodeStatus, reports: Mapping[NodeId, NodeReport]) -> NodeStatus:
-    """Uses the longest outage that any node measured, as the others may have restarted."""
+    """Returns ``node`` with ``silence`` set to the longest outage that any node has measured.
+
+    A node that restarted during the outage has seen only part of it.
+    """
     measured = [
         Silence(each.silent_ms, each.is_silence_exact)
         for report in reports.values()

@@ -1,4 +1,8 @@
-"""Endpoints for inspecting and finalizing a held upgrade."""
+"""Endpoints for inspecting and finalizing an upgrade.
+
+An operator can put an upgrade on hold, so that it can still be rolled back. The new release's
+features and storage formats then stay disabled until the upgrade is finalized.
+"""
 
 import msgspec
 
@@ -17,8 +21,10 @@ ROUTES = Routes("cluster")
 class Upgrade(msgspec.Struct):
     """The state of the upgrade to this node's release.
 
-    `features` lists what the hold keeps unavailable. `is_complete` is true once all nodes have
-    agreed to the release's formats, and this node's partitions use them.
+    - `is_held` is true while the upgrade is waiting for an operator to finalize it.
+    - `is_complete` is true once all nodes have agreed to the release's formats, and this node's
+      partitions use them.
+    - `features` lists the features that are unavailable until the upgrade is finalized.
     """
 
     release: str
@@ -41,7 +47,7 @@ async def get_upgrade(context: Context, request: Request) -> Upgrade:
     errors=(409, 503),
 )
 async def finalize_upgrade(context: Context, request: Request) -> Upgrade:
-    """End the hold on an upgrade. Earlier releases can't open the data afterwards."""
+    """Finalize an upgrade. Earlier releases can't open the data afterwards."""
     upgrade, plane = context.runtime.upgrade, context.cluster.control_plane
     await upgrade.load()
     if plane is not None and not _upgrade(context).is_complete:

@@ -134,7 +134,11 @@ def _plan(context: Context, chosen: list[NodeStatus]) -> Quorum:
 async def _wait(
     context: Context, store: MetadataStore, names: set[str], *, is_auto: bool
 ) -> Response:
-    """Waits for a move, during which the metadata is unavailable for a second or two."""
+    """Waits until the metadata has moved to the nodes in ``names``.
+
+    The response has status 200 if the move finishes in time, and 202 otherwise. Failed reads are
+    retried, because a move makes the metadata unavailable for a second or two.
+    """
     deadline = context.clock.monotonic() + QUORUM_MOVE_MS / 1000
     quorums = Quorums()
     while context.clock.monotonic() < deadline:

@@ -70,7 +70,10 @@ class SlowInvocation(msgspec.Struct, kw_only=True):
 
 
 class Sampled(TimeSpent, kw_only=True):
-    """Totals for `count` invocations in one bucket of `durations`."""
+    """The total time spent by `count` sampled invocations of similar duration.
+
+    `duration_class` is the index of their bucket in the handler's `durations` histogram.
+    """
 
     duration_class: Count
     count: Count
@@ -92,10 +95,12 @@ class StepTotals(msgspec.Struct, kw_only=True):
 class HandlerTotals(msgspec.Struct, kw_only=True):
     """Totals for a handler's finished invocations on one deployment.
 
-    An entry with empty names aggregates all other handlers. `duration_ms` is the total duration,
-    and `turn_ms` the total time queued before the first attempt. `durations` is a histogram in
-    which bucket n is centred on 2^(n/2) ms. `sampled` and `steps` are based on the journals of up
-    to 128 recent invocations.
+    An entry with empty names combines all handlers that have no entry of their own.
+
+    - `duration_ms` is the sum of the invocations' durations.
+    - `turn_ms` is the total time that they were queued before their first attempts.
+    - `durations` is a histogram in which bucket n is centred on 2^(n/2) ms.
+    - `sampled` and `steps` are based on the journals of up to 128 recent invocations.
     """
 
     service: str

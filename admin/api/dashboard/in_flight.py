@@ -95,7 +95,10 @@ async def _record_point(context: Context) -> None:
 
 
 async def _shared_count(context: Context, partition: int) -> dict[PublicStatus, int]:
-    """Returns a local partition's counts, cached so that all nodes share one scan per minute."""
+    """Counts a local partition's in-flight invocations by status.
+
+    Every node requests these counts once a minute, so they are cached to avoid repeating the scan.
+    """
     name = f"in flight {partition}"
     return await context.shared.get(name, _SHARED_SECONDS, lambda: _count(context, partition))
 

@@ -56,7 +56,10 @@ OF_CLUSTER: dict[Kind, Callable[[Context], Iterable[str]]] = {
 
 
 def find_in_cluster(context: Context, text: str, caller: Caller) -> Iterator[tuple[Kind, str]]:
-    """Yields matching cluster-wide resources, which restricted callers may not see."""
+    """Yields the kind and name of each cluster-wide resource that matches ``text``.
+
+    Yields nothing if the caller is restricted to certain services.
+    """
     if caller.may(Permission.LOOK):
         for kind, names in OF_CLUSTER.items():
             yield from ((kind, name) for name in _best(names(context), text))

@@ -118,9 +118,9 @@ async def get_overview(context: Context, request: Request) -> Response:
     routing=by_partition_parameter,
 )
 async def list_deployment_uses(context: Context, request: Request) -> DeploymentUsage:
-    """List each deployment's in-flight invocations and the services it is the latest for.
+    """List deployments with their in-flight invocations and the services routed to them.
 
-    For a single partition, all invocations are counted, with no upper limit.
+    The counts may be capped. With `partition`, they cover only that partition and are exact.
     """
     partition = request.get(ONE_PARTITION)
     if partition is not None:

@@ -60,10 +60,10 @@ ROUTES = Routes("reading")
 
 
 class Hit(msgspec.Struct, kw_only=True):
-    """A search result. `is_exact` is true if the whole name or ID matched.
+    """A search result.
 
-    `invocation` is set, in list format, for the kinds `invocation`, `awakeable` and
-    `idempotency-key`.
+    `is_exact` is true if the whole name or ID matched. If `kind` is `invocation`, `awakeable` or
+    `idempotency-key`, the `invocation` field contains a summary of the matching invocation.
     """
 
     kind: Literal[
@@ -126,7 +126,11 @@ async def find(context: Context, request: Request) -> Hits:
 
 
 def _rank(hits: Iterable[Hit], text: str) -> list[Hit]:
-    """Removes duplicates, and ranks exact matches first, then the best of each kind in turn."""
+    """Returns the best search results, without duplicates.
+
+    Exact matches come first. Results of different kinds are interleaved a few at a time, so that
+    one kind can't crowd out the others.
+    """
     unique = {(hit.kind, hit.name, hit.service, hit.handler): hit for hit in hits}.values()
     small, counts = text.lower(), Counter[str]()
     ranked: list[tuple[bool, int, Hit]] = []

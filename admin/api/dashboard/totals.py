@@ -46,9 +46,10 @@ class ServiceTotal(msgspec.Struct, kw_only=True):
 class FailureGroup(msgspec.Struct, kw_only=True):
     """Invocations that fail at the same step with the same message, ignoring numbers and IDs.
 
-    `paused` counts the paused ones. `example` is the ID of one invocation, and `text` its message.
-    `message` has `#` in place of numbers and IDs, and can be passed to the `error` filter.
-    `by_deployment` divides `count` among `deployments`.
+    - `message` has `#` in place of numbers and IDs, and can be passed to the `error` filter.
+    - `example` is the ID of one of the invocations, and `text` is that invocation's message.
+    - `paused` is the number of invocations in the group that are paused.
+    - `by_deployment` is the number of invocations on each deployment.
     """
 
     service: str
@@ -82,7 +83,11 @@ class KeyQueue(msgspec.Struct, kw_only=True):
 
 
 class Deadlock(msgspec.Struct, kw_only=True):
-    """Deadlocked objects or handlers with unique keys, and an invocation that holds such a key."""
+    """A cycle of invocations that are waiting for each other.
+
+    `objects` lists the objects that they are waiting for. A unique key is listed under the name of
+    its handler. `example` is the ID of an invocation that holds one of these locks or keys.
+    """
 
     objects: list[str]
     example: str
@@ -312,7 +317,11 @@ def _add_group(known: FailureGroup, other: FailureGroup) -> None:
 
 
 def _counts_of(group: FailureGroup) -> dict[str, int]:
-    """Returns a group's count by deployment. Older leaders report only the total."""
+    """Returns the number of a failure group's invocations on each deployment.
+
+    Older releases report only the group's total. That total is used if the group has a single
+    deployment. Otherwise, the missing counts are 0.
+    """
     total = group.count if len(group.deployments) == 1 else 0
     return {id: group.by_deployment.get(id, total) for id in group.deployments}
 

@@ -168,7 +168,7 @@ class Registered(msgspec.Struct, kw_only=True):
 
 
 class DeploymentTotal(msgspec.Struct, kw_only=True):
-    """In-flight invocations that need a deployment or last ran on it, and how many are failing."""
+    """Counts of the in-flight invocations that are pinned to a deployment or last ran on it."""
 
     id: str
     unfinished: Count = 0

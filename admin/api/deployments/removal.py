@@ -60,7 +60,7 @@ class DeploymentUses(msgspec.Struct, kw_only=True):
 
 
 class DeploymentBatch(msgspec.Struct):
-    """Deployments to remove. Without `force`, the list must be empty."""
+    """A request to remove several deployments. `force` is required unless the list is empty."""
 
     deployment_ids: list[str]
     force: bool = False
@@ -82,7 +82,12 @@ class RemovalOutcome(msgspec.Struct):
 
 
 class Uses(msgspec.Struct, frozen=True):
-    """The services for which a deployment is the latest, and its number of pinned invocations."""
+    """The services and invocations that still depend on a deployment.
+
+    Attributes:
+        services: The services whose new calls are routed to the deployment.
+        invocations: The number of unfinished invocations that need the deployment.
+    """
 
     services: tuple[str, ...]
     invocations: int
@@ -95,9 +100,10 @@ class _PinnedCount(msgspec.Struct):
 
 
 async def uses_of(context: Context, deployment_id: str, partition: int | None = None) -> Uses:
-    """Finds the uses of a deployment, in one partition or in all of them.
+    """Finds the services and invocations that still depend on a deployment.
 
-    Invocations that start during the scan may be missed.
+    Invocations are counted in ``partition``, or in all partitions if it is None. Any that start
+    during the scan may be missed.
 
     Raises:
         DeploymentNotFound: The deployment doesn't exist.
@@ -258,7 +264,7 @@ def _latest(registry: Registry, deployment_id: str) -> tuple[str, ...]:
 
 
 def _needed_by(context: Context, invocation: InvocationId, row: Invocation) -> str | None:
-    """Returns the deployment that an invocation needs, if there is one."""
+    """Returns the ID of the deployment that an unfinished invocation is pinned to or running on."""
     match row:
         case Completed():
             return None

@@ -69,7 +69,10 @@ async def get_service(context: Context, request: Request) -> deployment_json.Ser
     errors=(400, 404, 409, 415, 422),
 )
 async def update_service(context: Context, request: Request) -> deployment_json.Service:
-    """Update a service's settings until it is registered again. Null values are ignored."""
+    """Update a service's settings. The changes last until the service is registered again.
+
+    Null values are ignored.
+    """
     name = request.parameters["service"]
     patch = _settings(request.json(ServiceSettings))
     if patch == SettingsPatch():

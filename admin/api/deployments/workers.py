@@ -40,13 +40,17 @@ class ServiceLimit(msgspec.Struct, kw_only=True):
 
 
 class ListedWorker(msgspec.Struct, kw_only=True):
-    """A worker. `is_responsive` is true if it answered this request within two seconds.
+    """A connected worker and its current activity.
 
-    The step counts are omitted if it didn't, or if it runs release 0.5.0. `concurrency` is omitted
-    if only its threads are limited. `oldest_step` and `services` require permission to see all
-    services. `last_ping_at` is when it last answered a status request, which a node sends every
-    five seconds. `is_in_server` is true if the handlers run in the server's own process, as with
-    `perdure dev`. `zone` defaults to the zone of the node that the worker connected to.
+    - `zone` defaults to the zone of the node that the worker connected to.
+    - `last_ping_at` is when the worker last responded to a status request. A node sends one every
+      five seconds.
+    - `is_responsive` is true if the worker responded within two seconds of this request.
+    - `is_in_server` is true if the handlers run in the server's own process, as with `perdure dev`.
+    - `running_steps` and `waiting_steps` are omitted if the worker didn't respond, or if it runs
+      release 0.5.0.
+    - `concurrency` is omitted if the worker is limited only by its number of threads.
+    - `services` and `oldest_step` require permission to see all services.
     """
 
     id: str

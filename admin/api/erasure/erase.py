@@ -54,14 +54,17 @@ class ErasureRequest(msgspec.Struct, kw_only=True):
 
 
 class Erasure(msgspec.Struct, kw_only=True):
-    """What was erased, and what may still contain related data.
+    """A report of what was erased, and what may still contain related data.
 
-    `invocations` counts the matches, excluding their descendants. `kept_objects` have state or
-    promises that the erased invocations may have written. `kept_callers` called an erased
-    invocation, so their journals contain its input. `kept_shared` are invocations, such as batches,
-    that an erased call may have shared with others. Each list is limited to 1,000 entries.
-    `not_searched` lists the kinds of data that an erasure can't find. If there are `failures`,
-    repeat the request.
+    - `invocations` is the number of matching invocations, excluding their descendants.
+    - `kept_objects` lists objects with state or promises that erased invocations may have written.
+    - `kept_callers` lists invocations that called an erased invocation. Their journals still
+      contain its input.
+    - `kept_shared` lists invocations, such as batches, that may have combined an erased call with
+      other calls.
+    - `not_searched` lists the kinds of data that an erasure can't find.
+
+    Each list is limited to 1,000 entries. If there are `failures`, repeat the request.
     """
 
     invocations: Count
@@ -77,8 +80,9 @@ class Erasure(msgspec.Struct, kw_only=True):
 class Redaction(msgspec.Struct):
     """Object keys and label values to remove from a node's audit log and jobs.
 
-    `lsns` gives the position of the erasure in each partition, for nodes that aren't its replicas.
-    Nodes scrub their files within `delay_ms`.
+    `lsns` gives the log position of the erasure in each partition, which a node can't otherwise
+    know unless it has a replica of that partition. The node removes the erased data from its files
+    within `delay_ms`.
     """
 
     values: list[str]

@@ -11,13 +11,13 @@ from perdure.engine.tables.table_rows import TableId
 
 
 class NoUserData(msgspec.Struct, frozen=True):
-    """Holds only ids, hashes, numbers, and the names of services and handlers."""
+    """A storage location that holds only IDs, hashes, numbers, and service and handler names."""
 
 
 class Erased(msgspec.Struct, frozen=True):
-    """Holds users' data, which is deleted by the means that ``how`` describes.
+    """A storage location whose user data is deleted without a search of its own.
 
-    ``gap`` describes the data that this misses.
+    ``how`` describes how the data is deleted, and ``gap`` describes any data that is left behind.
     """
 
     how: str
@@ -25,14 +25,18 @@ class Erased(msgspec.Struct, frozen=True):
 
 
 class Searched(msgspec.Struct, frozen=True):
-    """Holds users' data. ``search`` finds it, and either erases or reports it."""
+    """A storage location that an erasure has to search for user data.
+
+    The ``search`` function erases or reports what it finds. ``gap`` describes any data that it
+    can't find.
+    """
 
     search: searches.Search
     gap: str = ""
 
 
 class OutOfReach(msgspec.Struct, frozen=True):
-    """Holds users' data that an erasure can neither find nor delete."""
+    """A storage location with user data that an erasure can neither find nor delete."""
 
     gap: str
 

@@ -48,7 +48,12 @@ class Lineage:
                     pending += self._follow(link)
 
     def add_link(self, link: ErasureLink) -> None:
-        """Follows a link now, and again whenever something that it refers to is erased."""
+        """Adds the link's invocation to the erasure if it descends from anything erased.
+
+        Links arrive in any order, so each one is checked again when an invocation or object that it
+        refers to is added to the erasure. At most ``LINKS_MAX`` links are retained for this
+        purpose.
+        """
         names = {*link.origins, *link.callers, *(owner for _, owner in link.owners)}
         if link.workflow is not None:
             names.add(hash_object(link.workflow))
@@ -66,10 +71,12 @@ class Lineage:
         return found
 
     def take_calls(self) -> tuple[list[ErasedCall], list[ErasedCall]]:
-        """Returns the new calls to erase before the matching invocations, and those to erase after.
+        """Removes the planned calls from the queue, and returns them as ``(before, after)``.
 
-        Descendants go first, because an interrupted erasure can find them again only through their
-        ancestors. The exception is an awaited one, whose caller would get to handle its failure.
+        The calls in ``before`` must be erased before the invocations that match the request,
+        because an interrupted erasure can find descendants again only through their ancestors. The
+        calls in ``after`` are still being awaited. If they were erased first, their callers would
+        resume and handle the failure.
         """
         calls = [*reversed(self._calls.items())]
         calls.sort(key=lambda item: item[1].has_started)  # so that a freed lock starts none of them
@@ -81,7 +88,11 @@ class Lineage:
         )
 
     def _follow(self, link: ErasureLink) -> list[str]:
-        """Plans the calls for a link. Returns the ids that it adds to the erasure."""
+        """Queues any erasure work that the link's invocation needs.
+
+        Returns a list with the invocation's ID if it is a newly found descendant, and an empty list
+        otherwise.
+        """
         senders = [id for id, owner in link.owners if owner in self.erased]
         origins = [id for id in link.origins if id in self.erased or id in senders]
         callers = [id for id in link.callers if id in self.erased or id in senders]
@@ -115,7 +126,11 @@ class Lineage:
         return bool(callers) and len(callers) == len(link.callers)
 
     def _may_hold(self, link: ErasureLink) -> bool:
-        """Returns whether a caller is erased, or may be an expired call of an erased object."""
+        """Returns whether a shared invocation may hold data from an erased caller.
+
+        A caller that has expired can no longer be traced to its object, so any caller with the same
+        partition key as an erased object counts too.
+        """
         return any(
             id in self.erased or partition_key_of(parse_invocation_id(id)) in self._partition_keys
             for id in link.callers

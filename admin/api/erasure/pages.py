@@ -14,10 +14,13 @@ class ErasedObject(msgspec.Struct, frozen=True, order=True):
 
 
 class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An invocation that `parent` has caused, or that is a call to an erased `workflow`.
+    """An invocation that an erasure has reached through another invocation or a workflow.
 
-    `is_shared` means that the invocation may have other callers. If `object` is set, the step only
-    checks whether the invocation has expired and left data in that object.
+    - `parent` is the erased invocation that caused this one.
+    - `is_shared` is true if the invocation may have other callers.
+    - `workflow` is the erased workflow whose handler the invocation runs.
+    - If `object` is set, the erasure only checks whether the invocation has expired and left data
+      in that object.
     """
 
     id: str
@@ -28,11 +31,13 @@ class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ErasureStep(msgspec.Struct, kw_only=True):
-    """One page of erasure work in a partition.
+    """A request to carry out one page of an erasure in a partition.
 
-    If `table` is set, the step searches it. Otherwise, it erases the invocations selected by the
-    first of `calls`, `object` and `label` that is set. `values` are the erased label value and
-    keys, and `pools` are the pools that were named after them.
+    If `table` is set, the step searches that table. Otherwise, it erases the invocations that
+    `calls`, `object` or `label` selects, in that order of precedence.
+
+    `values` contains the label value and object keys that are being erased. `pools` lists the pools
+    that were named after those values.
     """
 
     partition: Count
@@ -49,11 +54,13 @@ class ErasureStep(msgspec.Struct, kw_only=True):
 class ErasureLink(msgspec.Struct, frozen=True, omit_defaults=True):
     """How an invocation is related to other invocations and to objects.
 
-    `origins` are the invocations that caused it, and `callers` are the invocations that share it.
-    `owners` pairs an origin or caller with the hash of its object. `workflow` is set for a call to
-    one of a workflow's shared handlers. For a batch, `has_input` is true if any input has the
-    erased label, and `is_first_input` if the first input does. `is_spared` is true if the
-    invocation has a different value for the label.
+    - `origins` lists the invocations that caused this one.
+    - `callers` lists the invocations whose calls were combined into this one.
+    - `owners` pairs the ID of an origin or caller with the hash of the object that it ran on.
+    - `workflow` is set for a call to one of a workflow's shared handlers.
+    - `is_spared` is true if the invocation has a different value for the label being erased.
+    - `has_input` is true if the invocation is a batch, and one of its inputs has the erased label.
+    - `is_first_input` is true if the batch's first input has the erased label.
     """
 
     id: str

@@ -69,7 +69,11 @@ async def read_status(context: Context, *, is_local: bool = False) -> ErasureSta
 
 
 async def _read_pinned(context: Context, nodes: list[NodeErasure]) -> list[str]:
-    """Returns the pinned sets that hold erased data, even if the scrub isn't due yet."""
+    """Returns the names of the pinned snapshot sets that still contain erased data.
+
+    Sets are reported even before the data is due for removal. Returns an empty list if the snapshot
+    store can't be read.
+    """
     if context.snapshotter is not None:
         lsns = {int(partition): lsn for partition, lsn in _last_erasures(nodes).items()}
         # If the store fails, so does the scrub: the snapshots stay pending, with that reason.

@@ -1,6 +1,6 @@
-"""Paginated table scans that find user data that indexes and journals don't lead to.
+"""Paginated table scans for user data that can't be found through indexes or journals.
 
-No index is maintained for these searches, so that ordinary calls don't pay for erasures.
+Indexing this data would make erasures faster, but would slow down every ordinary call.
 """
 
 import re
@@ -59,7 +59,11 @@ Search = Callable[[SearchContext], None]
 
 
 def find_links(search: SearchContext) -> None:
-    """Collects the links to other invocations for each invocation without the erased label."""
+    """Reads a page of invocations, and records how each of them is related to others.
+
+    ``Lineage`` uses these links to find descendants. Invocations with the erased label are skipped,
+    because they match the erasure directly.
+    """
     label = search.step.label
     for key, row in _read_page(search, search.store.invocations):
         if label is None or label not in row.spec.labels:
@@ -107,7 +111,7 @@ def find_schedules(search: SearchContext) -> None:
 
 
 def find_streams(search: SearchContext) -> None:
-    """Reports streams whose data can't be attributed, because no invocation owns them."""
+    """Warns about streams that may still contain erased data, such as standalone streams."""
     for _, stream in _read_page(search, search.store.streams):
         owner = split_stream_name(stream.spec.name)
         if owner is None and mentions(stream.spec.name, search.step.values):
@@ -158,7 +162,11 @@ def _hash(partition_key: int, name: str) -> str:
 
 
 def _owners(sender: InvocationId, target: str | None) -> list[tuple[str, str]]:
-    """Returns the sender's id with the hash of its object, given ``Service/key/handler``."""
+    """Returns ``(sender ID, object hash)`` pairs for the object that ``sender`` ran on.
+
+    ``target`` is the sender's own target, in the form ``Service/key/handler``. If it may have been
+    truncated, there is a pair for each way of reading it.
+    """
     text = target or ""
     names = [text.rpartition("/")[0]]
     if len(text) >= EVENT_TEXT_CHARACTERS_MAX:  # it may have been truncated within the key
@@ -232,7 +240,11 @@ def _add_callers(
 
 
 def _as_invocation(caller: InvocationId, shared: InvocationId) -> InvocationId:
-    """Maps a schedule or subscription caller to the shared invocation's ID, as for clients."""
+    """Returns ``caller`` if it is an invocation ID, or otherwise the ID of the shared invocation.
+
+    This treats calls from schedules and subscriptions like calls from clients, which are already
+    recorded under the shared invocation's own ID.
+    """
     return caller if len(caller) == len(shared) else shared
 
 

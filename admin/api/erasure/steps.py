@@ -91,7 +91,11 @@ async def run_step(context: Context, step: ErasureStep) -> ErasedPage:
 
 
 def _read_matches(search: SearchContext) -> None:
-    """Reads a page of matches, newest first, so that erasing a lock holder starts no others."""
+    """Finds a page of invocations by object or label, and queues the commands to erase them.
+
+    The newest invocations come first. If a lock holder were erased before the invocations queued
+    behind it, the next one would start running.
+    """
     store, step = search.store, search.step
     if (named := step.object) is not None:
         index, prefix = store.targets, object_group(named.service, named.key)
@@ -182,7 +186,10 @@ def _describe(search: SearchContext, id: InvocationId, row: Invocation) -> None:
 
 
 def _is_use_erased(search: SearchContext, id: InvocationId) -> bool:
-    """Returns whether the label selects the use of a reusable workflow that a call belongs to."""
+    """Returns whether a call belongs to a workflow run that has the label being erased.
+
+    This applies to reusable workflows, which can run several times with the same key.
+    """
     use = search.store.workflow_uses.get(id)
     row = None if use is None else search.store.invocations.get(use.id)
     return row is not None and search.step.label in row.spec.labels

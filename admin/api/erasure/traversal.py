@@ -90,7 +90,10 @@ class Traversal:
         return False
 
     async def search_other_tables(self, *, dry_run: bool) -> None:
-        """Runs the remaining searches of the inventory, once the invocations are gone."""
+        """Runs the searches in ``inventory.py`` on every table except ``invocations``.
+
+        Call this after the invocations have been erased.
+        """
         self.found.warnings |= self._link_warnings
         pools = sorted(self.found.pools)
         for table in SEARCHES if self._can_search else ():

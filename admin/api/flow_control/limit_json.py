@@ -17,12 +17,16 @@ Limit = Annotated[int, msgspec.Meta(ge=0, le=_COUNT_MAX)]
 
 
 class LimitRule(msgspec.Struct, kw_only=True):
-    """A rule. `concurrency` is unlimited by default, and 0 holds all new invocations.
+    """The limits for the pools that match `pattern`.
 
-    `rate` is a rate limit such as `300/1m`, and `burst` is how many invocations can start together.
-    `queue` is the maximum queue length, beyond which calls are rejected with 429. `weight` is the
-    share of capacity relative to sibling pools. `rank` sets the order in which calls enter shared
-    pools. `idle` is the time after which waiting attempts are suspended.
+    - `concurrency` is the maximum number of concurrent invocations. It is unlimited by default, and
+      0 prevents new invocations from starting.
+    - `rate` is a rate limit, such as `300/1m`.
+    - `burst` is how many invocations the rate limit allows to start together.
+    - `queue` is the maximum queue length. Further calls are rejected with status 429.
+    - `weight` is the pool's share of capacity, relative to its sibling pools.
+    - `rank` sets the order in which a call enters its shared pools.
+    - `idle` is the time after which waiting attempts are suspended.
     """
 
     pattern: str

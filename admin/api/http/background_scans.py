@@ -102,7 +102,9 @@ class BackgroundScans:
         return ScanResult(scan.result, scan.is_partial, is_stale)
 
     async def read_once(self, key: Hashable, progress: AsyncGenerator[T, None]) -> T:
-        """Waits for the complete result of a scan of something that never changes.
+        """Waits for a scan to finish, and returns its complete result.
+
+        A cached result is never refreshed, so use this only for data that doesn't change.
 
         Raises:
             PartitionUnavailable: The scan was interrupted.

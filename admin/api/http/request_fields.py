@@ -126,7 +126,7 @@ def _find_unread(value: Raw, shape: Type | None, prefix: str) -> Iterator[_Unrea
 
 
 def _has_tag_of(value: Raw, variant: Type) -> bool:
-    """Returns False if the value belongs to another variant of a tagged union."""
+    """Returns whether a JSON value has a union variant's tag. Untagged variants always match."""
     if not isinstance(variant, StructType) or variant.tag_field is None:
         return True
     tag = (_decode(value, dict[str, Raw]) or {}).get(variant.tag_field)

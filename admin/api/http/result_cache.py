@@ -21,7 +21,11 @@ class _CacheEntry(NamedTuple):
     cpu_seconds: float
 
     def fits(self, seconds: float, now: float) -> bool:
-        """Returns whether the entry is fresh, given a TTL that is extended for costly results."""
+        """Returns whether the cached result is still fresh.
+
+        A result normally expires after ``seconds``, but lasts longer if it was expensive to
+        compute.
+        """
         kept = max(seconds, min(self.cpu_seconds * _KEPT_FACTOR, _KEPT_SECONDS_MAX))
         return now - self.started_at < kept
 

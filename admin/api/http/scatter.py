@@ -50,7 +50,10 @@ class NodeResults(msgspec.Struct, Generic[T], frozen=True):
 
     @property
     def missing(self) -> list[int]:
-        """One partition for each failed node that leads any, in ascending order."""
+        """The failed nodes, each represented by one of the partitions that it leads.
+
+        The list is sorted. Nodes that lead no partition are omitted.
+        """
         return sorted(node.partition for node in self.failed if node.partition is not None)
 
 

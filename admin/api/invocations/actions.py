@@ -125,8 +125,8 @@ class Restarted(msgspec.Struct):
 async def act(context: Context, target: InvocationId, verb: str, is_bulk: bool = False) -> int:
     """Applies one of ``VERBS``, and returns 200 if it took effect or 202 if it is pending.
 
-    A bulk cancellation may also reach an invocation through its caller, so it never interrupts
-    cleanup.
+    If ``is_bulk`` is true, a cancellation doesn't interrupt cleanup that is already in progress.
+    The same bulk operation may have started that cleanup by cancelling the invocation's caller.
 
     Raises:
         NotFound: The invocation doesn't exist.
@@ -563,7 +563,7 @@ def _pin_to_resume_with(context: Context, target: InvocationId, deployment: str)
 def _pin_to_restart_with(
     context: Context, row: Started | Completed, from_index: int, deployment: str
 ) -> Pin | None:
-    """Returns the pin for a restart, or None to use the default.
+    """Returns the deployment to pin a restarted invocation to, or None to use the default.
 
     The default is the original deployment if steps are replayed, and the latest one otherwise.
     """

@@ -76,7 +76,11 @@ def find_failing(
     course: InvocationTimeline,
     histories: dict[int, AttemptHistory],
 ) -> int | None:
-    """Returns the completion id of the step, or ``HANDLER``, whose failure explains the state."""
+    """Finds the attempt history that explains why an invocation is failing or has failed.
+
+    Returns the history's key in ``histories``: a step's completion ID, or ``HANDLER`` if the
+    handler itself failed. Returns None if no recorded failure explains the current state.
+    """
     row = course.row
     if isinstance(row, Scheduled | Inboxed):
         return None

@@ -40,11 +40,15 @@ ReadEntry = Callable[[int], Entry | None]
 class AwaitedStep(msgspec.Struct, kw_only=True):
     """Something that an invocation is waiting for.
 
-    `invocation` is the invocation that must finish first, and `index` the journal entry that
-    started the wait. `name` is an object key, a scope with its limit key, or the name of a promise,
-    signal or step. `id` identifies an awakeable, and `until` is when a timer fires.
-    `is_unique` is true if `invocation` has to be waited for because it has the same unique key.
-    `is_alternative` is true if this alone would end a wait for all of the others, like a timeout.
+    - `index` is the journal entry that started the wait.
+    - `invocation` is the invocation that must finish first.
+    - `name` is an object key, a scope with its limit key, or the name of a promise, signal or step.
+    - `id` identifies an awakeable.
+    - `until` is when a timer fires.
+    - `is_unique` is true if the reason for the wait is that both invocations have the same unique
+      key.
+    - `is_alternative` is true if this item can end the wait even though the others haven't
+      finished, as a timeout does.
     """
 
     kind: AwaitedKind
@@ -122,9 +126,10 @@ class Journal(msgspec.Struct, frozen=True):
 
 
 def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
-    """Resolves a future to the items that it awaits.
+    """Returns the steps, calls and signals that a future is waiting for.
 
-    Commands before the last ``entries_max`` entries are looked up only if few are needed.
+    The last ``entries_max`` journal entries are scanned for the corresponding commands. Earlier
+    entries are searched only if no more than a few commands are still missing.
     """
     awaited, count = _name_leaves(journal, future, entries_max)
     future = _unwrap(future)
@@ -175,7 +180,10 @@ def has_output(journal: Journal, entries_max: int) -> bool:
 
 
 def last_steps(journal: Journal, entries_max: int) -> Waiting:
-    """Returns the last unfinished steps, for an attempt that doesn't report what it awaits."""
+    """Infers what an invocation is waiting for from the unfinished steps that end its journal.
+
+    This is the fallback for attempts whose SDK doesn't report what they are waiting for.
+    """
     steps: list[AwaitedStep] = []
     for index, entry, message in journal.commands_back(entries_max):
         command = COMMANDS[entry.type]
@@ -263,15 +271,19 @@ def _leaves(future: Future) -> tuple[set[int], set[int], set[str]]:
 
 
 def _only_child(future: Future) -> Future | None:
-    """Returns the nested node of a future that has no other operand, except for a cancellation."""
+    """Returns the nested future if ``future`` merely wraps it, and None otherwise.
+
+    A future still counts as a wrapper if it also waits for the cancel signal.
+    """
     has_leaves = future.completions or future.names or {*future.signals} - {CANCEL_SIGNAL}
     return future.nested[0] if len(future.nested) == 1 and not has_leaves else None
 
 
 def _is_marked(future: Future) -> bool:
-    """Returns whether the Python SDK needs all of a future's results, but wakes for each one.
+    """Returns whether the Python SDK has marked a future as needing all of its results.
 
-    ``mark_needed`` in ``sdk/runtime/waiting.py`` produces this shape.
+    The SDK wakes up for each result, so the future would otherwise appear to need only one.
+    ``mark_needed`` in ``sdk/runtime/waiting.py`` marks it by adding two ``ALL_COMPLETED`` wrappers.
     """
     inner = _only_child(future)
     if inner is None or _only_child(inner) is None:
@@ -287,7 +299,11 @@ def _unwrap(future: Future) -> Future:
 
 
 def _is_all(future: Future) -> bool | None:
-    """Returns whether all leaves are needed, or None if neither "all" nor "one" is accurate."""
+    """Returns True if a future needs all of its results, and False if one operand is enough.
+
+    Returns None if the combinator is unknown, or if the future needs all of its operands but a
+    nested future doesn't.
+    """
     future = _unwrap(future)
     operands = (future.completions, future.signals, future.names, future.nested)
     if _is_marked(future) or sum(map(len, operands)) == 1:

@@ -92,14 +92,18 @@ class SkippedInvocation(msgspec.Struct):
 
 
 class PendingCaller(msgspec.Struct):
-    """A caller that has to be retried, because a call was left for it to repeat."""
+    """A failed caller that still has to be retried.
+
+    Its call to `invocation_id` was not retried directly, because retrying `caller_id` will make
+    that call again.
+    """
 
     invocation_id: str
     caller_id: str
 
 
 class BatchRetries(BatchRestarts):
-    """The outcome for each invocation, with the new runs and the invocations that need none."""
+    """The outcome of a batch retry, including the new runs and the skipped invocations."""
 
     skipped: list[SkippedInvocation]
     pending_callers: list[PendingCaller] = []

@@ -1,6 +1,7 @@
-"""Finds the journal entries with the results of an invocation's calls.
+"""Finds the journal entries that contain the results of an invocation's calls.
 
-The engine indexes them only until the invocation completes. After that, the journal is read once.
+The engine indexes these entries only until the invocation completes. For a completed invocation,
+this module builds an index by scanning the journal, and caches it.
 """
 
 from collections.abc import AsyncGenerator, Callable
@@ -26,7 +27,11 @@ _ENTRY_OVERHEAD_BYTES = 2048  # so that small entries are read a few hundred at 
 
 
 async def result_finder(context: Context, id: InvocationId) -> FindResult:
-    """Returns a result lookup for a local invocation, valid until the next ``await``."""
+    """Returns a function that maps a completion ID to the journal index of its result.
+
+    The invocation must be in a local partition. The function is valid only until the next
+    ``await``.
+    """
     store = context.gateway.store(partition_key_of(id))
     row = store.invocations.get(id)
     if isinstance(row, Completed):

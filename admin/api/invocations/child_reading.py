@@ -250,7 +250,10 @@ def _child_of(
 
 
 def _add_state(child: Child, link: Link | None) -> None:
-    """Updates a child with the state from its own partition."""
+    """Updates a child found in its parent's journal with the child's current status.
+
+    ``link`` is the result of looking up the child, or None if the child wasn't found.
+    """
     if link is None:
         if child.id:
             child.is_retained = False

@@ -47,13 +47,17 @@ ROUTES = Routes("reading")
 class Why(msgspec.Struct, kw_only=True):
     """The reason for an invocation's status, and the invocations that it is waiting for.
 
-    `chain` starts with this invocation, and each entry is waiting for the next. `sentence`
-    describes the whole chain, and `is_cut` is true if it was truncated. In a deadlock, `circle`
-    lists the invocations involved and `objects` the objects, or handlers with unique keys, that
-    they are waiting for. `actions` lists what an operator can do with this invocation.
+    `chain` starts with this invocation, and each entry is waiting for the next. It ends at the
+    invocation that most needs attention or, for a failed invocation, at the call that caused the
+    failure.
 
-    The chain ends at the invocation that most needs attention or, for a failed invocation, at the
-    call that caused the failure. `is_partial` is true while its calls are still being searched.
+    - `sentence` describes the whole chain.
+    - `actions` lists what an operator can do with this invocation.
+    - `circle` lists the invocations in a deadlock, if there is one.
+    - `objects` lists the objects that the deadlocked invocations are waiting for. A unique key is
+      listed under the name of its handler.
+    - `is_cut` is true if the chain was truncated.
+    - `is_partial` is true while the invocation's calls are still being searched.
     """
 
     id: str

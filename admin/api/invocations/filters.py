@@ -203,7 +203,10 @@ def _contains(message: str, needle: str) -> bool:
 
 
 def _deployment_of(invocation: Invocation) -> str | None:
-    """Returns the pinned deployment, falling back to the last attempt's, as the totals do."""
+    """Returns the deployment that an invocation is pinned to, or else the one it last ran on.
+
+    The overview's totals assign invocations to deployments in the same way.
+    """
     return invocation.deployment or invocation.last_attempt_deployment or None
 
 
@@ -385,7 +388,7 @@ def is_timer(row: invocations.Invocation) -> bool:
 
 
 def has_published(row: invocations.Invocation) -> bool:
-    """Returns whether this is a successful call that published to a stream for a handler."""
+    """Returns whether an invocation is a successful internal call that published to a stream."""
     return isinstance(row, Completed) and row.is_success and row.spec.target.service == STREAMS
 
 

@@ -80,10 +80,11 @@ def sort_keys_after(
 def sort_keys_of_outcomes(
     store: PartitionStore, outcomes: Iterable[InvocationOutcome], before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
-    """Yields the sort keys in ``[oldest, before)`` that may have the given outcomes.
+    """Yields the sort keys in ``[oldest, before)`` of invocations that may have these outcomes.
 
-    Successes aren't indexed, so they can't be requested. Neither are records from before apply
-    version 7, so every completed invocation that old is a candidate.
+    ``outcomes`` must not include success, which isn't indexed. The index also lacks invocations
+    that completed before apply version 7. All completed invocations from that period are therefore
+    yielded, and the caller has to check their outcomes.
     """
     indexed_from = START_SORT_KEY
     if store.apply_version >= LIFECYCLE:
@@ -115,10 +116,11 @@ def sort_keys_of_label(
 
 
 def sort_keys_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
-    """Yields a superset of the indexes' intersection, no larger than the smallest index.
+    """Yields candidates for the sort keys that appear in all of the indexes, newest first.
 
-    Each candidate costs one seek per index. Yielding the misses too lets the caller limit its work,
-    even if two large indexes have nothing in common.
+    Every common key is yielded, but so are some others, which the caller has to filter out. This
+    lets the caller stop early even if two large indexes have nothing in common. Each candidate
+    costs one seek per index, and there are no more candidates than keys in the smallest index.
     """
     if len(indexes) == 1:
         yield from indexes[0](before)

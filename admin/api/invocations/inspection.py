@@ -192,7 +192,11 @@ async def _make_body(
 
 
 def _find_expected_failure(context: Context, id: InvocationId, row: Started | Completed) -> str:
-    """Returns the message of the last failed attempt, if a faithful replay should repeat it."""
+    """Returns the error message that replaying the journal is expected to reproduce.
+
+    This is the message of the last failed attempt. It is empty if no attempt has failed, the
+    invocation has since recovered, or the error can't occur during a replay.
+    """
     summary = InvocationReader(context).summary(id, row)
     failure = summary.last_failure
     has_recovered = summary.status == "running" and not summary.failures_in_a_row

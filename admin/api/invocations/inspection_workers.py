@@ -126,7 +126,11 @@ def explain_silence(worker: WorkerInfo | str, problem: str) -> NoReport:
 
 
 def _code_of(deployment: Deployment) -> str:
-    """Describes a deployment's code, ignoring the ``--only`` suffix, as in ``1a2b+Gpu``."""
+    """Names the code that a deployment runs, such as ``version 1a2b of shop``.
+
+    Workers started with ``--only`` append their services to the version, as in ``1a2b+Gpu``. That
+    suffix is removed, because the code is the same.
+    """
     if not is_program(deployment):
         return f"deployment {deployment.id}"
     version = deployment.metadata.get(VERSION, "")

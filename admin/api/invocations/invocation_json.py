@@ -93,12 +93,13 @@ class Outcome(msgspec.Struct, kw_only=True):
 
 
 class Invocation(msgspec.Struct, kw_only=True):
-    """An invocation in list format.
+    """A summary of an invocation, as it appears in lists.
 
-    `deadlocked_with` is the invocation that holds the object this invocation needs, while also
-    waiting for this invocation. `failures_in_a_row` counts the failed attempts since the last
-    recorded step. `sticky_host` is the host that runs all attempts, if there is one.
-    `cancel_reason` is set while the invocation is being cancelled, and if it ended as cancelled.
+    - `failures_in_a_row` counts the failed attempts since the last recorded step.
+    - `cancel_reason` is set if the invocation is being cancelled, or has ended as cancelled.
+    - `deadlocked_with` is an invocation that holds the lock that this one needs, and is itself
+      waiting for this one.
+    - `sticky_host` is the host that runs all attempts, if there is one.
     """
 
     id: str
@@ -182,12 +183,15 @@ class InvocationEvent(msgspec.Struct, kw_only=True):
 
 
 class InvocationDetail(Invocation, kw_only=True):
-    """An invocation with a page of its journal. The next page starts at `next_from`.
+    """An invocation with a page of its journal.
 
-    `step_progress` requires the `read` permission. `run_number` is 2 or more if the invocation has
-    continued as new or is a rerun, in which case the journal belongs to the latest run. `rerun_as`
-    is its latest rerun or retry. `attempt_count` counts the attempts of the invocation, and
-    `step_attempts` the failed attempts of each unfinished step.
+    - `next_from` is the journal index at which the next page starts.
+    - `attempt_count` is the number of attempts to run the invocation.
+    - `step_progress` requires the `read` permission.
+    - `step_attempts` counts the failed attempts of each unfinished step.
+    - `run_number` is 2 or more if the invocation has continued as new or is a rerun. The journal
+      then belongs to the latest run.
+    - `rerun_as` is the ID of the invocation's latest rerun or retry.
     """
 
     completion_retention_ms: Count

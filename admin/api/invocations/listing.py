@@ -279,7 +279,10 @@ def _sort_keys(
 
 
 def _groups(store: PartitionStore, criteria: Filter) -> list[bytes]:
-    """Returns the target index groups to scan, or an empty list if there may be too many."""
+    """Returns the key prefixes of the ``targets`` index that cover the filter's service and key.
+
+    Returns an empty list if the filter doesn't narrow the index down to a few prefixes.
+    """
     if criteria.key is not None:
         services = [criteria.service] if criteria.service is not None else _services(store)
         return [object_group(service, criteria.key) for service in services]

@@ -13,10 +13,10 @@ _NAME_CHARACTERS_MAX = 200
 
 
 def describe_other_signals(store: PartitionStore, id: InvocationId, reason: Reason) -> str:
-    """Returns a remark to follow the reason's sentence, or an empty string.
+    """Returns a clause such as "; it has received signal 'approved'", or an empty string.
 
-    The journal doesn't record whether a handler has consumed a signal, so the remark only says
-    which ones have arrived, newest first.
+    The clause is appended to ``reason.sentence``, and names signals other than the awaited ones,
+    newest first. The handler may already have consumed them, which the journal doesn't record.
     """
     waits = reason.waits_for or ()
     awaited = {named_signal_suffix(each.name or "") for each in waits if each.kind == "signal"}

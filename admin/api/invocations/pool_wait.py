@@ -109,7 +109,10 @@ def _known_rule(store: PartitionStore, pool: str) -> PoolWait:
 
 
 def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
-    """Returns the outermost pool on a path that has no capacity, or an empty result."""
+    """Describes the outermost pool without capacity, among ``pool`` and its ancestors.
+
+    If they all have capacity, the result names no pool.
+    """
     closed = find_closed(pool, store.ruleset.rules, store.pools.get, now_ms)
     if closed is None:
         return PoolWait(0, 0)

@@ -49,7 +49,10 @@ _ENCODE = msgspec.json.Encoder().encode
 
 
 class EncodedRows:
-    """Collects JSON-encoded rows, up to a row limit and a share of the response size limit."""
+    """A page of JSON-encoded rows, limited in both number and total size.
+
+    If a response combines ``part_count`` pages, each gets an equal share of the size limit.
+    """
 
     def __init__(self, limit: int, part_count: int = 1) -> None:
         self.rows: list[msgspec.Raw] = []
@@ -104,7 +107,10 @@ class InvocationReader:
             self._pool_waits[id] = await find_pool_wait(self._context, id, pool)
 
     def summary(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
-        """Returns an invocation's summary, including its reason and any local deadlock."""
+        """Returns an invocation's summary, including the reason for its status.
+
+        A deadlock is reported only if all invocations involved are in local partitions.
+        """
         invocation = self._read(id, row)
         circle = (
             self.circle_of(link_of(invocation))
@@ -121,7 +127,7 @@ class InvocationReader:
         return invocation
 
     def brief(self, id: InvocationId, row: Invocation) -> invocation_json.Invocation:
-        """Returns a summary without the reason and failure, in a third of the time."""
+        """Like ``summary``, but omits the reason and failure, and is about three times as fast."""
         return invocation_json.summary(id, row, self.session(id, row), None, None)
 
     def circle_of(self, start: Link) -> list[Link]:
@@ -154,7 +160,7 @@ class InvocationReader:
         return run.statistics() if run is not None else None
 
     def shows_progress(self, row: Invocation) -> bool:
-        """Returns whether the caller may see progress values, which are payloads."""
+        """Returns whether the caller may see step progress, which requires ``read`` permission."""
         target = row.spec.target
         return self._caller is not None and self._caller.may(
             Permission.READ, target.service, target.handler, target.key
@@ -223,7 +229,11 @@ def link_of(invocation: invocation_json.Invocation) -> Link:
 
 
 def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
-    """Returns a pending invocation's queue. Far from the head, the position is an upper bound."""
+    """Describes the queue in which an invocation is waiting for its object's lock.
+
+    Returns None if the object isn't locked. Only the front of the queue is checked for removed
+    entries, so a position further back may be overestimated.
+    """
     group = object_of(row.spec)
     lock, flow = store.locks.get(group), row.spec.flow
     if lock is None or (flow is not None and flow.scope):

@@ -1,6 +1,8 @@
-"""Determines whether a call has been or will be repeated by the retry of a caller.
+"""Determines whether retrying a caller makes one of its calls again.
 
-Only the leader of the caller's partition can tell, so other nodes query it over an internal route.
+A bulk retry uses this to avoid running a failed call twice: once directly, and once through its
+caller. Only the leader of the caller's partition has the necessary data, so other nodes query it
+over an internal route.
 """
 
 from collections.abc import Iterator
@@ -50,7 +52,11 @@ ROUTES = Routes("invocations")
 
 
 class Repetition(msgspec.Struct, frozen=True):
-    """Whether a caller repeats a call. If that is `pending`, `caller_ids` have to be retried."""
+    """Whether retrying a caller makes one of its calls again.
+
+    `state` is `never` if no retry repeats the call, `done` if such a retry has already started, and
+    `pending` if the invocations in `caller_ids` have to be retried first.
+    """
 
     state: Literal["never", "pending", "done"]
     caller_ids: tuple[str, ...] = ()
@@ -60,7 +66,7 @@ NEVER, DONE = Repetition("never"), Repetition("done")
 
 
 class _Query(msgspec.Struct, frozen=True):
-    """A call, and the query parameters that describe it."""
+    """The details of a call that are needed to decide whether its caller will repeat it."""
 
     call: HandlerCall
     handler: str
@@ -93,7 +99,11 @@ async def get_call_repetition(context: Context, request: Request) -> Repetition:
 
 
 def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[HandlerCall], bool]:
-    """Returns the repeatable calls to an invocation, and whether they are its only calls."""
+    """Returns the calls to an invocation that retrying their callers could repeat.
+
+    A shared invocation, such as a batch, can have several calls. The second return value is true if
+    the list contains all of them.
+    """
     store = context.gateway.store(partition_key_of(id))
     spec, summary = row.spec, find_summary(store, id)
     if summary is not None:
@@ -115,10 +125,11 @@ def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[
 async def find_repetition(
     context: Context, call: HandlerCall, callee: Invocation, is_stopped: bool, depth: int = 0
 ) -> Repetition:
-    """Returns whether a direct or indirect caller repeats a call.
+    """Determines whether retrying a direct or indirect caller makes ``call`` again.
 
-    ``is_stopped`` means that the callee was cancelled or killed. A cancelled or killed caller
-    counts only in that case, because an operator who retries the callee will select the caller too.
+    Callers that were cancelled or killed are ignored, unless ``is_stopped`` indicates that the
+    callee was cancelled or killed too. In that case, a bulk retry that selects the callee is
+    expected to select those callers as well.
 
     Raises:
         PerdureError: A caller's partition can't be read.
@@ -144,7 +155,11 @@ async def find_repetition(
 
 
 def combine(repetitions: list[Repetition]) -> Repetition:
-    """Combines the results for several calls, which count as repeated only if all of them are."""
+    """Combines the results for several calls into one.
+
+    The state is ``never`` if any call won't be repeated. Otherwise, it is ``pending`` if any caller
+    still has to be retried, and ``done`` if none does.
+    """
     if NEVER in repetitions:
         return NEVER
     callers = dict.fromkeys(id for each in repetitions for id in each.caller_ids)
@@ -219,10 +234,10 @@ def _kept_commands(rerun: Invocation | None) -> int:
 def _command_number(
     store: PartitionStore, row: Invocation, query: _Query, *, needs_number: bool
 ) -> int | None:
-    """Returns a call's command number in the caller's latest run, or None if it isn't there.
+    """Returns a call's position among the commands of its caller's latest run.
 
-    Unless ``needs_number`` is true, an arbitrary number may be returned to avoid reading the
-    journal.
+    Returns None if that run doesn't contain the call. Pass ``needs_number=False`` if only the
+    call's presence matters. The function may then return 1 without reading the journal.
     """
     call, spec = query.call, row.spec
     if call.caller_lsn:
@@ -242,7 +257,7 @@ def _command_number(
 
 
 def _is_discarded_in_place(store: PartitionStore, row: Invocation, query: _Query) -> bool:
-    """Returns whether a call was in a run that a rerun has replaced under the same id."""
+    """Returns whether a call was discarded when its caller was rerun under the same ID."""
     spec, call = row.spec, query.call
     if store.calls.get(call.caller, REPEATED) is not None:
         return store.calls.get(call.caller, REPEATED + call.id) is not None

@@ -1,7 +1,8 @@
-"""Retries failed invocations from the start, so that each of their calls is repeated once.
+"""Retries failed invocations from the start, without running any call twice.
 
-A call is left to its caller if the caller's retry repeats it (``repeated_calls.py``). An invocation
-is skipped if that applies to all of its calls, and a batch is rerun with the remaining inputs.
+Retrying a failed caller makes its calls again (see ``repeated_calls.py``), so those calls must not
+also be retried directly. An invocation is skipped if every call to it is repeated in this way. If
+only some of the calls in a batch are, the batch is rerun without their inputs.
 """
 
 import msgspec
@@ -74,7 +75,11 @@ async def retry(context: Context, target: InvocationId, deployment: str) -> Retr
 async def _find_repeated_calls(
     context: Context, target: InvocationId, row: Completed
 ) -> tuple[dict[HandlerCall, Repetition], bool]:
-    """Returns the calls to leave to their callers, and whether those are all of the calls."""
+    """Finds the calls to ``target`` that are repeated by retrying their callers.
+
+    The second return value is true if there are no other calls, so that ``target`` itself needs no
+    retry.
+    """
     store = context.gateway.store(partition_key_of(target))
     calls, is_all = calls_of(context, target, row)
     summary, is_stopped = find_summary(store, target), has_been_stopped(store, target)
@@ -99,7 +104,10 @@ async def _find_repeated_calls(
 def _input_without(
     store: PartitionStore, target: InvocationId, spans: list[tuple[int, int]]
 ) -> bytes | None:
-    """Returns the input of a batch without some of its parts, or None to leave it unchanged."""
+    """Returns a batch's input, a JSON array, without the elements at the byte ranges ``spans``.
+
+    Returns None if there is nothing to remove, or if the input is no longer stored.
+    """
     entry = store.journal.get(target, index_suffix(0)) if spans else None
     if entry is None:
         return None

@@ -1,10 +1,10 @@
-"""Orders the invocations of a bulk retry.
+"""Determines the order in which a bulk retry processes its invocations.
 
-1. Child workflows and calls with an idempotency key, because a caller's rerun doesn't start them
-   again and would otherwise receive their old failure.
-2. Cancelled and killed invocations, because whether they repeat their calls is known only once they
-   have been retried.
-3. All others.
+1. Child workflows and calls with an idempotency key come first. Retrying their caller doesn't start
+   them again, so the caller would otherwise receive their old failure.
+2. Cancelled and killed invocations come next. Until they have been retried, it isn't known whether
+   they will repeat their calls.
+3. All other invocations come last.
 """
 
 import asyncio
@@ -87,7 +87,10 @@ def as_invocation(document: object) -> Invocation:
 
 
 def _is_child(row: Invocation) -> bool:
-    """Returns whether an invocation may be a child that its caller's rerun wouldn't restart."""
+    """Returns whether an invocation may be a child workflow, or a call with an idempotency key.
+
+    Retrying the caller doesn't start such an invocation again.
+    """
     if row.invoked_by == "restart_as_new":
         return row.invoked_by_id == row.id  # only a workflow is rerun under its own ID
     # Lists don't show the kind of a handler, so this includes objects as well as workflows.

@@ -1,7 +1,8 @@
-"""Root cause analysis: searches an invocation's descendants for why it is blocked or failed.
+"""Root cause analysis, which finds the descendant that blocks an invocation or made it fail.
 
-A reason lists only a few awaited calls, so ``wait_graph`` alone would miss the one failing child in
-a thousand. These searches read every call, and therefore run in ``BackgroundScans``.
+``wait_graph`` follows only the few awaited calls that a ``Reason`` lists, so it could miss one
+failing child among a thousand. The searches here read every call. That can be slow, so they run in
+``BackgroundScans``.
 """
 
 from collections import deque
@@ -31,7 +32,12 @@ _BATCH = 100
 
 
 async def find_leads(context: Context, start: Link) -> AsyncGenerator[dict[str, str], None]:
-    """Yields the path to the most urgent descendant so far, as ``leads`` for ``traverse``."""
+    """Searches for the descendant of ``start`` that most needs an operator's attention.
+
+    Repeatedly yields the best path found so far, as a mapping from each invocation's ID to the
+    next. ``traverse`` accepts this mapping as ``leads``. If there is a deadlock, the last path
+    leads to it.
+    """
     graph = _Descendants(start)
     async for _ in graph.explore(ChildReader(context)):
         yield dict(pairwise(graph.path_to(graph.worst)))
@@ -150,7 +156,7 @@ class _Descendants:
         return path
 
     def _needs_journal(self, link: Link) -> bool:
-        """Returns whether to search the journal for calls that the reason doesn't list."""
+        """Returns whether to search the journal for calls that ``link.reason`` omits."""
         if link.status not in ("running", "suspended"):
             return False
         return has_unnamed_waits(link) or self._journals < _JOURNALS_MAX

@@ -22,10 +22,12 @@ class StepWorker(msgspec.Struct, kw_only=True):
 class RunningStep(msgspec.Struct, kw_only=True):
     """The oldest step that an invocation is running.
 
-    `started_at` uses the worker's clock. `is_stopping` is true while a cancelled step of the
-    invocation is still running. `worker` is absent if the step runs in the server's own process.
-    `is_waiting_for_slot` is true if the step hasn't started because the worker is at a concurrency
-    limit. `retry_at` is when its attempt is due, if that is a retry. Until then, the step waits.
+    - `started_at` uses the worker's clock.
+    - `is_stopping` is true while a cancelled step of the invocation is still running.
+    - `is_waiting_for_slot` is true if the step hasn't started because the worker is at a
+      concurrency limit.
+    - `retry_at` is set if the step is being retried. The attempt doesn't start before that time.
+    - `worker` is absent if the step runs in the server's own process.
     """
 
     name: str

@@ -108,17 +108,24 @@ _WORKFLOWS = (HandlerKind.WORKFLOW_RUN, HandlerKind.WORKFLOW_SHARED)
 
 
 class Reason(msgspec.Struct, kw_only=True):
-    """The reason for an invocation's status. Times within the texts use RFC 3339.
+    """The reason for an invocation's status.
 
-    `short` is a brief version for lists. `next_at` is when something will next happen
-    automatically. `waits_for` lists up to 16 of the `waits_for_count` things that must finish
-    first. `place` is the position in the key's queue, starting at 1. `rule` is the pattern of the
-    limiting rule, and `deadlock` lists the objects and the handlers with unique keys that are
-    deadlocked with this invocation. `cancel_reason` is set while the invocation is being cancelled,
-    and `waits_for_cleanup` once only the calls that it has cancelled have yet to end.
-    `waits_for_all` is false if one result is enough, and absent if the SDK doesn't say. `error` is
-    the start of the error message, if the invocation is failing, or has failed or paused with one.
-    `waits_for_more` is true if `waits_for_count` is only a lower bound.
+    - `sentence` is the full explanation, and `short` is a brief version for lists. Times in both
+      use RFC 3339.
+    - `next_at` is when something will next happen automatically.
+    - `waits_for` lists up to 16 of the items that the invocation is waiting for.
+    - `waits_for_count` is the total number of those items, or a lower bound if `waits_for_more` is
+      true.
+    - `waits_for_all` is false if one result is enough, and absent if the SDK doesn't report that.
+    - `place` is the invocation's position in the key's queue, starting at 1.
+    - `rule` is the pattern of the limit rule that is delaying the invocation.
+    - `deadlock` lists the objects that are deadlocked with this invocation. A unique key is listed
+      under the name of its handler.
+    - `cancel_reason` is set while the invocation is being cancelled.
+    - `waits_for_cleanup` is true if the handler has finished, but calls that it cancelled are still
+      running.
+    - `error` is the start of the error message, if the invocation is failing, has failed, or was
+      paused by an error.
     """
 
     code: ReasonCode
@@ -154,7 +161,7 @@ class Reason(msgspec.Struct, kw_only=True):
         return f"being cancelled {CANCEL_PHRASES[self.cancel_reason]}; {text}"
 
     def to_waiting(self) -> Waiting:
-        """Reconstructs the ``Waiting`` value from which ``waits`` builds a reason."""
+        """Converts the ``waits_for`` fields back to a ``Waiting`` value."""
         is_all = None if self.waits_for_all is UNSET else self.waits_for_all
         awaited, count = tuple(self.waits_for or ()), self.waits_for_count or 0
         return Waiting(awaited, count, is_all, bool(self.waits_for_more))

@@ -32,9 +32,10 @@ ROUTES = Routes("reading")
 class TimeSpent(msgspec.Struct, kw_only=True):
     """A breakdown of the time that invocations took.
 
-    `turn_ms` is time spent waiting for their key, `work_ms` running attempts, and `waiting_ms`
-    waiting for calls, timers, signals, promises and operators. `back_off_ms` is the time from a
-    failed attempt to the next success.
+    - `turn_ms` is the time spent waiting for their key's lock.
+    - `work_ms` is the time spent running attempts.
+    - `waiting_ms` is the time spent waiting for calls, timers, signals, promises and operators.
+    - `back_off_ms` is the time from a failed attempt to the next success.
     """
 
     turn_ms: Count = 0

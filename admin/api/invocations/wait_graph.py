@@ -98,7 +98,10 @@ def must_wait(link: Link, id: str) -> bool:
 
 
 def without_ciphertext(message: str) -> str:
-    """Returns a message without the encrypted parts, which differ even for the same text."""
+    """Removes the encrypted parts of an error message, so that messages can be compared.
+
+    Encrypting the same text twice produces different ciphertexts.
+    """
     return _CIPHERTEXT.sub(r"\1", message)
 
 
@@ -222,7 +225,7 @@ def _waits_for_object(link: Link) -> bool:
 
 
 def _unique_handlers(links: Sequence[Link]) -> set[str]:
-    """Returns the targets of the links that hold a unique key that another link awaits."""
+    """Returns the targets of the invocations whose unique keys are blocking others in ``links``."""
     holders = {each.invocation for link in links for each in _waits_of(link) if each.is_unique}
     return {link.target or OTHER_SERVICE for link in links if link.id in holders}
 
@@ -249,14 +252,21 @@ def _lead(link: Link, awaited: Link) -> str:
 
 
 def _may_await(link: Link, other: Link) -> bool:
-    """Returns whether ``link`` may be waiting for ``other``, assuming so if it is redacted."""
+    """Returns whether ``link`` may be waiting for ``other``.
+
+    The result is also true if some of the calls that ``link`` awaits are redacted or unlisted.
+    """
     has_hidden = any(each.kind == "call" and not each.invocation for each in _waits_of(link))
     is_hidden = not link.target or has_hidden
     return is_hidden or other.id in awaited_by(link) or has_unnamed_waits(link)
 
 
 def _count_waits(reason: Reason) -> str:
-    """Returns the words that introduce one of several awaited results."""
+    """Returns the phrase that precedes the name of an awaited invocation.
+
+    For a single item, this is "waiting for". For several, it summarizes them and ends in ",
+    including".
+    """
     waiting = reason.to_waiting()
     if waiting.count <= 1 and not waiting.is_sample:
         return "waiting for"

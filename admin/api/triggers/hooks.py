@@ -142,10 +142,11 @@ async def test_hook(context: Context, request: Request) -> TestedHook:
 def _make_test_call(
     context: Context, name: str, hook: Hook, event: CloudEvent, partition_key: int
 ) -> Invoke:
-    """Returns the call for a test event.
+    """Builds the command that delivers a test event to a hook's handler.
 
-    It bypasses forwarding, so that its result is the handler's. The exception is a handler that
-    batches or debounces, which may not run for a long time.
+    The command calls the handler directly, so that the test reports the handler's own result. A
+    handler that batches or debounces may not run for a long time, so its test event is delivered in
+    the same way as a real one.
     """
     catalogue, source = context.registry.catalogue, Source(SourceKind.HOOK)
     service, key, handler = parse_handler_path(hook.to.removeprefix(HANDLER_PREFIX), catalogue)

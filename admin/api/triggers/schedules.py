@@ -119,7 +119,7 @@ class TriggerRequest(msgspec.Struct):
 
 
 class BackfillRequest(msgspec.Struct, rename={"start": "from"}):
-    """The time range to backfill. Runs are sequential, or concurrent with `allow`."""
+    """The time range to backfill. Runs are sequential, unless `overlap` is `allow`."""
 
     start: str
     to: str
@@ -127,7 +127,7 @@ class BackfillRequest(msgspec.Struct, rename={"start": "from"}):
 
 
 class Runs(msgspec.Struct):
-    """The requested runs."""
+    """The runs that result from triggering or backfilling a schedule."""
 
     runs: list[Run]
 

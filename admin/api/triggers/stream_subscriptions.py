@@ -74,17 +74,22 @@ _ONE = f"{_AT}/{{subscription}}"
 
 
 class StreamSubscription(msgspec.Struct, kw_only=True):
-    """A stream subscription.
+    """A subscription that calls a consumer when data is appended to streams.
 
-    A subscription with the `name` `chat/archive` covers the streams under `chat/`. `pattern` and
+    A subscription named `chat/archive` covers the streams under `chat/`. `pattern` and
     `wake_stream` are full names, including `chat/`.
 
-    `status` is `idle` (the consumer has read everything), `waiting` (it is about to be called),
-    `working` (it holds the lease), `unclaimed` (no consumer has claimed the lease) or `failing`
-    (the consumer can't be called). `problem` is the last error, and `advice` suggests a remedy.
+    `status` is one of:
 
-    `behind_count` is the number of streams with unread data. `behind_since` is the time since which
-    there has been unread data without an acknowledgement.
+    - `idle`: The consumer has read everything.
+    - `waiting`: The consumer is about to be called.
+    - `working`: The consumer holds the lease.
+    - `unclaimed`: No consumer has claimed the lease.
+    - `failing`: The consumer can't be called.
+
+    `problem` is the last error, and `advice` suggests a remedy. `behind_count` is the number of
+    streams with unread data. Data has been waiting since `behind_since`, and the consumer has
+    acknowledged nothing in that time.
     """
 
     name: str

@@ -118,7 +118,7 @@ class ParkedPage(msgspec.Struct):
 
 
 class ReleaseRequest(msgspec.Struct):
-    """The numbers of the parked records. Defaults to the oldest records."""
+    """The parked records to retry or drop. Without `numbers`, the oldest records are selected."""
 
     numbers: list[int] | None = None
 
@@ -131,7 +131,7 @@ class RejectedRecord(msgspec.Struct):
 
 
 class Released(msgspec.Struct):
-    """The number of released records, and the records that remain parked."""
+    """The number of parked records that were retried or dropped, and any that were rejected."""
 
     count: Count
     refused: list[RejectedRecord]
