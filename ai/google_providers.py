@@ -22,7 +22,10 @@ _run_clock = ContextVar[Callable[[], float] | None]("run_clock", default=None)
 
 
 def install_providers() -> None:
-    """Replaces ADK's providers for the rest of the handler. Does nothing outside of handlers."""
+    """Makes ADK generate deterministic IDs and timestamps until the handler ends.
+
+    Outside a handler, this does nothing.
+    """
     if is_in_handler():
         set_time_provider(_get_time)
         set_id_provider(_make_id)
@@ -30,7 +33,11 @@ def install_providers() -> None:
 
 @contextmanager
 def agent_run() -> Iterator[None]:
-    """Records the time once per agent run instead of once per event."""
+    """Gives ADK a deterministic clock for the duration of one agent run.
+
+    The clock starts at the current time, which is recorded, and then follows the time of the
+    handler's event loop. This avoids a journal entry for the timestamp of every event.
+    """
     if not is_in_handler():
         yield
         return

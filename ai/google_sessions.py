@@ -1,8 +1,9 @@
 """A session service for Google's Agent Development Kit, stored in the state of an object.
 
-Everything is in one dictionary. A session's key is its id, unless a session of another user or app
-has the same id. Such sessions, and the shared state of each user and app, have keys that start with
-a space, which ADK strips from session ids.
+One dictionary holds the sessions and the shared state of each user and app. A session is normally
+stored under its ID. Shared state is stored under keys that start with a space, and so is a session
+whose ID another user or app has already taken. These keys can't clash with a session ID, because
+ADK strips whitespace from IDs.
 
 Release 0.5.0 stored ``user:`` and ``app:`` values inside each session. Reads take them into
 account, and the first write moves them to the shared entries.
@@ -121,7 +122,11 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
         return event
 
     def _find(self, app_name: str, user_id: str, session_id: str) -> str | None:
-        """Returns a session's key, allowing for the unstripped ids of release 0.5.0."""
+        """Returns the key under which a session is stored, or None if it doesn't exist.
+
+        The ID is tried with and without its surrounding whitespace, which release 0.5.0 didn't
+        strip.
+        """
         stripped = session_id.strip()
         for key in (session_id, stripped, _key(app_name, user_id, stripped)):
             found = self._entries.get(key, {})
@@ -141,7 +146,11 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
         return Session.model_validate_json(to_json(stored | {"events": events, "state": state}))
 
     def _update(self, stored: Stored, values: dict[str, Any]) -> None:
-        """Stores each value with the session, its user or its app."""
+        """Applies state changes to a session.
+
+        Values named ``user:...`` or ``app:...`` go to the shared state instead, and temporary
+        values are dropped.
+        """
         for name, value in values.items():
             if name.startswith(_SHARED):
                 self._entries.setdefault(_shared_key(stored, name), {})[name] = value
@@ -149,10 +158,10 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
                 stored["state"][name] = value
 
     def _shared_state(self) -> dict[str, dict[str, Any]]:
-        """Returns the state of every user and app, by key.
+        """Returns a copy of the shared state of every user and app, by key.
 
-        Legacy values are merged into a copy rather than migrated, because shared handlers can't
-        write state.
+        It includes the values that release 0.5.0 stored inside sessions. They aren't migrated here,
+        because the caller may be a shared handler, which can't write state.
         """
         found = {key: {**each} for key, each in self._entries.items() if "events" not in each}
         for stored, name in self._old_values():

@@ -1,6 +1,7 @@
 """Supports LangGraph's ``interrupt`` in synchronous nodes and tools.
 
-These run as steps, and a step can't wait for days. The step therefore returns the question, and the
+``interrupt`` pauses a graph until someone answers a question, which may take days. Synchronous
+functions run as steps, which can't wait that long. The step therefore returns the question, and the
 handler raises the interrupt. Once there is an answer, the function runs again, as usual in
 LangGraph.
 """
@@ -31,7 +32,11 @@ _serializer = JsonPlusSerializer()
 
 
 class Run(AbstractContextManager["Run"]):
-    """One run of a function in a step, with the answers that it has received so far."""
+    """A context manager for running a node or tool once, inside a step.
+
+    The function's calls to ``interrupt`` return the given ``answers`` in order. The first interrupt
+    without an answer is caught, and becomes the outcome of the step.
+    """
 
     def __init__(self, answers: list[Any]) -> None:
         self.result: Any = None
@@ -79,7 +84,10 @@ class Run(AbstractContextManager["Run"]):
         return _dump(self.result) if self._raised is None else _RAISED + _dump(self._raised)
 
     def _with_answers(self, config: Any) -> Any:
-        """Returns a config that supplies the answers, leaving other values unchanged."""
+        """Returns a copy of a graph config in which ``interrupt`` returns this run's answers.
+
+        If ``config`` isn't the config of a graph task, it is returned unchanged.
+        """
         task = _task_of(config)
         if task is None:
             return config

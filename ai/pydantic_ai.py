@@ -173,7 +173,11 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
             return result
 
     def _find_model_id(self, model: Model) -> str | None:
-        """Returns an id for any model, since steps run in the same process as their handler."""
+        """Returns the ID by which a step can look up a model.
+
+        The base class rejects models that weren't registered in advance. Our steps run in the same
+        process as their handler, so such a model is simply kept in memory under a new ID.
+        """
         try:
             return super()._find_model_id(model)
         except UserError:
@@ -226,7 +230,10 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
 
 
 class _Tools:
-    """Returns a tool's step options when called, or False if the tool runs in the handler."""
+    """A callable that decides whether a tool runs as a step.
+
+    It returns the options for that step, or False if the tool runs in the handler.
+    """
 
     def __init__(self, default: StepOptions) -> None:
         self._default = default

@@ -15,7 +15,10 @@ _LEFT_OUT = ("headers",)
 
 
 def encode_error(error: Exception) -> dict[str, Any] | None:
-    """Serializes an ``AgentRunError`` to JSON, or returns None for any other exception."""
+    """Converts an ``AgentRunError`` to a JSON-serializable dictionary.
+
+    Returns None for any other exception.
+    """
     if not isinstance(error, AgentRunError):
         return None
     fields = {

@@ -83,7 +83,10 @@ def _by_flag(error: BaseException) -> bool | None:
 
 
 def _by_aws_response(error: BaseException) -> bool | None:
-    """Classifies botocore's ``ClientError``. Mid-stream errors have a code but no status."""
+    """Classifies botocore's ``ClientError`` by its HTTP status, or else by its error code.
+
+    An error that occurs partway through a streamed response only has a code.
+    """
     response = getattr(error, "response", None)
     if not isinstance(response, Mapping) or not isinstance(response.get("Error"), Mapping):
         return None
@@ -136,7 +139,10 @@ def _lacks_credit(code: Any) -> bool:
 
 
 def _find_status(*candidates: Any) -> int | None:
-    """Returns the first 4xx or 5xx status, skipping the 200 that mid-stream errors carry."""
+    """Returns the first candidate that is a 4xx or 5xx status, or None.
+
+    Other statuses are ignored, because an error partway through a streamed response has status 200.
+    """
     return next((int(each) for each in map(str, candidates) if _ERROR_STATUS.match(each)), None)
 
 

@@ -250,7 +250,10 @@ class PauseForPeople(Exception):
 
 
 class NeedsCorrection(PauseForPeople):
-    """Pauses an invocation that a retry can't fix. Waiting clients get ``InvocationPaused``."""
+    """Raised for a problem that retrying can't fix, to pause the invocation.
+
+    Clients that are waiting for its result receive ``InvocationPaused``.
+    """
 
 
 class UndecodablePayload(NeedsCorrection):

@@ -25,7 +25,11 @@ def _escape_argument(value: object) -> object:
 
 
 class _EscapedError:
-    """Formats lazily, so that ``logging`` handles an exception whose ``__str__`` fails."""
+    """Wraps an exception among a log record's arguments, and escapes its text when formatted.
+
+    Formatting is deferred so that, if the exception's ``__str__`` fails, ``logging`` handles the
+    failure as usual.
+    """
 
     def __init__(self, error: BaseException) -> None:
         self._error = error

@@ -1,4 +1,4 @@
-"""Re-exports these classes under the module name that pickles from release 0.5.0 refer to."""
+"""Re-exports client classes under their old module name, so that 0.5.0 pickles still load."""
 
 from perdure.sdk.client.started import Rewind, Started, Status
 

@@ -286,7 +286,10 @@ class CallOptions(Generic[P, R]):
         return invocation, request
 
     def _check_other(self, invocation: Invocation) -> None:
-        """Rejects a call that would deadlock, because it can't start until its caller completes."""
+        """Raises ``RuntimeError`` if an exclusive handler calls one on its own object.
+
+        The call couldn't start until the caller released the object's lock, so they would deadlock.
+        """
         handler, caller = self._handler, invocation.handler
         if (
             self._key
@@ -304,7 +307,10 @@ class CallOptions(Generic[P, R]):
 
 
 def _refuse_host(invocation: Invocation) -> None:
-    """Fails the attempt rather than record a call that the server would run on any host."""
+    """Fails the attempt because a call uses ``host=``, which the server doesn't support.
+
+    The server would ignore the option and run the call on any host. Replayed calls are allowed.
+    """
     if invocation.runs_steps and invocation.journal.peek() is None:
         # A replay after the upgrade wouldn't raise this, so the handler must not catch it.
         invocation.abort(RuntimeError(f"{find_user_code()} uses host=, but {HOSTS_NEED_UPGRADE}"))
@@ -326,7 +332,9 @@ def target_of(called: Any) -> "tuple[Handler[..., Any], str | None]":
 
 
 def handler_of(called: Any) -> "Handler[..., Any]":
-    """Returns the handler for looking up an invocation by ID, which needs no object key.
+    """Returns the ``Handler`` behind a handler reference.
+
+    Unlike ``target_of``, this accepts an object's method without a key, such as ``Account.close``.
 
     Raises:
         TypeError: The value is not a handler.

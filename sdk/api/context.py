@@ -266,7 +266,11 @@ def uuid4() -> uuid.UUID:
 
 
 def get_rng(invocation: Invocation, purpose: str) -> Random:
-    """Returns the invocation's random generator for a purpose. Each purpose is independent."""
+    """Returns one of the invocation's deterministic random number generators.
+
+    There is a separate generator for each ``purpose``, so drawing from one doesn't affect the
+    others.
+    """
     found = invocation.rngs.get(purpose)
     if found is None:
         seed = invocation.start.seed if invocation.part_seed is None else invocation.part_seed

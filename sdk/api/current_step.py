@@ -184,7 +184,11 @@ class DirectCall:
 
 @contextmanager
 def awaiting_invocation() -> Iterator[None]:
-    """Marks the running step, if any, as holding its slot while it waits for an invocation."""
+    """Marks the running step, if any, as waiting for another invocation during the block.
+
+    The step still occupies a concurrency slot. If such steps fill all the slots, the worker may be
+    deadlocked, and reports this in its status.
+    """
     step = running_step.get()
     if step is None:
         yield

@@ -22,7 +22,7 @@ def is_django_used() -> bool:
 
 
 def isolate_in_test(attempt: Any) -> None:
-    """Gives a step's attempt its own connections to the test databases, if this is a test."""
+    """Gives a step's attempt its own database connections, if a Django test is running."""
     from perdure.sdk.api.django_tests import is_django_test
 
     if is_django_test():

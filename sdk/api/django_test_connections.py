@@ -73,7 +73,11 @@ class _Storage:
 
 
 class _StepConnection:
-    """A mixin for a backend's ``DatabaseWrapper``. Forbidden access fails without a retry."""
+    """A ``DatabaseWrapper`` mixin for the connections that steps use in tests.
+
+    If the test isn't allowed to access the database, the step fails the test instead of being
+    retried.
+    """
 
     def ensure_connection(self: Any) -> None:
         _check_attempt()
@@ -95,7 +99,11 @@ class _StepConnection:
 
 
 class _BorrowingConnection(_StepConnection):
-    """A connection that borrows the driver connection of the test's connection, ``lender``."""
+    """A step's connection that can see the test's uncommitted data.
+
+    ``lender`` is the test's own Django connection. Both use the same underlying driver connection,
+    on which the step's transactions run as savepoints.
+    """
 
     is_borrowing = True
     lender: Any
@@ -238,7 +246,10 @@ def _connections_of(attempt: "StepAttempt") -> dict[tuple[int, str], Any]:
 
 
 def release_connections(attempt: "StepAttempt") -> None:
-    """Closes an attempt's connections, which would prevent dropping the test database."""
+    """Closes the connections of a step's attempt, so that the test database can be dropped.
+
+    If the step's function is still running, they stay open, and borrowed ones are rolled back.
+    """
     for connection in [*_by_attempt.get(attempt, {}).values()]:
         with suppress(Error):
             if attempt.is_left_running:  # its thread may be using them
@@ -273,7 +284,11 @@ def _mix(mixin: type, wrapper: type) -> type:
 
 
 def _must_lend(connection: Any) -> bool:
-    """Returns whether a second connection would miss the test's rows, or find tables locked."""
+    """Returns whether steps have to share the test's connection instead of opening their own.
+
+    A separate connection wouldn't see rows in the test's open transaction. With an in-memory SQLite
+    database, it could also find tables locked.
+    """
     if connection.connection is None:
         return False
     is_in_memory = connection.vendor == "sqlite" and connection.is_in_memory_db()
@@ -286,7 +301,10 @@ def _find_test_blocks(connection: Any) -> list[Any]:
 
 
 def _prepare_lender(lender: Any) -> None:
-    """Makes the test wait for steps' transactions too, since ``Embedded`` runs alongside it."""
+    """Patches the test's connection so that its statements wait for any step's transaction.
+
+    With ``Embedded``, steps run concurrently with the test, on the same driver connection.
+    """
     if hasattr(lender, "perdure_turn"):
         return
     lender.perdure_turn = threading.Lock()

@@ -39,7 +39,11 @@ def is_django_test() -> bool:
 
 
 def refuse(reason: str) -> NoReturn:
-    """Fails the test. In a step, an ordinary exception would be retried forever."""
+    """Raises an error that fails the running test.
+
+    In a step, the error is ``NeedsCorrection``, because a ``RuntimeError`` would be retried
+    forever.
+    """
     raise (RuntimeError if running_step.get() is None else NeedsCorrection)(reason)
 
 

@@ -21,7 +21,11 @@ _SCHEDULE_HEADER = "x-perdure-schedule"
 
 
 def payloads_of(handler: "Handler[..., Any]", payloads: Payloads) -> Payloads:
-    """Returns the encoding for calls of a handler. Built-in services don't have the codec."""
+    """Returns the payload encoding to use when calling a handler.
+
+    This is normally ``payloads``. Calls to the server's built-in services aren't encoded, because
+    the server doesn't have the program's codec.
+    """
     is_built_in = payloads.codec is not None and handler.service_name.startswith("perdure.")
     return UNCHANGED if is_built_in else payloads
 

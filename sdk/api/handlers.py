@@ -110,7 +110,7 @@ class Handler(Generic[P, R]):
 
     @property
     def target(self) -> "tuple[Handler[P, R], str | None]":
-        """The handler, and the key of its object or None."""
+        """The handler to call and its object key, which is always None for a service."""
         return self, None
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:

@@ -22,10 +22,11 @@ _WITHOUT_MEMBERS = "string", "integer", "number", "boolean", "null", "array"
 
 
 def adapt_template(template: str, signature: Signature) -> str:
-    """Rewrites a template's pointers to match the JSON that callers send.
+    """Rewrites the JSON Pointers in a template to match the JSON that callers send.
 
-    If the argument could contain a field of the same name, the pointer is left to refer to that
-    field.
+    If the handler's only parameter is ``order``, then ``{input:/order/id}`` becomes
+    ``{input:/id}``. The template is left unchanged if that parameter could itself have a field
+    named ``order``.
     """
     if len(signature.arguments) != 1 or "{input:/" not in template:
         return template
@@ -47,7 +48,10 @@ def find_pointers(handler: "Handler[..., Any]") -> tuple[str, ...]:
 
 @lru_cache(maxsize=4096)
 def find_defaults(handler: "Handler[..., Any]") -> Defaults:
-    """Returns only the argument defaults that templates use, because the rest may be secret."""
+    """Returns the default argument values that a handler's templates refer to.
+
+    These are sent to the server. Other defaults are left out, because they may contain secrets.
+    """
     signature, defaults = handler.signature, list[Default]()
     is_single = len(signature.arguments) == 1
     for pointer in find_pointers(handler):

@@ -44,11 +44,19 @@ _PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
 
 
 class UnreadableInput(RetryLater):
-    """The current code can't read an input that earlier code accepted. A later deploy may."""
+    """Raised when an input that earlier code accepted doesn't match the current signature.
+
+    The invocation is retried rather than failed, because a later deploy may be able to read the
+    input.
+    """
 
 
 def declare_input(signature: Signature) -> str:
-    """Returns the names of the arguments, a checksum of their types, and the names of fields."""
+    """Returns an *input declaration*: a string that summarizes a handler's parameters.
+
+    It consists of their names, a checksum of their types, and hashes of the field names in those
+    types, separated by colons.
+    """
     names, rules = ",".join(map(quote, signature.arguments)), signature.input_rules()
     fields = encode_names((rules or {}).get("jsonSchema"))
     return f"{names}:{crc32(msgspec.json.encode(rules)):08x}{fields and f':{fields}'}"
@@ -56,7 +64,7 @@ def declare_input(signature: Signature) -> str:
 
 @lru_cache(maxsize=4096)
 def declared_by(handler: "Handler[..., Any]") -> str:
-    """Returns the input declaration of a handler."""
+    """Returns the result of ``declare_input`` for a handler's signature."""
     return declare_input(handler.signature)
 
 
@@ -84,7 +92,11 @@ def read_input(handler: "Handler[..., Any]", invocation: "Invocation") -> dict[s
 
 
 def _is_same(declared: str, now: str) -> bool:
-    """Returns whether two declarations match. Earlier releases didn't declare field names."""
+    """Returns whether a stored input declaration matches the current one.
+
+    Declarations from earlier releases lack the field names, so only their first two parts are
+    compared.
+    """
     return declared == now or (declared.count(":") == 1 and now.startswith(f"{declared}:"))
 
 

@@ -64,11 +64,12 @@ def _find_cure(kind: type[Any], name: str) -> str:
 def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iterable[str]) -> None:
     """Validates the members of an object's class.
 
-    Duplicate names cause a warning. So does an empty collection, which was probably meant as state
-    but may be a cache.
+    Duplicate names cause a warning. So does a class attribute that is an empty list, dictionary or
+    set, since it was probably meant to be state. That isn't an error, because it could also be a
+    cache.
 
     Raises:
-        TypeError: A state field uses a reserved name, or a method is a step in a process.
+        TypeError: A state field uses a reserved name, or a method is a ``process=True`` step.
     """
     owner = kind.__name__
     for name, each in vars(kind).items():

@@ -137,7 +137,9 @@ class _Stack:
     def exit(self, error: BaseException | None, *, is_settled: bool) -> BaseException | None:
         """Finishes the middleware, innermost first, and returns the attempt's error.
 
-        Middleware can't suppress an error. It can raise its own, unless the outcome is settled.
+        Middleware can't suppress ``error``, but it can replace it by raising another exception. If
+        ``is_settled`` is true, it is too late to change the outcome, so such an exception is only
+        logged.
         """
         while self._open:
             function, generator = self._open.pop()
@@ -182,7 +184,11 @@ def _has_started(invocation: Invocation) -> bool:
 def _resume(
     function: Middleware, generator: Generator[None, None, None], error: BaseException | None
 ) -> None:
-    """Runs a generator to its end. ``contextmanager`` would fail on frozen exceptions."""
+    """Resumes a middleware generator after its ``yield``, throwing ``error`` into it if given.
+
+    This does the job of ``contextlib.contextmanager``, which fails on exceptions that are frozen
+    dataclasses.
+    """
     try:
         next(generator) if error is None else generator.throw(error)
     except StopIteration:

@@ -33,7 +33,10 @@ def read_context() -> StepContext:
 
 
 def enter_context(step_context: StepContext) -> None:
-    """Restores the parent span, and the context variables of modules that are imported here."""
+    """Restores the worker's context variables and trace context in a step's process.
+
+    A variable is skipped if this process hasn't imported its module, or can't unpickle its value.
+    """
     stubbed_in_parent.update(step_context.stubbed)
     for module, name, content in step_context.variables:
         with suppress(Exception):

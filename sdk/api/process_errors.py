@@ -228,7 +228,10 @@ def _make_stand_in(described: _Class) -> type:
 
 @cache
 def _with_fixed_text(kind: type) -> type:
-    """Returns a subclass with a fixed message, for when the original can't be recomputed."""
+    """Returns a subclass of an exception class whose ``__str__`` returns a stored message.
+
+    It is used if the copy of an exception can't reproduce the original's message.
+    """
     members = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
     return type(kind.__name__, (kind,), {**members, "__str__": lambda self: self._fixed_text})
 

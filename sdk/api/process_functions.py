@@ -29,7 +29,9 @@ _declared = dict[tuple[str, str], list[Any]]()  # by module and label
 
 
 def declare(function: Callable[..., Any], step_name: str) -> None:
-    """Remembers a function whose step is declared during an import.
+    """Registers a step's function under the module that is being imported, if there is one.
+
+    The step's process can then find the function by importing the same module.
 
     Raises:
         TypeError: A new process has no way to find the function.
@@ -70,7 +72,11 @@ def locate(function: Callable[..., Any], step_name: str) -> Location:
 
 
 def find(module: Any, location: Location) -> Any:
-    """Returns the function at a location, without the decorators above its step."""
+    """Looks up the function that ``location`` identifies in a module.
+
+    The result is the function that was passed to ``@step``, without any decorators applied on top
+    of the step.
+    """
     if location.index_in_module is not None:
         functions = _declared.get((module.__name__, location.name), [])
         if location.index_in_module >= len(functions):

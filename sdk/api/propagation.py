@@ -50,10 +50,10 @@ def propagate(variable: ContextVar[T]) -> ContextVar[T]:
 
 
 def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict[str, str]:
-    """Returns the headers of a call, with the current values added. Explicit headers win.
+    """Returns a call's headers, plus one for each propagated context variable that is set.
 
     Args:
-        headers: The headers that the caller has passed.
+        headers: The headers that the caller has passed. They take precedence over the variables.
         is_limited: Whether to raise ``ValueError`` for a value that exceeds the size limit.
     """
     found, explicit = dict[str, str](), {name.lower() for name in headers}
@@ -75,8 +75,9 @@ def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict
 def add_handler_context(invocation: "Invocation", headers: Mapping[str, str]) -> dict[str, str]:
     """Like ``add_context``, but pauses the invocation if the handler has set too large a value.
 
-    Recorded calls are exempt, so that their journals replay. So are inherited values, which the
-    server has already accepted. A replay wouldn't repeat the error, so the handler can't catch it.
+    The limit doesn't apply to calls that are being replayed, or to values that arrived with the
+    invocation, because the server has already accepted both. The handler can't catch the error: if
+    it could, it would take a path that a replay wouldn't follow.
     """
     extended, journal = add_context(headers), invocation.journal
     for variable, header in propagated.items():

@@ -145,7 +145,10 @@ def close_resources_of_test() -> None:
 
 
 def find_prepared_stopper() -> Callable[[], None] | None:
-    """Returns a blocking function that stops the prepared processes of steps, if any may exist."""
+    """Returns the blocking function that stops the fork servers of ``process=True`` steps.
+
+    Returns None if ``step_forks`` was never imported, in which case there is nothing to stop.
+    """
     return getattr(sys.modules.get("perdure.sdk.api.step_forks"), "stop_prepared", None)
 
 

@@ -130,8 +130,9 @@ def _is_final(error: BaseException) -> bool:
 
 
 def _is_cancelled() -> bool:
-    """Returns whether a cancellation arrived while the handler was retrying this error.
+    """Consumes the invocation's pending cancellation, and returns whether there was one.
 
-    The handler fails before its next ``await``, so it would otherwise never see the cancellation.
+    Cancellations are normally delivered at an ``await``. A handler that keeps failing before its
+    next ``await`` would never receive one, so the saga has to check explicitly.
     """
     return is_in_handler() and current().take_cancel()

@@ -269,9 +269,11 @@ class States:
 
 
 class StatesOfStep:
-    """Read-only copies of the state for a step. Writes would be lost, as replays skip the step.
+    """A step's read-only view of its object's state.
 
-    ``before`` holds a second copy of each value, which is used to detect mutations.
+    A step can't write state, because a replay skips the step and so wouldn't repeat the write.
+    ``given`` holds the copies of the values that the step has read. ``before`` holds a second copy
+    of each, which is used to detect mutations.
     """
 
     is_writable = False
@@ -297,7 +299,10 @@ class StatesOfStep:
 
     @property
     def invocation(self) -> NoReturn:
-        """Always raises. Mappings use this to fetch entries, which a step can't do."""
+        """Raises an error, to stop a step from using a ``mapping`` field.
+
+        Mappings fetch their entries through this property, which only a handler may do.
+        """
         self._refuse("uses a mapping")
 
     def _refuse(self, what: str) -> NoReturn:
@@ -371,7 +376,7 @@ def states_of(instance: "Object", name: str) -> States | StatesOfStep:
 
 
 def advise_on_writing(invocation: Invocation) -> str:
-    """Returns the advice for a shared handler that writes state."""
+    """Returns the fix to suggest in the error message when a shared handler writes state."""
     if invocation.handler.service.service_kind == "WORKFLOW":
         return "pass the value to the workflow's `run` with a promise"
     return "remove shared=True"

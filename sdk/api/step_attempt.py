@@ -56,7 +56,10 @@ class Execution(Protocol):
 
 
 class StepAttempt(CurrentStep):
-    """The runtime's side of ``current_step()``."""
+    """One attempt of a step, with the methods that run, time and stop its function.
+
+    This is also the object that ``current_step()`` returns to the function.
+    """
 
     # Class-level defaults, which most attempts never change.
     is_committing = False
@@ -167,9 +170,10 @@ class StepAttempt(CurrentStep):
         return await self.run_in_task(work)
 
     def stop(self, error: BaseException) -> bool:
-        """Asks the function to stop. The attempt raises ``error`` once it has.
+        """Asks the step's function to stop, after which the attempt raises ``error``.
 
-        Returns False if the function runs in the caller's own task, which the caller must cancel.
+        Returns False if the function isn't running in a separate thread or task. The caller must
+        then cancel the task that is running the step.
         """
         outcome = self._outcome
         if outcome is None or outcome.done():
@@ -317,7 +321,11 @@ class StepAttempt(CurrentStep):
 
 
 async def _catching(work: Coroutine[Any, Any, Any]) -> tuple[Any, BaseException | None]:
-    """Returns a value or an error, because ``SystemExit`` in a task would end the event loop."""
+    """Awaits a coroutine, and returns either ``(result, None)`` or ``(None, error)``.
+
+    Errors are returned rather than raised, because a ``SystemExit`` that escaped from a task would
+    stop the event loop.
+    """
     try:
         return await work, None
     except (asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):

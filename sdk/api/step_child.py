@@ -108,7 +108,11 @@ class _Step(CurrentStep):
                 self.send(Reply.PROGRESS, content)
 
     def on_signal(self) -> bool:
-        """Returns whether the worker sent the signal, and notifies the worker if it didn't."""
+        """Handles a stop signal, and returns True if the worker sent it to cancel the step.
+
+        A signal from any other source is reported to the worker, which decides whether to stop the
+        step.
+        """
         with suppress(OSError):
             if self._connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT) == CANCEL:
                 return True
@@ -128,7 +132,11 @@ class _Step(CurrentStep):
 
 
 def main() -> None:
-    """The entry point for a new interpreter, used outside Linux and by draining 0.6.0 workers."""
+    """Runs a job in a process that was started as a new interpreter, rather than forked.
+
+    This is the entry point on platforms other than Linux. Workers of release 0.6.0 also use it, and
+    may still be finishing their steps after an upgrade.
+    """
     arm_lifeline()
     connection = socket.socket(fileno=int(sys.argv[1]))
     connection.set_inheritable(False)
@@ -240,7 +248,10 @@ def _import(job: Job) -> ModuleType:
 
 
 class _Copy:
-    """Unpickles as an exception, without calling its constructor."""
+    """A picklable stand-in for an exception.
+
+    Unpickling it recreates the exception without calling the exception's constructor.
+    """
 
     def __init__(self, kind: type, args: tuple[Any, ...], attributes: dict[str, Any]) -> None:
         self._parts = kind, args, attributes

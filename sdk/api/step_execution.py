@@ -236,7 +236,10 @@ class StepExecution:
             self._task = asyncio.get_running_loop().create_task(self._run(), context=self._context)
 
     def _inherit_failed_attempts(self, earlier: LiveStep | None) -> None:
-        """Restores the failure count, using the highest known to the server or this process."""
+        """Restores the step's failure count and retry time from earlier attempts.
+
+        The server and this process may have different counts, in which case the highest is used.
+        """
         steps, counts = self._invocation.steps, [0]
         stored = steps.failed_attempts.get(self.completion)
         if stored is not None and stored.name == self.name:
@@ -266,14 +269,17 @@ class StepExecution:
         self._invocation.on_failed_attempts(self, self._number)
 
     def _adopt(self, invocation: Invocation) -> None:
-        """Hands this running execution over to a later attempt."""
+        """Attaches this running step to a later attempt of its invocation."""
         self._invocation = invocation
         self._pieces.streams = invocation.steps.streams
         if self.progress is not None:
             invocation.on_progress(self, self.progress)
 
     def cancel(self) -> None:
-        """Asks the function to stop, and tracks the step in ``live.stopping`` until it does."""
+        """Asks the step's function to stop.
+
+        The step is listed in ``LiveSteps.stopping`` until the function has ended or been abandoned.
+        """
         live, task = self._live, self._task
         assert live is not None, "only live steps are cancelled"
         if task is not None and not task.done() and not self._is_cancelled:
@@ -442,7 +448,11 @@ class StepExecution:
             self._invocation.end_step(self.completion, outcome)
 
     async def _try_until_done(self) -> bytes | Failure | None:
-        """Returns the result, or None if any further retry is left to the server."""
+        """Runs the step with retries, and returns its encoded result or its final failure.
+
+        Returns None if there is nothing to record, for example because the step was cancelled or
+        the server will schedule its next attempt.
+        """
         options, retry = self._step.options, self._step.options.retry
         crash = self._find_crash() if self.failed_attempts else None
         if crash and self._fails_by_crashing and retry.tries and crash.attempts >= retry.tries:
@@ -498,9 +508,10 @@ class StepExecution:
                     drop_tracebacks(raised)
 
     async def _hand_over(self, error: BaseException, earlier_signals: int) -> bool:
-        """Leaves the step to the next worker if a shutdown caused its error.
+        """Ends the invocation's attempt if the step failed because the worker is shutting down.
 
-        Returns True in that case, and the attempt doesn't count as a failure.
+        Returns True in that case. Another worker then runs the step again, and the error doesn't
+        count as a failed attempt.
         """
         if not await shutdown.has_caused(error, earlier_signals):
             return False
@@ -531,9 +542,10 @@ class StepExecution:
         return delay_s * 1000 > STEP_WAIT_MS
 
     async def _wait_for_retry(self, error: BaseException | None, wait_s: float = 0) -> bool:
-        """Waits until the step may run again in this process. Returns False if the attempt is over.
+        """Waits until the step may be retried in this process.
 
-        ``error`` is None if the step last failed in an earlier attempt of the invocation.
+        Returns False if the invocation's attempt has ended. ``error`` is the step's latest error,
+        or None if it last failed in an earlier attempt of the invocation.
         """
         from perdure.sdk.runtime.retry_delays import RetryDelays  # rarely needed
 
@@ -569,7 +581,10 @@ class StepExecution:
         await steps.permits.wait(self.name, self.failed_attempts, error is None, end_attempt)
 
     async def _wait_if_expired(self, error: BaseException) -> None:
-        """Blocks retries after the deadline, even if the server is slow to cancel the step."""
+        """Waits for the server's cancellation, if the invocation's deadline has passed.
+
+        This keeps the step from being retried after the deadline, even if the cancellation is late.
+        """
         while self._invocation.expects_cancel:
             if self._invocation.journal.is_input_closed:  # only a new attempt can be cancelled
                 self.fail_attempt(error, 0)
@@ -590,7 +605,11 @@ class StepExecution:
         return encode_step_error(error, self._invocation.payloads)
 
     def _pause_if_in_doubt(self, error: BaseException, is_last: bool) -> BaseException:
-        """Turns a ``once`` step's final failure into a pause, if the step may have committed."""
+        """Returns the error to act on after a failed attempt, which is normally ``error``.
+
+        A ``once`` step must not fail permanently if its transaction may have committed. In that
+        case, this returns an error that pauses the invocation instead.
+        """
         record = self._record
         if record is None or not (record.is_used and record.may_be_committed):
             return error
@@ -641,7 +660,10 @@ class StepExecution:
         self._live.add_attempt(complete_report(report, invocation, error, logs))
 
     def _report_failure(self, error: BaseException, tries: int) -> None:
-        """Tells the server about retries that it would otherwise never see."""
+        """Reports the latest error of a step that keeps failing, subject to a rate limit.
+
+        The server wouldn't otherwise know, because the step is being retried within this process.
+        """
         now_ms = self._invocation.clock.now_ms()
         if tries >= PERSISTENT_FAILURES and now_ms - self._failure_at_ms >= STEP_FAILURE_REPORT_MS:
             payloads = self._invocation.payloads
@@ -730,7 +752,10 @@ class StepExecution:
     def _queue_for_thread(
         self, threads: Limit, attempt: StepAttempt, function: Callable[[], Any]
     ) -> Callable[[], Any]:
-        """Wraps the step's function so that it reports when it has been given a thread."""
+        """Marks the step as waiting for a thread, and returns the function to submit to the pool.
+
+        The returned function clears that mark when it starts, and then calls ``function``.
+        """
         loop = asyncio.get_running_loop()
 
         def on_begun() -> None:
@@ -751,7 +776,7 @@ class StepExecution:
         self._invocation.update_report()
 
     def fail_attempt(self, error: BaseException, delay_s: float | None) -> None:
-        """Ends the invocation's attempt, so that the server schedules the step's next one."""
+        """Fails the invocation's attempt with the step's error, leaving the retry to the server."""
         if self.progress is not None:
             self._invocation.on_progress(self, self.progress)
         self.forget()

@@ -36,7 +36,11 @@ _prepared = dict[str | None, "_Prepared"]()  # keyed by the preloaded module, if
 
 
 class Fork:
-    """The process of an attempt. It resembles a ``Child``, but the prepared process reaps it."""
+    """The forked process in which one attempt of a step runs.
+
+    Its parent is the fork server rather than this worker, so its PID and exit code arrive as
+    messages on the ``notices`` socket.
+    """
 
     def __init__(self, notices: socket.socket) -> None:
         self.pid: int | None = None  # None unless the process is running
@@ -92,7 +96,10 @@ class Fork:
 
 
 class _Prepared:
-    """A prepared process, with a thread that sends the ``Preparation`` and later reaps it."""
+    """The worker's handle on a fork server, which runs ``step_parent``.
+
+    A background thread tells the new process what to import, and then waits for it to exit.
+    """
 
     def __init__(self, inherited: object, program: Job | None) -> None:
         self.inherited = inherited
@@ -135,7 +142,7 @@ class _Prepared:
         return False
 
     def retire(self) -> None:
-        """Lets the process exit once its attempts have ended."""
+        """Tells the fork server to exit once all of its forks have ended."""
         with _lock:
             if not self.is_retired:
                 self.is_retired = True

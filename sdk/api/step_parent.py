@@ -1,8 +1,9 @@
 """The prepared process: a fork server that lets the processes of steps start quickly.
 
 It has no threads and no event loop, and never runs a step. Each request carries three file
-descriptors: the attempt's connection, a socket for ``Notice`` messages, and a lifeline to the
-worker. Once the request socket is shut down, the process exits after its last fork.
+descriptors: the attempt's connection, a socket for ``Notice`` messages, and a *lifeline*, which
+ensures that the fork is killed if the worker dies. Once the request socket is shut down, the
+process waits for its remaining forks and then exits.
 """
 
 import atexit
@@ -223,7 +224,11 @@ def _notify(notices: socket.socket, notice: Notice, value: object) -> None:
 
 
 def _detach_from_import() -> None:
-    """Reseeds random generators, and disables exit finalizers for objects that all forks share."""
+    """Resets the import-time state that forks must not share.
+
+    Random number generators are reseeded. Inherited finalizers no longer run at exit, because they
+    could clean up something that other forks still use.
+    """
     for name in _SEEDED_MODULES:
         if name in sys.modules:
             sys.modules[name].seed()
@@ -232,9 +237,10 @@ def _detach_from_import() -> None:
 
 
 def _flush_files(frozen: list["weakref.ref[Any]"]) -> list["weakref.ref[Any]"]:
-    """Flushes all open files, and returns the ones that the garbage collector lists.
+    """Flushes all open files, and returns weak references to the ones that it discovered.
 
-    Files opened before ``gc.freeze`` aren't listed, so pass them as ``frozen``.
+    Files are discovered with ``gc.get_objects``, which omits objects created before ``gc.freeze``.
+    To flush those too, pass the result of an earlier call as ``frozen``.
     """
     found = [weakref.ref(each) for each in gc.get_objects() if type(each) in _BUFFERED_FILES]
     files: list[Any] = [sys.stdout, sys.stderr, *(each() for each in (*found, *frozen))]

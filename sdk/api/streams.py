@@ -224,7 +224,11 @@ class StreamWriter:
         self._has_progress.set()
 
     def on_refused(self) -> None:
-        """Resends unconfirmed messages over HTTP, whose response explains the rejection."""
+        """Falls back to HTTP after the server has rejected this writer on the channel.
+
+        Unconfirmed messages are sent again. If they are still rejected, the HTTP response gives the
+        reason.
+        """
         self._is_refused = True
         self.on_channel_end()
 
@@ -291,7 +295,11 @@ class StreamWriter:
         self._unstored_bytes -= len(batch.messages)
 
     async def _send_requests(self) -> None:
-        """Sends messages over HTTP until a later attempt provides a channel."""
+        """Sends the queued batches over HTTP, one request at a time.
+
+        If a request fails and a ``StreamChannel`` has become available, the rest are sent over that
+        channel.
+        """
         if self._requests is None:
             self._requests = StreamRequests(self._writer, self._find_address)
         try:
@@ -315,7 +323,7 @@ class StreamWriter:
         self._check()
 
     def _check(self) -> None:
-        """Raises the error that stopped the HTTP requests, if any."""
+        """Raises the exception of the background task that sends over HTTP, if it has failed."""
         if self._sending is not None and self._sending.done():
             self._sending.result()
 

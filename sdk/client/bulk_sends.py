@@ -38,10 +38,10 @@ _DECODER = msgspec.json.Decoder(list[_Reply])
 
 
 def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[KeyedArguments]:
-    """Yields the sends for the arguments of ``send_many``.
+    """Yields the idempotency key and positional arguments for each input of ``send_many``.
 
     Raises:
-        TypeError: The handler or the inputs aren't suitable.
+        TypeError: The handler starts a workflow, or the inputs have the wrong type.
     """
     handler = target_of(target)[0]
     if handler.kind == "WORKFLOW":
@@ -132,7 +132,11 @@ class BulkSend:
                 raise self.errors[index]
 
     async def _send_together(self, batch: dict[int, Input]) -> dict[int, str]:
-        """Makes one request. Returns the inputs that are worth retrying, with the reasons."""
+        """Sends a batch in one request, and records each input's invocation ID or error.
+
+        Returns the inputs that should be retried, as a mapping from their index to the server's
+        error message.
+        """
         if len(batch) == 1:  # it may be too large for a bulk send
             await self._send_singly(batch)
             return {}

@@ -80,7 +80,10 @@ class _Unavailable(msgspec.Struct):
 
 
 class InspectionResponse(msgspec.Struct):
-    """The admin API's response, which has one of the first three fields."""
+    """The admin API's response to an inspection request.
+
+    Exactly one of ``report``, ``encoded_report`` and ``unavailable`` is set.
+    """
 
     report: InspectionReport | None = None
     encoded_report: _Payload | None = None

@@ -10,7 +10,7 @@ from perdure.sdk.client.async_client import Client
 
 
 class Engine(Protocol):
-    """The engine of a test."""
+    """The in-process server that the pytest fixture runs for a test."""
 
     def connect(self, *, is_admin: bool = False) -> Client:
         """Returns a client whose coroutines block, for a thread without an event loop."""

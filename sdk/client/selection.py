@@ -203,7 +203,10 @@ class Selection:
                 unfinished[request] = key
 
     def _has_completed_in_range(self, row: "_Row") -> bool:
-        """Returns whether a row matches the completion time filter, which older servers ignore."""
+        """Returns whether an invocation matches the filters on its completion time.
+
+        The client has to check this itself, because older servers ignore these filters.
+        """
         after, before = self._query.get("completed_after"), self._query.get("completed_before")
         at = row.completed_at
         return at is None or (

@@ -245,7 +245,10 @@ class Handle(Generic[R]):
 
     @property
     def _origin(self) -> "tuple[Client, Codec]":
-        """The client and the result's codec. They aren't fields, so they are never serialized."""
+        """The client that created this reference, and the codec for the invocation's result.
+
+        They are stored outside the struct's fields, so that serializing the reference omits them.
+        """
         found: tuple[Client, Codec] = self.__dict__["origin"]
         return found
 

@@ -52,7 +52,11 @@ class ArgumentDifference(msgspec.Struct, frozen=True, gc=False):
 
 
 class MixUp(NamedTuple):
-    """Arguments that were recorded for one command, and now belong to another."""
+    """Describes arguments that a replay has passed to a different command than the original run.
+
+    They were recorded for command number ``recorded_command``, and now appear in number
+    ``command``.
+    """
 
     description: str
     recorded_command: int
@@ -70,10 +74,12 @@ class MixUp(NamedTuple):
 
 
 class _Group:
-    """The changed commands of one step or call target, keyed by the digest of their arguments.
+    """Detects mix-ups among the calls to one step or handler.
 
-    Unchanged commands are excluded because they prove nothing: a changed constant may happen to
-    equal another command's argument.
+    It looks for a replayed command whose arguments have the same digest as those recorded for
+    another command. Only commands whose arguments have changed are considered. A match with an
+    unchanged command would prove nothing, because an edited constant may happen to equal that
+    command's argument.
     """
 
     def __init__(self, description: str, bits: int) -> None:
@@ -85,7 +91,11 @@ class _Group:
         self._last_recorded = 0  # the number of the last command in `_recorded`
 
     def add(self, recorded: bytes, now: bytes, position: Position) -> MixUp | None:
-        """Adds a command. A digest is empty if it is unknown, or if the command is a new one."""
+        """Adds a command, and returns the mix-up that it reveals, if any.
+
+        ``recorded`` and ``now`` are the digests of its arguments in the journal and in this
+        attempt. Either is empty if it is unknown, and ``recorded`` is also empty for a new command.
+        """
         if recorded:
             self._recorded.setdefault(recorded, position[0])
             self._last_recorded = position[0]
@@ -103,9 +113,10 @@ class _Group:
         return MixUp(self._description, self._recorded[moved[0]], number, location)
 
     def _may_be_chance(self, number: int) -> bool:
-        """Returns whether hash collisions could plausibly explain the matches.
+        """Returns whether the matching digests found so far could just be hash collisions.
 
-        The probability of n collisions is at most ``expected ** n / n!``.
+        ``number`` is the number of the current command. Given the ``expected`` number of
+        collisions, the probability of n of them is at most ``expected ** n / n!``.
         """
         # Few commands come right after the last difference, so one match among them is enough.
         if 0 < len(self._recorded) * (number - self._last_recorded) < _CHANCE_MAX * 2**self._bits:
@@ -116,9 +127,10 @@ class _Group:
 
 
 class ArgumentComparison:
-    """Collects the argument differences of one attempt.
+    """Compares the arguments in a replay with the recorded ones, and collects the differences.
 
-    ``last_retained`` is the last command that a rerun has retained, or 0 if this isn't a rerun.
+    In a rerun, ``last_retained`` is the number of the last command kept from the earlier run, and
+    differences up to that command are expected. Otherwise it is 0.
     """
 
     def __init__(self, codec: ArgumentCodec | None, last_retained: int) -> None:
@@ -163,7 +175,7 @@ class ArgumentComparison:
         return self._groups[key].add(*digests, position)
 
     def check_new(self, command: Command, fingerprint: bytes, position: Position) -> MixUp | None:
-        """Checks whether the recorded arguments of an earlier command have moved to a new one."""
+        """Returns a mix-up if a new command has arguments that were recorded for an earlier one."""
         if not self._groups or not commands.has_arguments(command):
             return None
         group = self._groups.get((commands.describe(command), position[2]))

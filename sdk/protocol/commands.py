@@ -225,13 +225,17 @@ def called_at_ms(command: Command) -> int:
 
 
 def encode_fingerprint(fingerprint: bytes, encode: Callable[[bytes], bytes]) -> bytes:
-    """Returns the field that holds a fingerprint if the program has a payload codec."""
+    """Passes a fingerprint through the payload codec, and returns it as a protobuf field."""
     # A codec may expect JSON, like any other payload.
     return wire.data(_ENCODED_FINGERPRINT, encode(b'"%b"' % fingerprint.hex().encode()))
 
 
 def parse_fingerprint(decoded: bytes) -> bytes:
-    """Parses a decoded fingerprint field. Returns empty bytes if the field is still encoded."""
+    """Extracts a fingerprint from the output of the payload codec's ``decode``.
+
+    Returns empty bytes if the output isn't a fingerprint, for example because it is still
+    encrypted.
+    """
     match = _FINGERPRINT_JSON.fullmatch(decoded)
     return bytes.fromhex(match[1].decode()) if match else b""
 

@@ -97,7 +97,10 @@ def find_origin(function: Any, scope: CodeType | None) -> CodeType | None:
 
 
 def _outline(queue: list[Any], *, is_key: bool = False) -> tuple[Any, ...]:
-    """Flattens values. The queue grows by the contents of each value that is visited."""
+    """Flattens values breadth-first into a tuple of bounded length, ready for hashing.
+
+    This modifies ``queue``, by appending the contents of each container that it visits.
+    """
     outline: list[Any] = []
     for value in islice(queue, _KEY_VALUES_MAX if is_key else _VALUES_MAX):
         kind: Any = type(value)

@@ -213,11 +213,14 @@ class Journal:
     def add(
         self, command: Command, location: str = "", fingerprint: bytes = b"", origin: object = None
     ) -> Command:
-        """Sends a new command or, in a replay, checks it against the recorded one and returns that.
+        """Adds a command to the journal, and returns the journal's version of it.
+
+        A new command is queued for the server. In a replay, the command is checked against the
+        recorded one instead.
 
         ``location`` is the command's source location, which defaults to the running user code.
-        ``fingerprint`` stands for the arguments of a step. Steps with the same name can only be
-        mixed up with each other if they also have the same ``origin``.
+        ``fingerprint`` is a hash of a step's arguments. ``origin`` distinguishes steps that share a
+        name, such as lambdas, so that their fingerprints aren't compared with each other.
 
         Raises:
             JournalMismatch: A different command was recorded, or the results would be mixed up.
@@ -277,7 +280,11 @@ class Journal:
         self._stop_mix_up(self.arguments.compare(recorded, command, fingerprint, position))
 
     def _stop_mix_up(self, mix_up: "MixUp | None") -> None:
-        """Raises a mismatch for a mix-up, and for every command that other tasks add after it."""
+        """Raises ``JournalMismatch`` if arguments have moved from one command to another.
+
+        Later calls raise the same error even if ``mix_up`` is None, so that the handler's other
+        tasks can't add more commands.
+        """
         if mix_up is not None and self.mismatch is None:
             self.take_output()  # unsent commands may be based on the wrong results
             advice = "Restore the old order or, if steps have run since, rerun the invocation."
@@ -316,14 +323,17 @@ class Journal:
         return any(each.completion == completion for each in self.notifications)
 
     def take_completion(self, completion: int) -> Notification | None:
-        """Removes and returns a command's result out of order, if it is recorded."""
+        """Removes a command's result from anywhere in the notification queue, and returns it.
+
+        Returns None if the result isn't in the queue.
+        """
         for notification in self.notifications:
             if notification.completion == completion:
                 return self._take_early(notification)
         return None
 
     def take_cancel(self) -> bool:
-        """Removes a cancellation out of order, and returns whether there was one."""
+        """Removes the first queued cancellation, and returns whether there was one."""
         for notification in self.notifications:
             if notification.signal == CANCEL_SIGNAL:
                 self._take_early(notification)
@@ -342,9 +352,10 @@ class Journal:
         return notification
 
     def propose(self, completion: int, result: bytes | Failure, *, is_awaited: bool = True) -> None:
-        """Sends a step's result. With ``is_awaited``, the server acknowledges it once recorded.
+        """Sends a step's result for the server to record.
 
-        Before protocol 7 the server always does.
+        ``is_awaited`` requests an acknowledgement once the result is recorded. Before protocol
+        version 7, the server acknowledges every result.
         """
         if isinstance(result, bytes):
             payload = wire.number(1, completion) + wire.data(_PROPOSED_VALUE, result)

@@ -36,7 +36,8 @@ class Unawaited(NamedTuple):
 class _AwaitTracker(asyncio.Future[Any]):
     """A future that records when the handler awaits it.
 
-    This would slow every step down by about 5%, so only watched futures and tasks do it.
+    Tracking slows a step down by about 5%, so it is only mixed into the futures and tasks that are
+    checked for a missing ``await``.
     """
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -46,7 +47,10 @@ class _AwaitTracker(asyncio.Future[Any]):
     def add_done_callback(
         self, fn: Callable[..., object], /, *, context: Context | None = None
     ) -> None:
-        """Counts as awaiting, because this is how ``gather`` and ``wait`` watch a future."""
+        """Adds a callback, and marks the future as awaited.
+
+        ``asyncio.gather`` and ``asyncio.wait`` add a callback instead of awaiting the future.
+        """
         note_waiting(self)
         super().add_done_callback(fn, context=context)
 
@@ -65,7 +69,7 @@ class _Watched(_AwaitTracker, DurableFuture[Any]):
 
 
 class _Guarded(PendingFuture, _Watched):
-    """A future that a synchronous handler has created."""
+    """A future created by a synchronous handler, which raises if it is used as a value."""
 
     is_work = False  # a step or call, rather than a value such as a signal
     is_discarded = False  # the handler treated it as a blocking call and didn't store it
@@ -145,7 +149,11 @@ def guard_future(future: DurableFuture[Any], subject: str, **attributes: object)
 
 
 def watch_handle(future: object) -> None:
-    """Records that the handler called ``start``, and therefore knows that the result is pending."""
+    """Records that a future has been wrapped in an explicit handle, such as ``sync.Pending``.
+
+    The handler then knows that the result is pending, so the future no longer counts as discarded
+    by mistake.
+    """
     if isinstance(future, DurableFuture):
         future.has_handle = True
     if isinstance(future, _Guarded) and future.is_work:

@@ -15,7 +15,7 @@ _MAPPERS = ("map", "starmap")
 def is_discarded(frame: FrameType | None) -> bool:
     """Returns whether the code that has called the SDK discards the result without storing it.
 
-    If that code returns the result immediately, as a decorator does, its own caller decides.
+    If that code just returns the result, as a decorator does, the check moves on to its caller.
     """
     while frame is not None and frame.f_globals.get("__name__", "").startswith("perdure."):
         frame = frame.f_back

@@ -116,10 +116,11 @@ def paused() -> Iterator[None]:
 
 
 def protect(loop: DurableLoop, on_nondeterminism: Callable[[str], None] | None = None) -> None:
-    """Rejects side effects on one loop, whose handler otherwise behaves as in production.
+    """Rejects side effects on a single loop, without enabling the other development checks.
 
     Reading a clock or a random number is allowed. If ``on_nondeterminism`` is given, it receives a
-    description of each such read, which slows the handler down until ``loop.watch`` is cleared.
+    description of each such read. Detecting them slows the handler down, and can be stopped by
+    setting ``loop.watch`` to None.
     """
     _add_hook()
     _add_thread_hook()
@@ -174,7 +175,10 @@ def _refuse(audited: str) -> None:
 
 
 def _raise(text: str) -> NoReturn:
-    """Raises through the loop, which remembers the error in case a library swallows it."""
+    """Raises ``OutsideStep``.
+
+    In a handler, the event loop also remembers the error, in case a library swallows the exception.
+    """
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop):
         loop.refuse(text)
@@ -211,7 +215,10 @@ def _is_constant(path: str) -> bool:
 
 
 def _watch(frame: FrameType, event: str, function: Any) -> None:
-    """A profile function that rejects unaudited side effects and non-deterministic calls."""
+    """A ``sys.setprofile`` callback that rejects the calls that the audit hook can't see.
+
+    These are side effects that raise no audit event, and reads of clocks and random numbers.
+    """
     if event != "c_call":
         if event == "return" and frame.f_code is _FIND_RESOURCES:
             _note_resources(function)  # for "return" events, this argument is the return value

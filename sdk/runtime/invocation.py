@@ -190,7 +190,10 @@ class Invocation:
 
     @property
     def has_attempt_history(self) -> bool:
-        """True if the server accepts attempt reports, which also require apply version 7."""
+        """True if the server stores a history of attempts.
+
+        It does from apply version 7 on, which is also when it started to store retry times.
+        """
         return self.keeps_retry_times
 
     @property
@@ -226,7 +229,10 @@ class Invocation:
             self.drive()
 
     def end_input(self) -> None:
-        """Handles the end of the request. The attempt suspends as soon as no step is running."""
+        """Called when the server's request body ends, after which no more results can arrive.
+
+        The attempt suspends as soon as no step is running.
+        """
         if self.loop.is_paused:
             self._postponed.append(self.end_input)
             return
@@ -262,12 +268,19 @@ class Invocation:
 
     @property
     def can_be_recalled(self) -> bool:
-        """True if the handler is waiting, and none of its output is held back."""
+        """True if the attempt can safely be ended now, for example to move it to another worker.
+
+        The handler must be waiting, with no output delayed by backpressure or by a step that is
+        stopping.
+        """
         is_busy = self.loop.is_paused or self._is_writing_paused or self.steps.are_stopping
         return self._task is not None and not (is_busy or self.is_over)
 
     def end_recalled(self) -> None:
-        """Ends the attempt without a failure, after its steps have been withdrawn."""
+        """Ends the attempt without a failure, so that the server can move it to another worker.
+
+        The caller must already have withdrawn the attempt's queued steps.
+        """
         self._add_report(is_failing=True)
         self.journal.end(RECALLED)
         self._unwind()
@@ -315,7 +328,7 @@ class Invocation:
             self._flush()
 
     def on_step_error(self, error: BaseException) -> None:
-        """Places a hold on a pool, if the step's error requests one."""
+        """Asks the server to hold back a pool, if a step has raised ``RetryLater(hold=...)``."""
         if self.loop.is_paused:
             self._postponed.append(partial(self.on_step_error, error))
         elif hold_pool(self.journal, error):
@@ -330,7 +343,10 @@ class Invocation:
             self._flush()
 
     def resume(self) -> None:
-        """Continues after the handler's thread has handed control back."""
+        """Resumes the event loop once a synchronous handler's thread has blocked or finished.
+
+        Events that arrived while the thread was running are then processed in order.
+        """
         self.loop.is_paused = False
         if self.is_over:
             self._unwind()
@@ -342,7 +358,11 @@ class Invocation:
             self._postponed.popleft()()
 
     def note_waiting(self, waited_ms: int) -> bool:
-        """Reports what a blocked handler is waiting for. Returns whether to call again later."""
+        """Tells the server what the handler is waiting for, after ``waited_ms`` without progress.
+
+        A synchronous handler is eventually suspended, to free its thread. Returns True if the
+        caller should call this again later.
+        """
         if self._is_writing_paused or self.steps.are_being_recorded:
             return False  # the server already knows that the handler is waiting for it
         # The handler has no task until the journal is complete and earlier steps have stopped.
@@ -368,7 +388,7 @@ class Invocation:
             self._flush()
 
     def update_report(self) -> None:
-        """Schedules an updated step report, if the server already has one."""
+        """Schedules a new report of the running steps, if any have been reported before."""
         if self._reported is not NO_STEPS:
             self._report_later(0)
 
@@ -432,7 +452,7 @@ class Invocation:
             self._report_counts()
 
     def on_steps_stopped(self) -> None:
-        """Releases everything that was held back while cancelled steps were ending."""
+        """Called when all cancelled steps have ended, to send the output that waited for them."""
         if self.loop.is_paused:
             self._postponed.append(self.on_steps_stopped)
             return
@@ -442,7 +462,11 @@ class Invocation:
         self._flush()
 
     def end_observation(self) -> None:
-        """Ends the tasks, which were left intact for the observer when the attempt ended."""
+        """Detaches the observer, and ends the handler's tasks.
+
+        When an observed attempt ends, its tasks are left intact so that their stacks can be
+        inspected.
+        """
         self.observer = None
         self._unwind()
 
@@ -478,7 +502,11 @@ class Invocation:
         raise AttemptOver
 
     def hold_live_steps(self) -> LiveSteps:
-        """Returns the invocation's live steps, and makes this attempt responsible for them."""
+        """Returns the invocation's entry in the registry of running steps, creating it if needed.
+
+        This attempt becomes the entry's owner. If an earlier attempt still owns it, that attempt is
+        stopped.
+        """
         if (live := self.steps.live) is None:
             id = self.start.id
             live = self._registry.get(id) or LiveSteps(self._registry, id)
@@ -574,7 +602,11 @@ class Invocation:
             self.forget_result(completion)
 
     def cancel(self) -> None:
-        """Cancels the handler's task. If the handler is the caller, it raises the error itself."""
+        """Marks the invocation as cancelled, and cancels the handler's task.
+
+        If this is called from the handler's own task or thread, the caller must raise
+        ``CancelledError`` itself.
+        """
         self._is_cancelled = True
         if self._task is not None and not self._task.done():
             self._count_signal(CANCEL_SIGNAL)
@@ -582,7 +614,7 @@ class Invocation:
             self._task.cancel()
 
     def take_cancel(self) -> bool:
-        """Consumes a cancellation ahead of its delivery, and returns whether there was one."""
+        """Consumes a queued cancellation without raising it. Returns False if there is none."""
         while self.journal.take_cancel():
             if not self._is_obsolete_cancel():
                 self._is_cancelled = True
@@ -618,7 +650,11 @@ class Invocation:
         self.cancel()
 
     def _is_obsolete_cancel(self) -> bool:
-        """Counts a cancel signal, and returns whether a rerun has discarded all of its effects."""
+        """Consumes one cancel signal, and returns whether it should be ignored.
+
+        A rerun can inherit cancel signals from an earlier run. Such a signal is obsolete once the
+        replay has passed the last command that could depend on it.
+        """
         limits = self.start.run.earlier_cancels if self.start.run is not None else ()
         number, self._cancels_seen = self._cancels_seen, self._cancels_seen + 1
         if number < len(limits) and self.journal.last_command >= limits[number]:
@@ -701,7 +737,7 @@ class Invocation:
             self._reported = _OUTDATED
 
     def _report_counts(self) -> None:
-        """Schedules a report of the failed attempts, within the rate limit for such reports."""
+        """Schedules a report of how often each step has failed, subject to a rate limit."""
         now, interval = self.clock.monotonic(), COUNT_REPORT_INTERVAL_MS / 1000
         if not self._is_count_due:
             earliest = now - (COUNT_REPORTS_BURST - 1) * interval
@@ -742,7 +778,7 @@ class Invocation:
             self._is_driving = False
 
     def _flush_and_continue(self) -> None:
-        """Flushes a large amount of recorded output before the handler continues."""
+        """Sends the buffered output, and resumes a handler that had filled the buffer."""
         self.loop.is_held = False
         self._flush()
         if self.loop.outer is not None:
@@ -823,9 +859,10 @@ class Invocation:
     # --- Ending the attempt -----------------------------------------------------------------------
 
     def _appends_in_flight(self) -> list[int]:
-        """Returns the ``stream`` calls that must complete before the handler continues as new.
+        """Returns the completion IDs of the ``stream`` calls that ``continue_as_new`` waits for.
 
-        The next run could overtake their messages, or end and close the stream before they arrive.
+        Without the wait, the next run could publish its own messages first, or even close the
+        stream before these arrive.
         """
         if self.next_declaration is None or not self.appends or not self.runs_steps:
             return []

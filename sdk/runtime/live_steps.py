@@ -48,7 +48,10 @@ class LiveStep(Protocol):
 
     @property
     def blocked_limits(self) -> list[Limit]:
-        """The limits that the step counts against while it waits for another invocation."""
+        """The concurrency limits in which the step occupies a slot while awaiting an invocation.
+
+        The list is empty if the step isn't waiting for another invocation.
+        """
         ...
 
     @property
@@ -85,7 +88,10 @@ Registry = dict[bytes, "LiveSteps"]
 
 
 class LiveSteps:
-    """The live steps of one invocation, registered until no attempt or step remains."""
+    """The steps of one invocation that are running, stopping or have unrecorded results.
+
+    It adds itself to the registry, and removes itself once it has neither an attempt nor any steps.
+    """
 
     __slots__ = (
         "_id",
@@ -117,7 +123,11 @@ class LiveSteps:
         return any(step.is_running for step in self.steps.values())
 
     def add_attempt(self, report: AttemptReport) -> None:
-        """Queues an attempt report. Like the server, this retains only the first and the latest."""
+        """Queues the report of a step's attempt for the server.
+
+        Like the server, this keeps at most ``RECORDED_ATTEMPTS_MAX`` reports per step: the first
+        one and the most recent ones.
+        """
         reports = self.unreported.setdefault(report.completion, [])
         reports.append(report)
         del reports[1 : 1 - RECORDED_ATTEMPTS_MAX]
@@ -133,7 +143,10 @@ class LiveSteps:
             self._leave_if_empty()
 
     def detach(self, attempt: Attempt, is_finished: bool) -> None:
-        """Detaches an attempt that has ended. Set ``is_finished`` if no other will follow."""
+        """Detaches the steps from an attempt that has ended.
+
+        Set ``is_finished`` if the handler has finished, so that no later attempt will adopt them.
+        """
         if self.attempt is attempt:
             self.attempt = None
             while is_finished and self.steps:
@@ -224,10 +237,10 @@ def make_report(
     now_ms: int,
     is_failing: bool,
 ) -> StepReport:
-    """Builds the step report for the server.
+    """Builds the report that tells the server about an invocation's running steps.
 
-    Set ``is_failing`` if the attempt is about to fail. The report is then marked as lasting,
-    because the retry may happen much later or under another leader.
+    Set ``is_failing`` if the attempt is about to fail. The server is then asked to write the report
+    to its log, because the retry may happen much later or under another leader.
     """
     running: list[LiveStep] = []
     if live is not None:

@@ -53,10 +53,11 @@ def logger(name: str) -> logging.Logger:
 
 
 def observe_records(new_observer: Callable[[logging.LogRecord], None] | None) -> None:
-    """Sets or removes the ``observer``.
+    """Sets a callback that receives every emitted log record, or removes it if given None.
 
-    This wraps ``Logger.callHandlers``. A log handler would miss loggers that don't propagate, and
-    make ``logging.basicConfig`` a no-op. A record factory would bypass filters that redact.
+    This works by wrapping ``Logger.callHandlers``. Adding a log handler instead would miss loggers
+    that don't propagate, and make ``logging.basicConfig`` a no-op. A record factory would see
+    records before filters have redacted them.
     """
     global observer
     observer = new_observer

@@ -138,7 +138,11 @@ class DurableFuture(NumberedFuture[T]):
         return True
 
     def close(self) -> None:
-        """Cancels the future. A finished task group calls this, treating it as a coroutine."""
+        """Cancels the future.
+
+        Steps and calls pass as coroutines, and a task group that has already finished calls
+        ``close`` on any coroutine that it is given.
+        """
         self.cancel()
 
 
@@ -236,7 +240,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
 
     @contextmanager
     def hidden(self) -> Iterator[None]:
-        """Hides this loop, so that code can't reach the journal and the guard ignores it."""
+        """Runs the block as if it were outside the handler.
+
+        This loop isn't the running loop during the block, so the code can't add to the journal, and
+        isn't checked for side effects.
+        """
         running = events._get_running_loop()
         is_watched = self.watch is not None and sys.getprofile() is self.watch
         if is_watched:
@@ -294,7 +302,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
         return find_waiting_line(getattr(each, "__self__", None) for each in callbacks)
 
     def find_caller(self) -> str:
-        """Returns the location of the running user code, or of code awaiting a library's task."""
+        """Returns the source location of the user code that is running.
+
+        If the stack has no user code, as in a task that a library created, this returns the line at
+        which another task is waiting.
+        """
         location = find_user_code()
         return location if location != "?" else find_waiting_line(reversed(self.tasks.values()))
 
@@ -342,9 +354,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
     # --- asyncio.AbstractEventLoop ----------------------------------------------------------------
 
     def time(self) -> float:
-        """Returns the loop's time, which only timers advance until the handler first reads it.
+        """Returns the loop's deterministic time, in seconds.
 
-        From then on the handler may compute deadlines from it, so every reading is recorded.
+        At first, the time only advances when a timer fires. Once user code has called this method,
+        it may be computing deadlines, so from then on every call reads the real clock and records
+        the value in the journal.
         """
         if self._epoch is not None or is_users(sys._getframe(1).f_code.co_filename):
             seconds = self._timers.read_clock() if self._timers is not None else None
@@ -500,7 +514,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
 
 
 def interrupt(waiter: Any) -> None:
-    """Raises ``AttemptOver`` in a task's awaited future, unless a child task will propagate it."""
+    """Interrupts a task by setting ``AttemptOver`` on ``waiter``, the future that it is awaiting.
+
+    This does nothing if the task is waiting for another task or a task group, from which the error
+    will propagate anyway.
+    """
     if waiter is None or waiter.done() or isinstance(waiter, asyncio.Task):
         return
     if getattr(waiter, "is_for_children", False):
@@ -547,7 +565,11 @@ for _name in _IO_METHODS:
 
 
 def _ordered(items: Iterable[Any] = ()) -> Any:
-    """Acts like ``set``, but preserves the order of coroutines, which are hashed by address."""
+    """Replaces ``set`` in ``asyncio.tasks``, to keep a handler's coroutines in their given order.
+
+    Coroutines are hashed by memory address, so their order in a real set would differ between
+    replays.
+    """
     if not isinstance(events._get_running_loop(), DurableLoop):
         return set(items)
     found = list(items)

@@ -172,9 +172,10 @@ def payloads_for(codec: PayloadCodec | None) -> Payloads:
 
 
 def refuse(error: Exception) -> NoReturn:
-    """Raises the error. In a handler it ends the attempt instead, so that it can't be caught.
+    """Raises a payload codec's error or, in a handler, fails the attempt with it.
 
-    A handler that caught it would record commands that a replay with the right key doesn't repeat.
+    A handler must not be able to catch the error. It would go on to record commands that a replay
+    wouldn't repeat once the codec has been fixed, for example by adding a missing key.
     """
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop) and loop.invocation is not None:

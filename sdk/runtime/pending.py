@@ -33,10 +33,10 @@ def is_in_sync_handler() -> bool:
 
 
 class PendingHandle:
-    """A mixin for explicit handles that adds advice to Python's usual type and attribute errors.
+    """A mixin for handles such as ``sync.Pending``, with helpful errors if one is used as a value.
 
-    A handle remains truthy, comparable and printable, because its owner knows that it isn't the
-    result.
+    It only adds advice to errors that Python would raise anyway. Testing, comparing or printing a
+    handle still works, because code that asks for a handle knows that it isn't the result.
     """
 
     _subject = "a step or call"
@@ -63,10 +63,10 @@ class PendingResult(PendingHandle):
     """A mixin for objects that could be mistaken for a result. It has no effect in async code."""
 
     def _refuse(self) -> None:
-        """Fails the attempt, unless the journal shows that an older release got past this point.
+        """Raises ``TypeError`` if a synchronous handler is using this object as a value.
 
-        The attempt fails even if the handler catches the error, because a replay wouldn't raise it
-        again.
+        Replays are exempt, so that journals from releases without this check still work. Because a
+        replay wouldn't raise the error, the attempt fails even if the handler catches it.
         """
         package = sys._getframe(2).f_globals.get("__name__", "").partition(".")[0]
         if not is_in_sync_handler() or package in _EXEMPT_PACKAGES:
@@ -156,7 +156,10 @@ def _guarded_gather(kind: type) -> type:
 
 
 def guard_gather(creator: FrameType) -> None:
-    """Guards the future that a frame is initializing, if it is the result of ``asyncio.gather``."""
+    """Keeps a synchronous handler from using the future from ``asyncio.gather`` as a value.
+
+    ``creator`` is the frame that is constructing a future. Any other kind of future is left alone.
+    """
     if creator.f_code.co_qualname == "_GatheringFuture.__init__":
         future = creator.f_locals["self"]
         kind: type = type(future)

@@ -9,7 +9,10 @@ from perdure.sdk.runtime.causes import find_fault
 
 
 def hold_pool(journal: Journal, error: BaseException) -> bool:
-    """Queues a hold request if the error calls for one, and returns whether it was queued."""
+    """Handles ``RetryLater(hold=...)`` by asking the server to stop starting work in that pool.
+
+    Returns True if a request was added to the journal's output. Other errors are ignored.
+    """
     primary, start = find_fault(error), journal.start
     if not isinstance(primary, RetryLater) or not primary.hold or start is None or journal.is_ended:
         return False

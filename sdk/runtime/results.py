@@ -57,11 +57,14 @@ def read_declared(
     found: Notification,
     payloads: Payloads | None = None,
 ) -> Any:
-    """Like ``read_result``, for a step or handler whose return type may have changed since.
+    """Like ``read_result``, but reports a result of the wrong type as a journal mismatch.
+
+    This happens if the return annotation of a step or handler has changed since the result was
+    recorded.
 
     Raises:
-        JournalMismatch: The result doesn't match the type. Unlike a ``ValueError``, the handler
-            can't catch this and take a different path.
+        JournalMismatch: The result doesn't match the type. A ``ValueError`` would be unsafe,
+            because the handler could catch it and take a different path.
     """
     try:
         return read_result(codec, found, payloads)

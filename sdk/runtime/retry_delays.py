@@ -27,9 +27,10 @@ class WaitingStep(Protocol):
 
 
 class RetryDelays:
-    """The steps that are waiting for a retry.
+    """Tracks the steps that are waiting for a retry, and decides where they wait.
 
-    For delays of up to ``wait_ms_max``, the steps wait in this process unless it is draining.
+    Delays of up to ``wait_ms_max`` are spent in this process. If all steps have longer to wait, or
+    the worker is shutting down, the attempt can end so that the server schedules the retry.
     """
 
     def __init__(self, invocation: "Invocation", wait_ms_max: float) -> None:
@@ -51,7 +52,10 @@ class RetryDelays:
             step.is_awaiting_retry = False
 
     def update_soon(self) -> None:
-        """Schedules an update, deferring it so that steps that are already due can start first."""
+        """Schedules a check of whether to leave the remaining delay to the server.
+
+        The check is deferred, so that steps whose retry is already due can start first.
+        """
         if self._errors and not self._is_update_due:
             self._is_update_due = True
             self._loop.call_soon_threadsafe(self._update)
@@ -80,9 +84,10 @@ class RetryDelays:
 
     @property
     def _is_idle(self) -> bool:
-        """True if the handler would miss nothing during a server-side backoff.
+        """True if ending the attempt until the next retry wouldn't delay the handler's other work.
 
-        Only a cancellation can cut such a backoff short.
+        While the server waits to retry an invocation, only a cancellation wakes it early. Timers,
+        signals and the results of calls don't.
         """
         invocation = self._invocation
         is_cut_off = invocation.journal.is_input_closed and invocation.start.step_report is None
@@ -92,7 +97,10 @@ class RetryDelays:
         return invocation.awaits_only_running_steps and not invocation.is_cancelling
 
     def _hand_over(self, delay_ms: int) -> None:
-        """Ends the attempt with the latest failure, and drops the steps."""
+        """Drops the waiting steps, and asks the server to retry the invocation after ``delay_ms``.
+
+        The attempt ends with the error of the step that failed last.
+        """
         errors, self._errors = self._errors, {}
         for step in errors:
             step.stop_waiting()

@@ -19,11 +19,13 @@ class _Waiter(NamedTuple):
 
 
 class RetryPermits:
-    """A queue of steps that are waiting for a retry permit. Permits are requested one at a time.
+    """A queue of steps that need the server's permission to retry, because of a pool's limits.
 
-    Starting the attempt has already counted against any rate limit, so one resumed step may retry
-    without a permit. Once the request has ended, a new attempt is the only way to get past the rate
-    limit, so this attempt ends as soon as all of its steps are waiting.
+    Permits are requested one at a time. Starting the attempt has already counted against any rate
+    limit, so one step that failed in an earlier attempt may retry without a permit.
+
+    No permit can arrive once the server's request body has ended. A rate-limited attempt then ends
+    as soon as all of its steps are waiting, and they are retried in later attempts.
     """
 
     def __init__(self, invocation: "Invocation") -> None:
@@ -55,7 +57,10 @@ class RetryPermits:
                 self.update_soon()
 
     def update_soon(self) -> None:
-        """Schedules an update, deferring it so that steps that resume together compete fairly."""
+        """Schedules a check of which waiting step may retry next.
+
+        The check is deferred, so that steps that start waiting at the same time are all considered.
+        """
         self._loop.call_soon_threadsafe(self._update)  # a handler's thread can cancel steps
 
     def close(self) -> None:

@@ -1,7 +1,8 @@
-"""The identity of a run: its random numbers and awakeables, and how it ends.
+"""Runtime support for reruns and ``continue_as_new``, each of which starts a new *run*.
 
-A rerun replays commands that earlier runs recorded. Up to the last such command, the code gets the
-random numbers and awakeable ids of the run that recorded it. After that it gets new ones.
+Every run has its own random seed and awakeable IDs. While a rerun is replaying commands that an
+earlier run recorded, it uses the seed and IDs of that run, so the handler sees the same values.
+After the last such command, it switches to its own.
 """
 
 from collections import Counter
@@ -28,7 +29,10 @@ def find_continuation(error: BaseException | None) -> ContinueAsNew | None:
 
 
 def enter_part(invocation: "Invocation") -> None:
-    """Switches to the random seed and awakeable IDs of the run that owns the next command."""
+    """Switches to the random seed and awakeable IDs of the run that recorded the next command.
+
+    Once no commands from earlier runs remain, it switches to those of the current run.
+    """
     journal, run = invocation.journal, invocation.start.run
     assert run is not None
     ahead = (part for part in run.retained if part.last_command > journal.last_command)
@@ -44,9 +48,10 @@ def enter_part(invocation: "Invocation") -> None:
 
 
 def encode_ending(invocation: "Invocation", received: Counter[int | str]) -> bytes:
-    """Encodes the ``Ending``, which describes the run's continuation and compensated commands.
+    """Encodes the ``Ending`` message that accompanies the handler's output.
 
-    ``received`` counts the signals that the run has consumed, by name.
+    It tells the server whether the handler continues as new, and which commands a saga has
+    compensated. ``received`` counts the signals that the run has consumed, by name.
     """
     from perdure.proto import runs  # rarely needed
 

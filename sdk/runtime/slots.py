@@ -86,7 +86,11 @@ class Slots:
 
 
 class HandlerSlots:
-    """One handler's view of the slots. It learns whether the handler uses steps and threads."""
+    """Acquires and releases concurrency slots for the steps of one handler.
+
+    It also records whether the handler has run any steps, and whether they needed threads. That
+    determines how much free capacity the worker reports for the handler.
+    """
 
     def __init__(self, slots: Slots, service: Limit) -> None:
         self.attempts = 0
@@ -117,7 +121,10 @@ class HandlerSlots:
 
     @property
     def full_limit(self) -> Limit:
-        """The limit that makes a step wait, if ``request`` has just returned a future."""
+        """The limit that is exhausted: either the service's or the worker's overall one.
+
+        This is only meaningful right after ``request`` has failed to get a slot.
+        """
         return self._service if self._service.is_full else self._total
 
     def limits(self, in_thread: bool) -> list[Limit]:

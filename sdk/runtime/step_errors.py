@@ -21,8 +21,9 @@ STEP_ERROR_CHARACTERS_MAX = 8_000
 def encode_step_error(error: TerminalError, payloads: Payloads) -> Failure:
     """Returns the failure to record for a step that ends with this error.
 
-    If the SDK created the error without raising it, the details come from its cause. The
-    exception's class and source location stay readable even with a payload codec.
+    It includes the class, message, source location and traceback of the exception that the step
+    raised. That is either ``error`` itself or, if the SDK created ``error`` as a wrapper, its
+    cause. The class and location aren't passed through the payload codec.
     """
     failure = payloads.encode_error(error)
     exception = error if error.__traceback__ is not None else error.__cause__

@@ -51,7 +51,8 @@ class StepTable:
     """The steps of one attempt, keyed by completion ID.
 
     A step moves from ``_new`` to ``_running`` to ``_unrecorded``, and is removed when the server
-    acknowledges its result. An announced step first waits in ``_held``.
+    acknowledges its result. A ``once`` step first waits in ``_held`` until the server has stored
+    its call. See ``announce``.
     """
 
     crash: StepCrash | None = None  # set if a step crashed the worker in an earlier attempt
@@ -99,7 +100,7 @@ class StepTable:
 
     @property
     def announcements(self) -> Iterable[int]:
-        """The completion IDs of the announcements that held steps are waiting for."""
+        """The completion IDs of the entries that ``once`` steps wait for. See ``announce``."""
         return self._held
 
     def add(self, step: Step) -> None:
@@ -107,9 +108,11 @@ class StepTable:
         self._new[step.completion] = step
 
     def announce(self, name: str) -> None:
-        """Records an extra entry ahead of a step, which starts only once both are stored.
+        """Adds an *announcement*: an extra journal entry that precedes a ``once`` step.
 
-        From then on, the step's completion ID is permanently tied to this particular call.
+        The step doesn't start until the server has stored both the announcement and the step's own
+        entry. This guarantees that no later attempt can give the step's completion ID to a
+        different call.
         """
         completion = self._journal.next_completion()
         self._journal.add(commands.run(completion, f"{name} begins"))
@@ -194,7 +197,11 @@ class StepTable:
         return self._running.pop(completion, None) is not None and not self._journal.is_ended
 
     def complete(self, completion: int, notification: Notification) -> Notification:
-        """Handles a completion. For a bare acknowledgement, returns the proposed result."""
+        """Stops tracking a step whose result is recorded, and returns the notification to deliver.
+
+        The server may acknowledge a result without repeating it. If this attempt sent the result,
+        its own copy is therefore returned in place of ``notification``.
+        """
         if (step := self._unrecorded.pop(completion, None)) is not None:
             step.forget()
         elif self._new.pop(completion, None) is not None:  # this is a replay
@@ -229,9 +236,10 @@ class StepTable:
         self._running.clear()
 
     def check_awaited(self, last_completion: int) -> None:
-        """Checks that the last turn called no steps without ``await``, since they would never run.
+        """Raises ``RuntimeError`` if the handler called a step and returned without awaiting it.
 
-        ``last_completion`` is the last ID that was used before this turn.
+        Such a step would never run. Only steps called since the handler was last resumed are
+        checked, which are those with a completion ID above ``last_completion``.
         """
         if not (self._new or self._held):
             return

@@ -22,11 +22,14 @@ class Writer(Protocol):
 
 
 class StepPieces:
-    """Generates names for the chunks that one call of a step publishes.
+    """Tracks the stream writers of one call of a step, and names the chunks that they publish.
 
-    Every attempt of the call produces the same names, and no other call does. They include
+    A chunk is a group of messages that a retry can replace by publishing under the same name. Every
+    attempt of the call therefore produces the same names, and no other call does. The names include
     ``step``, the call's number in the journal, which the server uses to decide which messages a
-    rerun retains. ``streams`` is replaced if a later attempt of the invocation adopts the step.
+    rerun retains.
+
+    ``streams`` is replaced if a later attempt of the invocation adopts the step.
     """
 
     def __init__(self, step: int, streams: AttemptStreams, payloads: Payloads) -> None:
@@ -55,7 +58,10 @@ class StepPieces:
         return f"{piece}@{self._step}.{count}", self._attempts
 
     def name_unretracted(self, writer: str) -> str:
-        """Returns a chunk name that no retry reuses, but that still identifies the step."""
+        """Returns a chunk name for messages that should stay in the stream after a retry.
+
+        The name contains the writer's unique ID, so no later attempt can replace the chunk.
+        """
         return f"{writer}@{self._step}.0"
 
     async def close_writers(self) -> None:

@@ -76,7 +76,11 @@ class StreamChannel:
         *,
         is_awaited: bool,
     ) -> None:
-        """Sends messages. ``writer`` introduces the writer, and is set only the first time."""
+        """Sends a batch of messages for the writer that ``join`` registered as ``number``.
+
+        ``writer`` describes that writer to the server, and is only passed with its first batch.
+        ``is_awaited`` requests a confirmation once the batch is stored.
+        """
         payload = encode(Publication(number, sequence, messages, writer))
         self._write(encode_frame(PUBLICATION, payload, REQUESTED_ACK if is_awaited else 0))
 

@@ -36,7 +36,7 @@ class _Outcome(NamedTuple):
 
 
 class HandlerThread:
-    """A function that runs in a thread for an invocation."""
+    """Runs a synchronous handler in a thread, taking turns with the invocation's event loop."""
 
     def __init__(self, invocation: Invocation, function: Callable[[], Any]) -> None:
         outer = invocation.loop.outer

@@ -44,7 +44,10 @@ class Condition:
         return len(self.completions) + len(self.signals) + len(self.nested)
 
     def absorb(self, other: "Condition") -> None:
-        """Flattens another tree into this node. In an "any" node, that can only resume earlier."""
+        """Adds all the completions and signals in another tree directly to this node.
+
+        This is safe for an "any" node, because it can only make the invocation resume earlier.
+        """
         self.completions |= other.completions
         self.signals |= other.signals
         for each in other.nested:
@@ -97,10 +100,11 @@ def mark_needed(
     timers: Mapping[asyncio.TimerHandle, int],
     signals: Mapping[int | str, Iterable[_Future]],
 ) -> None:
-    """Groups the results that the task ``main`` needs all of, if there are several.
+    """Rearranges ``top`` to show operators which results the handler can't finish without.
 
-    The group is an "any" node inside two "all" nodes, which have no other operand and therefore no
-    effect. The admin API recognizes this shape, and reports it as "all of".
+    If the handler's task, ``main``, depends on several results, they are moved to an "any" node
+    that is wrapped in two "all" nodes. The wrappers have no other operands, so the condition means
+    the same. The admin API recognizes this shape, and reports it as "all of".
 
     Args:
         results: The receiver of each outstanding completion.
@@ -191,7 +195,11 @@ def _add(top: Condition, future: "asyncio.Future[Any]") -> bool:
 
 
 def _all_of(gathering: Any) -> Condition | None:
-    """Returns the node for a ``gather``, or None if a single result could unblock some code."""
+    """Returns an "all" condition for the unfinished futures of an ``asyncio.gather``.
+
+    Returns None if the handler may have to resume before all of them are done. That is the case if
+    one is also awaited elsewhere, or is neither a durable future nor a nested ``gather``.
+    """
     group = Condition(_ALL)
     for child in gathering._children:
         if child.done():

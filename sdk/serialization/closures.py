@@ -23,7 +23,11 @@ class Variable(NamedTuple):
 
 
 def find_scope(function: Any) -> CodeType | None:
-    """Returns the running code that defined the function and shares variables with it, if any."""
+    """Returns the code object of the function that encloses a closure.
+
+    Returns None if ``function`` isn't a closure in user code, or if the enclosing function isn't on
+    the current call stack.
+    """
     if not getattr(function, "__closure__", None) or not is_users(function.__code__.co_filename):
         return None
     frame = sys._getframe(1).f_back

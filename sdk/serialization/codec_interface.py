@@ -34,7 +34,11 @@ class Codec(NamedTuple):
 
 
 class _Refused(ValueError):
-    """A value failed the round-trip check. Other readers may still accept its ``content``."""
+    """Base class for errors about a value that can be encoded, but doesn't round-trip.
+
+    ``content`` is the encoded value, which may still be usable, for example by a caller in another
+    language.
+    """
 
     def __init__(self, message: str, content: bytes) -> None:
         super().__init__(message)

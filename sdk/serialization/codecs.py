@@ -68,7 +68,10 @@ def _step_codec(hint: Any) -> Codec:
 
 
 def _is_open(hint: Any) -> bool:
-    """Returns whether an unsupported type may still have values that are plain JSON."""
+    """Returns whether a type that has no codec may still have JSON-serializable values.
+
+    Examples are type variables, protocols and subclasses of built-in types.
+    """
     if parts := get_args(hint):
         return any(map(_is_open, parts))
     if not isinstance(hint, type):

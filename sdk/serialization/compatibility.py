@@ -35,10 +35,11 @@ def accept_raw_bytes(codec: Codec, hint: Any) -> Codec:
 
 
 def reject_misread(codec: Codec, hint: Any, *, check_renames: bool) -> Codec:
-    """Makes a codec reject stored values that a changed type would silently misread.
+    """Returns a codec that rejects stored values that a changed type would silently misread.
 
-    That is the case if ``bytes`` have become text, which would then hold base64. With
-    ``check_renames``, it also rejects fields that may have been renamed and would get defaults.
+    If a field has changed from ``bytes`` to ``str``, it would receive base64 text. If a field has
+    been renamed, it would get its default instead of the stored value. The second case is only
+    detected with ``check_renames``.
     """
     if hint in (int, float, bool):
         return codec
@@ -119,7 +120,11 @@ def check_renamed(gone: list[str], new: list[str]) -> None:
 
 
 def _check_names(was: bytes, write: Callable[[], bytes]) -> None:
-    """Checks that no object in a result has both lost and gained fields."""
+    """Raises ``ValueError`` if a field appears to have been renamed since a value was stored.
+
+    ``was`` is the stored JSON, and ``write`` serializes the value with its current type. A rename
+    is assumed if any object has both lost and gained fields.
+    """
     pairs = list[tuple[Any, Any]]()
     with suppress(TypeError, ValueError):  # not JSON, or no longer serializable
         pairs = [(json.loads(was), json.loads(write()))]

@@ -52,7 +52,11 @@ def with_constant_defaults(
 
 
 class _Editor:
-    """Marks and removes the members of JSON objects that have one of the given names and values."""
+    """Edits JSON text with regular expressions, to mark fields as unset or remove marked ones.
+
+    It only matches the fields in ``constants``, which pairs each name with its default value as
+    JSON.
+    """
 
     def __init__(self, constants: Collection[tuple[str, bytes]]) -> None:
         # Opening quotes are factored out, so that the patterns have a literal prefix to scan for.
@@ -68,7 +72,11 @@ class _Editor:
         self._first_member = re.compile(b'{"(?:%s)(?:,|(?=}))' % marked)
 
     def mark_difference(self, content: bytes, given: bytes) -> bytes | None:
-        """Marks the members missing from ``given``. Returns None if the fast path can't apply."""
+        """Returns ``content`` with its unset fields marked, or None if the slow path is needed.
+
+        ``content`` is the JSON of a value with all of its fields, and ``given`` is the JSON without
+        the unset ones.
+        """
         parts = self._plain_member.split(content)
         parts[1::2] = map(self._marked.__getitem__, parts[1::2])
         marked = b'"'.join([parts[0], *map(bytes.__add__, parts[1::2], parts[2::2])])

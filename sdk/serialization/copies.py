@@ -116,7 +116,11 @@ def copy_value(value: Any) -> Any:
 
 
 def find_change(before: Call, after: Call, result: Any) -> str | None:
-    """Describes an argument that a call modified without also returning it, if there is one."""
+    """Describes an argument or captured variable that a step has modified, or returns None.
+
+    ``before`` is an untouched copy of the call, and ``after`` is the copy that ran. A modified
+    value is ignored if it is part of the step's ``result``.
+    """
     for name, was, now in find_variables(before.func, after.func):
         change = _compare(was, now)
         if change is not None and not _contains(result, now):

@@ -76,8 +76,9 @@ def from_failure(failure: Failure) -> TerminalError:
 def recorded_class(error: TerminalError) -> type[TerminalError]:
     """Returns the class under which an error is stored.
 
-    An error whose message implies its class is stored as a plain ``TerminalError``, so a handler
-    that passes it on records exactly the failure that it received.
+    The server records some failures, such as cancellations, without a class, and the SDK recognizes
+    them by their message. They are stored as plain ``TerminalError``, so that a handler that
+    re-raises one records exactly the failure that it received.
     """
     kind = type(error)
     if kind in _IMPLIED_CLASSES.values() and kind is _implied_class(error.code, str(error.message)):

@@ -75,7 +75,10 @@ class Converter:
         return [self]
 
     def parts(self, segment: str) -> list["Converter"]:
-        """Returns the converters that may apply at a segment of a ``Difference``'s path."""
+        """Returns the possible converters for one field or item of this type.
+
+        ``segment`` identifies the field or item, in the format of ``Difference.path``.
+        """
         return []
 
 

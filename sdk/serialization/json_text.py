@@ -137,7 +137,11 @@ def join_items(items: list[bytes]) -> bytes:
 
 
 def split_items(content: bytes) -> list[bytes] | None:
-    """Splits a JSON array, copying its marker to each item. Returns None for a non-array."""
+    """Splits a JSON array into its serialized items, or returns None if it isn't an array.
+
+    If the array has a marker that records how ``bytes`` were written, each item gets a copy. See
+    ``markers``.
+    """
     marker = marker_of(content)
     try:
         items = list(map(bytes, msgspec.json.decode(content, type=list[msgspec.Raw])))
@@ -152,7 +156,11 @@ def split_items(content: bytes) -> list[bytes] | None:
 
 
 def mark_items(codec: Codec, item: Codec) -> Codec:
-    """Returns a codec that marks each item, because the server joins batched calls into a list."""
+    """Returns a list codec that encodes and decodes each item separately, using ``item``.
+
+    Each item then has its own marker for how ``bytes`` were written. A single marker for the list
+    wouldn't work, because the server combines the items of batched calls into a new list.
+    """
 
     def record(value: Any) -> tuple[bytes, Any]:
         if type(value) is not list:

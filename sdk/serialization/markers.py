@@ -59,7 +59,10 @@ def with_marker(
     read_other: Callable[[bytes], Any],
     has_bytes: Callable[[Any], bool] = lambda _: True,
 ) -> Codec:
-    """Returns a codec that marks values with ``bytes``. ``read_other`` decodes other markers."""
+    """Returns a codec that adds ``marker`` to the JSON of values that contain ``bytes``.
+
+    A payload that has a different marker is decoded with ``read_other`` instead of ``codec``.
+    """
     own = (b"{" + marker, b"[" + marker)
 
     def record(value: Any) -> tuple[bytes, Any]:
@@ -107,9 +110,10 @@ def with_text_or_base64(codec: Codec, binary: Codec) -> Codec:
 
 
 def may_have_bytes(value: Any) -> bool:
-    """Returns whether a value needs a marker: it contains ``bytes``, is None, or is very large.
+    """Returns whether a value's JSON needs a marker for how ``bytes`` are written.
 
-    Other values stay unmarked, so that they remain readable if their type later drops ``bytes``.
+    It does if the value contains ``bytes``, is too large to search, or is None. Other values stay
+    unmarked, so that they remain readable if ``bytes`` is later removed from their type.
     """
     if value is None:
         return True

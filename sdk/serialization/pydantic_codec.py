@@ -178,7 +178,7 @@ def _explained(contents: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def _is_object(schema: dict[str, Any]) -> bool:
-    """Returns whether every value of a type contains something that can't be read from JSON."""
+    """Returns whether a type requires a Python object that JSON can't express, like a callable."""
     kind = schema["type"]
     if kind == "enum":
         return not json_forms(schema)

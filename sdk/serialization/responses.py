@@ -53,7 +53,10 @@ def is_about_recorded(error: BaseException) -> bool:
 
 
 def with_responses(codec: Codec, declared: type[Any] | None = None) -> Codec:
-    """Extends a codec to HTTP responses. If a type is ``declared``, it accepts nothing else."""
+    """Returns a codec that supports HTTP responses, and uses ``codec`` for other values.
+
+    If ``declared`` is given, the new codec only accepts responses of that class.
+    """
 
     def record(value: Any) -> tuple[bytes, Any]:
         kind = type(value)

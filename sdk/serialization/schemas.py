@@ -58,7 +58,7 @@ def new_adapter(hint: Any, config: Any = None) -> Any:
 
 
 def read_all(adapter: Any, config: Any = None) -> Any:
-    """Patches an adapter so that it reads everything that it writes, and returns it."""
+    """Patches a pydantic ``TypeAdapter`` in place so that its values round-trip, and returns it."""
     schema = adapter.core_schema
     if has_part(schema, _missing_types):
         schema = adapter.core_schema = change_parts(schema, lambda part: part)

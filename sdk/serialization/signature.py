@@ -236,12 +236,13 @@ def read_signature(function: Callable[..., Any], *, skips_self: bool = False) ->
 def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> bytes:
     """Returns the payload for the result of a handler.
 
-    A result that doesn't match its annotation, or that would be deserialized as another type, is
-    still readable by callers in other languages, so only development and tests reject it. Markers
-    for unset fields are removed, because people read results.
+    Development and tests reject a result that doesn't match its annotation, or that would be
+    deserialized as another type. Production accepts it, because callers in other languages can
+    still read it. The tabs that mark unset fields are removed, because results are often shown to
+    people.
 
     Raises:
-        TypeError: It can't be encoded.
+        TypeError: The result can't be serialized.
     """
     try:
         if type(result) is codec.plain:

@@ -179,7 +179,11 @@ def _record_bytes(value: Any) -> tuple[bytes, bytes]:
 
 
 def _read_bytes(data: bytes) -> bytes:
-    """Decodes base64. Journals of earlier releases may have another JSON value instead."""
+    """Decodes ``bytes`` from a JSON string that contains base64.
+
+    Earlier releases may have recorded another JSON value, such as an object, which is returned as
+    raw JSON.
+    """
     if not data.startswith((b'"', BASE64)) and data != b"null":
         return data
     found: bytes = type_codec(list[bytes]).decode(b"[" + data + b"]")[0]
@@ -221,7 +225,7 @@ def _extended_codec(hint: Any) -> Codec:
 
 
 def _decode_extended(hint: Any, data: bytes) -> Any:
-    """Decodes a value in pydantic's format, stored before its type switched to msgspec."""
+    """Decodes a value that was stored in pydantic's format, for a type that now uses msgspec."""
     try:
         codec = _pydantic_codec(hint)
     except (ImportError, TypeError):

@@ -21,7 +21,10 @@ _ENCODE = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=
 
 
 def mark_unset(codec: Codec, write_given: Callable[[Any], bytes]) -> Codec:
-    """Returns a codec that preserves unset fields. ``write_given`` serializes only the set ones."""
+    """Returns a codec that preserves which fields of pydantic models are unset.
+
+    ``write_given`` must serialize a value without its unset fields.
+    """
 
     def mark(value: Any, content: bytes) -> bytes:
         return content if write_given(value) == content else add_marks(value, content)

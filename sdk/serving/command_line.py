@@ -506,7 +506,11 @@ def _watch_signals() -> asyncio.Event:
 
 
 def _unclaimed_stop_signals() -> list[signal.Signals]:
-    """Returns the optional stop signals, unless ignored (as by ``nohup``) or already handled."""
+    """Returns whichever of SIGHUP and SIGQUIT still have their default action.
+
+    A signal is left out if the program handles it, or if it is ignored, as SIGHUP is under
+    ``nohup``.
+    """
     return [each for each in _OPTIONAL_STOP_SIGNALS if signal.getsignal(each) is signal.SIG_DFL]
 
 

@@ -133,9 +133,11 @@ class Connector:
             self._set_nodes([_ANY])
 
     def _on_drain(self, is_draining: bool) -> None:
-        """Stays reachable for as long as steps are running, so that they can be killed or adopted.
+        """Updates the connections when the worker is shutting down.
 
-        The existing connections accept no more requests. New ones are for these steps only.
+        The existing connections accept no more requests. While ``is_draining`` is true, new ones
+        are opened so that the server can still reach the running steps, to kill them or attach a
+        new attempt. Otherwise, the worker stops reconnecting.
         """
         self._is_draining = True
         self._connections = {}
@@ -145,7 +147,10 @@ class Connector:
             self._set_nodes([])
 
     def _set_nodes(self, nodes: Iterable[str]) -> None:
-        """Maintains connections to these nodes from now on, and opens no new ones to others."""
+        """Sets the nodes to stay connected to.
+
+        Existing connections to other nodes stay open, but aren't replaced when they close.
+        """
         if self._is_draining and not self._wanted:
             return
         for node in set(self._wanted).difference(nodes):
@@ -292,7 +297,7 @@ class Connector:
 
 
 def _has_capacity(connection: "ServerConnection") -> bool:
-    """Returns whether a connection is below half of each of its limits."""
+    """Returns whether a connection has used under half of its stream, request and reset limits."""
     return (
         len(connection.exchanges) < limits.STREAMS_PER_CONNECTION_MAX // 2
         and connection.request_count < limits.REQUESTS_PER_CONNECTION_MAX // 2

@@ -170,7 +170,7 @@ class Endpoint:
 
     @property
     def is_idle(self) -> bool:
-        """True if there is no attempt, and no step or result that a later one could adopt."""
+        """True if no attempts or steps are running, and no step has an unrecorded result."""
         return not self._attempts and not self._app.live_steps
 
     @property
@@ -234,7 +234,10 @@ class Endpoint:
     # --- web.exchange.Application -----------------------------------------------------------------
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Handles a complete request. Over HTTP/1.1, this includes invocations."""
+        """Routes a request whose body has been fully received.
+
+        Invocations only arrive here over HTTP/1.1. Over HTTP/2, ``on_head`` starts them.
+        """
         path = exchange.target.partition("?")[0]
         if path == CREDENTIALS and self.credentials is not None:
             exchange.respond(200, self.credentials(exchange), b"")
@@ -281,7 +284,11 @@ class Endpoint:
             )
 
     def _answer_about_steps(self, exchange: Exchange, path: str) -> None:
-        """Lists the invocations that have steps here, or stops the steps of one of them."""
+        """Handles the server's requests about the steps that are running in this worker.
+
+        ``CLAIMS_PATH`` lists the IDs of their invocations, and ``STOP_PATH`` stops the steps of one
+        invocation.
+        """
         registry = self._app.live_steps
         if path == CLAIMS_PATH:
             claims = (id for id, live in registry.items() if live.steps or live.stopping)
@@ -292,7 +299,7 @@ class Endpoint:
             exchange.respond(200, [], b"")
 
     def _move_steps(self, exchange: Exchange, path: str) -> None:
-        """Reserves or releases a slot, or recalls an invocation whose steps are all queued."""
+        """Handles the requests that move queued steps between workers. See ``step_moves``."""
         from perdure.sdk.serving.step_moves import Reservations, recall  # rarely needed
 
         if self._reservations is None:
@@ -385,7 +392,11 @@ class Endpoint:
 
 
 class _Attempt:
-    """Connects an exchange with its invocation; implements ``Output``."""
+    """Connects an ``Invocation`` to the HTTP request that started it.
+
+    It feeds the request body to the invocation, and acts as its ``Output`` by writing to the
+    response.
+    """
 
     invocation: Invocation
 
@@ -425,7 +436,10 @@ class _Attempt:
         self.invocation.resume_writing()
 
     def check_progress(self) -> bool:
-        """Checks whether the attempt is blocked. Repeated every 100 ms while it returns True."""
+        """Reports running steps to the server and, if the handler is idle, what it is waiting for.
+
+        The endpoint calls this every 100 ms, for as long as it returns True.
+        """
         if self._is_closed:
             return False
         # Wait for the second check, so that the many short steps are never reported.

@@ -36,7 +36,10 @@ class IsolatedWorkers:
         self._is_closing = False
 
     def on_request(self, exchange: Exchange) -> None:
-        """Handles ``ISOLATE_PATH``. The child outlives the request if the connection breaks."""
+        """Starts an isolated worker at the server's request, and responds once it has exited.
+
+        The worker keeps running even if the request's connection breaks.
+        """
         if self._is_closing:
             exchange.respond(503, [], b"")
             return
@@ -51,7 +54,10 @@ class IsolatedWorkers:
             self._watchers[worker] = asyncio.create_task(self._watch(worker, exchange))
 
     async def aclose(self, stopped: asyncio.Event) -> None:
-        """Lets the children finish their steps. Their grace period begins with ``stopped``."""
+        """Asks the isolated workers to finish their steps, and waits until they have exited.
+
+        They have no time limit until ``stopped`` is set, which starts their shutdown grace period.
+        """
         self._is_closing = True
         if not self._watchers:
             return

@@ -53,7 +53,7 @@ def find_sticky(services: Iterable[ServiceLike]) -> str | None:
 
 
 def choose_version(accept: str) -> int:
-    """Returns the newest version that the server accepts."""
+    """Returns the newest version of the discovery document that an ``Accept`` header allows."""
     accepted = [version for version in VERSIONS if CONTENT_TYPE.format(version) in accept]
     return max(accepted, default=VERSIONS[0])
 

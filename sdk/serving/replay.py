@@ -127,7 +127,11 @@ class _Output:
 async def _replay(
     app: "App", handler: Handler[..., object], recording: Recording, *, is_strict: bool
 ) -> tuple[str, tuple[ArgumentDifference, ...]]:
-    """Returns a description of the mismatch, or "" if there is none, and the differences."""
+    """Replays a journal once.
+
+    Returns a description of the incompatibility (empty if there is none), and the steps and calls
+    whose arguments differ from the recorded ones.
+    """
     output = _Output()
     invocation = app.invoke(handler, recording.version, output, SystemClock())
     invocation.runs_steps = False

@@ -106,9 +106,11 @@ class SeedFetcher:
 
 
 async def check_program_while_waiting(fetcher: SeedFetcher, program: str) -> None:
-    """Imports the program in a child process if the workers have to wait. Never returns.
+    """Checks that the program can be imported, if the server's hash seed is slow to arrive.
 
-    Without this, a broken program would go unnoticed for as long as the server is down.
+    No worker starts without the seed, so a broken program would otherwise go unnoticed for as long
+    as the server is down. The import runs in a child process. If it succeeds, this waits until it
+    is cancelled.
 
     Raises:
         WorkerFailed: The program can't be loaded.

@@ -98,7 +98,11 @@ class ServerRoute:
         )
 
     def _remember(self, kind: str) -> None:
-        """Records a successful upgrade, and prefers it once it has been needed repeatedly."""
+        """Records which kind of upgrade has succeeded: plain HTTP or WebSocket.
+
+        If the fallback is needed ``_FALLBACKS_TO_SWITCH`` times in a row, it becomes the first
+        choice.
+        """
         self._last_upgrade = kind
         self._fallbacks = 0 if kind == self._upgrades[0] else self._fallbacks + 1
         if self._fallbacks == _FALLBACKS_TO_SWITCH:
@@ -120,7 +124,11 @@ class ServerRoute:
         return self._url if self._socket is None else f"{UNIX}:{self._socket[0]}"
 
     def _current_url(self) -> str:
-        """Returns the address to use, dropping the socket if it is gone or has changed owner."""
+        """Returns the address to which the next request should go.
+
+        If the server's Unix socket has disappeared or changed owner, this reverts to the configured
+        URL.
+        """
         if self._socket is not None and _owner(self._socket[0]) != self._socket[1]:
             self._socket = None
         return self._address()

@@ -66,7 +66,11 @@ class Reservations:
 
 
 def recall(live: LiveSteps | None) -> bool:
-    """Ends an invocation's attempt if all of its steps are queued. Returns whether it did."""
+    """Ends an invocation's attempt, so that the server can move it to another worker.
+
+    This is only possible while all of its steps are still waiting for a slot or a thread. Returns
+    whether the attempt was ended.
+    """
     if live is None or live.attempt is None or not live.attempt.can_be_recalled:
         return False
     steps = [*live.steps.values()]

@@ -21,10 +21,11 @@ _PAUSE_S = 0.1  # the retry delay if a connection can't be accepted or handed ov
 
 
 def forward_pipes() -> dict[int, Show]:
-    """Returns queued forwarders for stdout and stderr, if they are pipes or sockets.
+    """Returns functions that forward the workers' stdout and stderr, by file descriptor.
 
-    A slow reader could otherwise block the workers. They write to terminals and files directly, so
-    colours and debuggers keep working.
+    Output to a pipe or socket goes through a queue, so that a slow reader can't block the workers.
+    Terminals and files aren't included: workers write to them directly, so colours and debuggers
+    keep working.
     """
     outputs, by_inode = dict[int, Show](), dict[int, Show]()
     for number in (1, 2):

@@ -23,7 +23,10 @@ _users_lock = Lock()
 
 
 class Refused(NeedsCorrection):
-    """A step can't commit exactly once. The message gives the reason and the remedy."""
+    """Raised when a ``once`` step can't be guaranteed to commit exactly once.
+
+    It pauses the invocation, with a message that explains the problem and how to fix it.
+    """
 
     def __init__(self, step: str, reason: str) -> None:
         super().__init__(
@@ -67,7 +70,7 @@ class Database:
         return await resolve(method(*arguments))
 
     def begin(self) -> Any:
-        """Begins a transaction, or takes over one that the opener has already begun.
+        """Begins a transaction, or takes over one that the user's ``once`` function has begun.
 
         Raises:
             Refused: The step can't control transactions on this connection.
@@ -104,7 +107,10 @@ class Database:
         return []
 
     def claim(self, connection: Any) -> None:
-        """Reserves the driver connection, so that one step can't commit another's partial work."""
+        """Reserves a driver connection for this step, or raises ``Refused`` if it is in use.
+
+        If two steps shared a connection, one of them could commit the other's unfinished work.
+        """
         if self.is_step:
             with _users_lock:
                 user = _users.get(id(connection))
@@ -114,7 +120,10 @@ class Database:
         self._claimed = connection
 
     def needs_connection(self) -> bool:
-        """Returns False if the library may already have returned the connection to its pool."""
+        """Returns whether this step is still using the connection that it reserved with ``claim``.
+
+        Subclasses return False once their library may have returned the connection to its pool.
+        """
         return True
 
     def release(self) -> None:

@@ -201,7 +201,11 @@ def find_class(opened: Any, is_async: bool) -> type[Database] | None:
 
 @contextmanager
 def enter(atomic: Any) -> Iterator[Any]:
-    """Closes broken connections on exit, so that looking up the step's row can reconnect."""
+    """Yields ``atomic`` unchanged, and closes any broken connections afterwards.
+
+    After an error, the step looks up its row in ``perdure_steps`` to find out whether it committed.
+    That query needs a working connection.
+    """
     try:
         yield atomic
     finally:
@@ -209,7 +213,10 @@ def enter(atomic: Any) -> Iterator[Any]:
 
 
 def check_enqueue(path: str) -> None:
-    """Rejects an enqueue in a non-Django ``once`` step, whose transaction can't store a task."""
+    """Raises ``Refused`` if a task is enqueued from a ``once`` step that doesn't use Django's ORM.
+
+    Only the Django adapter can store the task in the step's transaction.
+    """
     _refuse_other_library(_ENQUEUES.format(path))
 
 
@@ -239,7 +246,10 @@ def _refuse_other_library(reason: str) -> None:
 
 
 def _must_wait(id: str, unsent: dict[str, str]) -> bool:
-    """Returns whether sending a message would overtake one that has failed."""
+    """Returns whether a client message has to wait because an earlier one couldn't be sent.
+
+    Messages, such as sends and signals, are delivered in order. Django tasks never have to wait.
+    """
     return id.startswith(MESSAGE_PREFIX) and any(each.startswith(MESSAGE_PREFIX) for each in unsent)
 
 
@@ -262,7 +272,10 @@ def _check(execute: Any, sql: Any, params: Any, many: bool, context: Any) -> Any
 
 
 def _is_enqueue(callback: Any) -> bool:
-    """Returns whether a callback only enqueues a task, with a backend that waits for the commit."""
+    """Returns whether an ``on_commit`` callback is the ``enqueue`` method of a perdure task.
+
+    The method may be wrapped in a ``partial``. Tasks that use another backend don't count.
+    """
     method = callback.func if isinstance(callback, partial) else callback
     task: Any = getattr(method, "__self__", None)
     if getattr(method, "__name__", "") != "enqueue" or not hasattr(task, "get_backend"):

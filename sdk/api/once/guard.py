@@ -58,7 +58,11 @@ _current: ContextVar["Guard | None"] = ContextVar("once_guard", default=None)
 
 
 class TransactionLost(Refused):
-    """The transaction ended early. A deadlock can cause this, so it is retried before pausing."""
+    """Raised when a step's transaction has ended before its function returned.
+
+    The cause may be transient, such as a database deadlock, so the step is retried a few times
+    before the invocation is paused.
+    """
 
 
 class Guard:
@@ -156,7 +160,10 @@ def current_guard() -> Guard | None:
 
 
 def is_repeatable() -> bool:
-    """Returns whether a log handler or a cache is running the current statement."""
+    """Returns whether the current statement comes from a log handler or Django's cache.
+
+    Their writes are safe to repeat, so they are allowed outside the step's transaction.
+    """
     modules = (frame.f_globals.get("__name__") for frame, _ in walk_stack(sys._getframe()))
     return any(each in _REPEATABLE_MODULES for each in modules)
 

@@ -51,8 +51,9 @@ class Opener(NamedTuple):
     async def use(self, work: Callable[[Database], Awaitable[T]]) -> T:
         """Opens a connection, calls ``work`` with its adapter, and returns the result.
 
-        The user's context manager can't suppress an error from ``work`` or replace a ``Refused``
-        error. Nor can it fail a step whose work is done.
+        If the ``once`` function returns a context manager, its exit can't suppress an error from
+        ``work`` or replace a ``Refused`` error. If it raises after a step's work has succeeded, the
+        error is only logged.
         """
         results, errors = list[T](), list[BaseException]()
         try:

@@ -73,7 +73,10 @@ class PsycopgDatabase(Database):
                 await self._end_outer("rollback")
 
     async def _end_outer(self, verb: str) -> None:
-        """Ends the transaction that the opener has begun, if there is one."""
+        """Ends any transaction that the user's ``once`` function has begun.
+
+        ``verb`` is either ``"commit"`` or ``"rollback"``.
+        """
         if self.connection.pgconn.transaction_status == TransactionStatus.IDLE:
             return
         try:

@@ -89,9 +89,10 @@ class SqlAlchemyDatabase(Database):
                 self.connection.rollback()
 
     def _has_outer_transaction(self) -> bool:
-        """Returns whether the connection's own transaction is still open.
+        """Returns whether the transaction on the step's underlying connection is still open.
 
-        A session that has joined an existing transaction doesn't end it.
+        If a session has joined an existing transaction, committing the session leaves that
+        transaction open.
         """
         return self.is_step and bool(self._transaction.is_active)
 

@@ -54,7 +54,11 @@ class Recorded(NamedTuple):
 
 
 class TasksUnsent(RetryLater):
-    """Retries a committed step only to send its remaining tasks. This is not a failure."""
+    """Raised when a step has committed, but some of the tasks that it enqueued weren't sent.
+
+    The next attempt only sends those tasks. This error never fails the step, even on its last
+    attempt.
+    """
 
 
 current_record: ContextVar[Record | None] = ContextVar("current_record", default=None)

@@ -33,7 +33,11 @@ class ProgramFrames:
         self._packages = _find_package_paths(handler_function)
 
     def of_running_task(self) -> Frames:
-        """Returns the current stack, including a synchronous handler that is waiting for it."""
+        """Returns the program's frames on the current stack.
+
+        If this task is running a coroutine on behalf of a synchronous handler, the frames of that
+        handler's thread are included.
+        """
         frames: list[tuple[FrameType, int]] = []
         for frame, line in _walk_stack(sys._getframe(1)):
             frames.append((frame, line))

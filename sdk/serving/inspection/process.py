@@ -102,7 +102,11 @@ def _replay(app: "App", request: InspectionRequest) -> WorkerReply:
 def _describe_edits(
     report: InspectionReport, loaded_at_ms: int, started_at_ms: int
 ) -> Iterator[str]:
-    """Warns about files modified after the invocation started but before this worker did."""
+    """Yields a warning for each file in the report that changed after the invocation started.
+
+    Changes made after this worker loaded the program don't count, because the replay didn't run
+    them.
+    """
     locations = [frame for stack in report.stacks for frame in stack.frames]
     locations += [command.location for command in report.commands if command.location]
     for file in sorted({location.file for location in locations}):

@@ -64,12 +64,14 @@ class ReplayedCommand(msgspec.Struct):
 
 
 class Recorder:
-    """The observer of a replay. The journal must have been fed, but not yet replayed.
+    """An ``Observer`` that collects the commands that a replay makes, and where it fails.
+
+    Create it after the journal has received its recorded entries, but before the handler starts.
 
     Attributes:
         mismatch: The first mismatch. Other tasks may cause more before the attempt ends.
         diverging: The step or call that caused it, if any.
-        abort_frames: Where the SDK failed the attempt without raising the error.
+        abort_frames: The stack at which the SDK called ``Invocation.abort``, if it did.
     """
 
     def __init__(
@@ -102,7 +104,7 @@ class Recorder:
         return {each.completion: each for each in self.commands if each.status == "unfinished"}
 
     def find_other_commands(self) -> dict[int, Command]:
-        """Returns recorded commands such as a wait for a promise, by completion ID."""
+        """Returns the recorded commands that are neither steps nor calls, by completion ID."""
         return {commands.read_completion(each): each for each in self._other_commands}
 
     def find_recorded_failure(self) -> Failure | None:

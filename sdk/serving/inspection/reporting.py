@@ -64,7 +64,11 @@ async def inspect_recording(
 
 
 class _Reporter:
-    """Formats one page of arguments while the handler runs, and the rest when it has halted."""
+    """Builds the ``InspectionReport`` for a replay.
+
+    The arguments of the steps and calls on the requested page are formatted as the handler makes
+    them. Stacks and warnings are added once the replay has halted.
+    """
 
     _invocation: Invocation
 

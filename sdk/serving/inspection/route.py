@@ -56,7 +56,7 @@ class InspectionRoute:
         self._readers = PoolExecutor("inspection", limits.INSPECTION_REPLAYS_MAX)
 
     def on_request(self, exchange: Exchange) -> None:
-        """Handles ``INSPECT_PATH``."""
+        """Validates an inspection request, and either starts its replay or rejects it."""
         if (refusal := self._check_sender(exchange)) is not None:
             _respond(exchange, WorkerReply(refusal=refusal))
             return
@@ -69,7 +69,10 @@ class InspectionRoute:
             _respond(exchange, WorkerReply(refusal=refusal))
 
     def _check_sender(self, exchange: Exchange) -> NoReport | None:
-        """Rejects a request that can't be shown to come from the server, regardless of policy."""
+        """Returns a rejection unless the request is known to come from the server.
+
+        This check applies under every inspection policy, including ``"open"``.
+        """
         if self._app.verifier is not None:
             if (problem := self._app.verifier.find_problem(INSPECT_PATH, exchange.header)) is None:
                 return None
@@ -129,7 +132,11 @@ class InspectionRoute:
         _respond(exchange, self._encode(outcome))
 
     def _encode(self, reply: WorkerReply) -> WorkerReply:
-        """Applies the codec here rather than in the fork, which could reuse the worker's nonces."""
+        """Passes a reply's report through the payload codec.
+
+        This runs in the worker rather than in the forked replay process. The fork has a copy of the
+        codec's state, so it could encrypt with the same nonces as the worker.
+        """
         if reply.refusal is not None:
             return reply
         try:

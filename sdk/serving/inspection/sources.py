@@ -34,7 +34,10 @@ class Sources:
         return CodeLocation(file=_display(path), line=line, function=code.co_name, source=source)
 
     def find_changed_files(self) -> list[str]:
-        """Returns the files whose text no longer compiles to the functions that were located."""
+        """Returns the files in the report whose source on disk differs from the loaded code.
+
+        Only the functions that appear in the report are compared.
+        """
         paths = self._functions.items()
         return [_display(path) for path, functions in paths if _has_changed(path, functions)]
 

@@ -141,7 +141,11 @@ def _find_waiting_stacks(
 
 
 def find_task_error(task: "asyncio.Task[Any] | None") -> BaseException | None:
-    """Returns a task's exception, if any. Only the first call gets a cancellation's frames."""
+    """Returns the exception that ended a task, including ``CancelledError``, or None.
+
+    asyncio only hands out the original ``CancelledError`` once, so a second call returns one
+    without the task's traceback.
+    """
     if task is None or not task.done():
         return None
     if not task.cancelled():

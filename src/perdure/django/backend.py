@@ -235,17 +235,22 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
                 yield checks.Error(f"QUEUES: {queue!r} is invalid.", hint, name, "perdure.E003")
 
     def _make_key(self, service: str) -> str | None:
-        """Returns an idempotency key from the client, or None if the request will be stored.
+        """Returns an idempotency key for a task that will be sent directly to the server.
 
-        The format of the client's keys depends on the server's release. A stored request may be
-        delivered after the server has been rolled back, so it needs a random key instead.
+        Returns None if the task will be stored first, as in the outbox, in which case it needs a
+        plain random key. The client's keys use a format that depends on the server's release, and
+        the server could be downgraded before a stored task is delivered.
         """
         if self.has_outbox or find_step_connection() is not None or self._holds_tasks():
             return None
         return self._connect(self._url)._client._make_key(service)
 
     def _submit(self, entry: outbox.Entry, result: Any) -> None:
-        """Stores or sends a task, now or after the commit."""
+        """Arranges for a task to be sent when the caller's transactions commit.
+
+        With an outbox, or in a ``once`` step, the task is stored as part of the transaction. If no
+        transaction is open, it is sent immediately.
+        """
         includes_others = "database" not in self.options
         transactions = find_transactions(self.database, includes_others=includes_others)
         own = connections[self.database]

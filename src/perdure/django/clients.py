@@ -80,7 +80,7 @@ class DjangoClient(Client):
 
     @property
     def payloads(self) -> Payloads:
-        """The encoding that the project's workers, or the test's engine, currently use."""
+        """The project's payload encoding, or the ``durable`` fixture's if a test is using it."""
         engine = redirection.engine
         return find_payloads() if engine is None else engine.connect().payloads
 

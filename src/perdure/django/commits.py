@@ -114,7 +114,11 @@ def call_outside_loop(database: str, function: Callable[[], T]) -> T:
 
 
 class _EarlierSavepoints:
-    """The savepoints created before a callback. Rolling back to one discards the callback."""
+    """A container of the IDs of all savepoints created before a commit callback was registered.
+
+    It stands in for the set that Django stores with each callback. Django discards the callback
+    when it rolls back to a savepoint in that set.
+    """
 
     def __init__(self, connection: Any) -> None:
         self._last: int = connection.savepoint_state

@@ -60,11 +60,12 @@ sent = defaultdict[str, list[SentMessage]](list)
 
 
 class Delivery:
-    """One message on its way to the server.
+    """Delivers one send, signal or cancellation to the server.
 
     Attributes:
         id: The ID of the message's invocation, once it is known.
-        has_run: Whether the commit's callback has run. A ``TestCase`` retains it afterwards.
+        has_run: Whether the commit callback has run. In a ``TestCase``, callbacks stay registered
+            even after they have run.
     """
 
     def __init__(
@@ -80,7 +81,11 @@ class Delivery:
         self._row = message_outbox.encode(self.message) if self._has_outbox else ""
 
     def submit(self) -> None:
-        """Stores or sends the message, now or after the commit."""
+        """Arranges for the message to be delivered when the caller's transactions commit.
+
+        With an outbox, or in a ``once`` step, the message is stored as part of the transaction. If
+        no transaction is open, delivery starts immediately.
+        """
         backend = self._backend
         transactions, own = _find_transactions(backend), connections[backend.database]
         is_raw = has_raw_transaction(backend.database)
@@ -118,7 +123,7 @@ class Delivery:
     def _after_step(self) -> None:
         """Delivers the message after a ``once`` step has committed.
 
-        Non-retryable errors are logged rather than raised, because the step would be retried
+        Non-retryable errors are only logged, because raising them would make the step retry
         forever.
         """
         self.has_run = True

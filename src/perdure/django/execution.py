@@ -146,7 +146,11 @@ def find_separate_queues() -> set[str]:
 
 
 def backend_of(call: Enqueued) -> Any:
-    """Returns the backend of a call, or another one if its alias has since been removed."""
+    """Returns the backend with which a task was enqueued.
+
+    If it has since been removed from ``TASKS``, this falls back to ``default``, or else to the
+    first backend.
+    """
     return task_backends[_alias_of(call)]
 
 
@@ -252,7 +256,11 @@ def call_options(number: str, call: Enqueued, now: datetime) -> dict[str, Any]:
 
 
 def urgency_of(priority: int) -> int:
-    """Maps a Django priority (-100 to 100, highest first) to an urgency (0 to 7, lowest first)."""
+    """Converts a Django task priority to the server's urgency.
+
+    Priorities range from -100 to 100, and higher ones run first. Urgencies range from 0 to 7, and
+    lower ones run first.
+    """
     if priority > 0:
         return _USUAL_URGENCY - (priority * 3 + 99) // 100
     return _USUAL_URGENCY + (-priority * 4 + 99) // 100
@@ -347,9 +355,9 @@ def _succeed(result: Any, value: Any) -> Outcome:
 def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalError:
     """Marks a task as failed, and returns the terminal error for its invocation.
 
-    If the task will be retried or is being cancelled, this raises the error that ends the attempt
-    instead. A task that has returned is never retried, because that would repeat work that
-    succeeded.
+    If the task will be retried or is being cancelled, this raises an error to end the attempt
+    instead. ``has_returned`` means that the error occurred after the task's function returned. The
+    task is then never retried, because that would repeat work that succeeded.
     """
     attempt = running_step.get()
     # There is no running step if the garbage collector is closing the coroutine.

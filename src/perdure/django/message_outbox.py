@@ -24,7 +24,11 @@ _OVERDUE_MINUTES = 5  # the server reads the table every second
 
 
 class DjangoMessage(Object, elsewhere=True):
-    """Delivers messages from the outbox. It is keyed by lane, so each lane stays in order."""
+    """Delivers sends, signals and cancellations from the outbox.
+
+    Messages for the same invocation, object or workflow share a key, called their *lane*, and are
+    therefore delivered in order.
+    """
 
     @handler
     async def deliver(self, message: Message) -> None:
@@ -40,7 +44,7 @@ class DjangoMessage(Object, elsewhere=True):
 
     @handler
     async def flush(self) -> None:
-        """Returns once the lane's earlier messages have been delivered."""
+        """Returns once all earlier messages with the same key have been delivered."""
 
 
 HANDLER = f"{DjangoMessage.service_name}/deliver"
@@ -48,9 +52,10 @@ HANDLER = f"{DjangoMessage.service_name}/deliver"
 
 @step
 def contact_server(message: Message) -> None:
-    """Posts a send. For other messages, checks that the invocation can still receive them.
+    """Delivers a send or, for any other message, checks that its target can still receive it.
 
-    A handler's own sends and signals would be dropped silently if the server rejected them.
+    This uses a client so that rejections are reported. If the calling handler relied on its journal
+    alone, a message that the server rejected would be dropped silently.
     """
     client, run = connect(find_backend(message.backend, may_be_removed=True)), InlineRunner().run
     try:
@@ -81,7 +86,7 @@ def write(database: str, lane: str, content: str) -> None:
 
 
 def has_rows(database: str, lane: str) -> bool:
-    """Returns whether a lane has messages that the server hasn't read."""
+    """Returns whether the outbox table has messages with the key ``lane`` that are still unread."""
     return _exists(database, "key = %s", lane)
 
 

@@ -151,7 +151,11 @@ def find_due_time(delay: Duration | datetime, now: datetime) -> datetime | None:
 
 
 def lane_of(invocation_id: str) -> str:
-    """Returns an invocation's lane, which all invocations of an object or workflow share."""
+    """Returns an invocation's *lane*: the outbox key that keeps its messages in order.
+
+    The lane is derived from the partition key, so all invocations of one object or workflow share
+    it.
+    """
     return _format_lane(partition_key_of(parse_invocation_id(invocation_id)))
 
 

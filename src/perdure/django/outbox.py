@@ -133,7 +133,7 @@ def table_of(database: str) -> str:
 
 
 def sender_id(id: str) -> str:
-    """Returns the id of the invocation that sends a task."""
+    """Returns the ID of the ``DjangoOutbox`` invocation that sends the task with this ID."""
     return format_invocation_id(workflow_invocation_id(DjangoOutbox.service_name, id))
 
 

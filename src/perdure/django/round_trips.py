@@ -94,7 +94,11 @@ async def send(client: Any, request: Request) -> Any:
 
 
 class Transit:
-    """Retry state for a 404 response, which may mean that the invocation is still in the outbox."""
+    """Decides whether to retry a request about an invocation that the server doesn't know yet.
+
+    The server responds with 404 while the send that creates the invocation is still in the outbox.
+    Each instance limits the retries of one request.
+    """
 
     def __init__(self, backend: "Backend", request: Request) -> None:
         self._backend = backend
@@ -103,10 +107,12 @@ class Transit:
         self._flushes_left = _FLUSHES
 
     def wait(self, error: TerminalError) -> bool:
-        """Returns whether to retry a failed request, after a short delay if so.
+        """Waits briefly for the outbox, if an undelivered message could explain the error.
+
+        Returns True if the request should be retried.
 
         Raises:
-            Unreachable: The outbox wasn't delivered within the backend's timeout.
+            Unreachable: The server didn't read the outbox within the backend's timeout.
         """
         backend = self._backend
         if not (error.code == 404 and self._id and backend.has_outbox and is_remote(backend)):

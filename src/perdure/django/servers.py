@@ -14,9 +14,10 @@ if TYPE_CHECKING:
 
 
 def find_backend(alias: str | None, *, may_be_removed: bool = False) -> "Backend":
-    """Returns the perdure backend with an alias, by default ``default`` or the only one.
+    """Returns the perdure backend that has the given alias in ``TASKS``.
 
-    With ``may_be_removed``, an unknown alias falls back to the only perdure backend, because a
+    If ``alias`` is None, this is the ``default`` backend, or else the only perdure backend. With
+    ``may_be_removed``, an unknown alias also falls back to the only perdure backend, because a
     stored message can outlive the settings that it was written with.
 
     Raises:

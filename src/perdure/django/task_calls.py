@@ -132,7 +132,10 @@ def _start(task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> "asyncio
 
 
 async def _call_later(handler: Any, call: Enqueued, due: datetime) -> Any:
-    """Sleeps until a task is due and then calls it. A delayed send would ignore cancellation."""
+    """Sleeps until a task is due, and then calls it.
+
+    Unlike a delayed send, this ensures that cancelling the handler also cancels the task.
+    """
     if timezone.is_naive(due):
         due = due.replace(tzinfo=timezone.get_default_timezone())
     await sleep_until(due)

@@ -12,7 +12,9 @@ from perdure.django.tasks_api import set_fields
 
 
 class ReplaceableTask:
-    """Gives ``monkeypatch`` an attribute to set, because Django's tasks are frozen.
+    """A wrapper through which ``monkeypatch`` can replace the function of a Django task.
+
+    The task itself can't be patched, because it is a frozen dataclass.
 
     Attributes:
         function: The function that the task runs.
@@ -30,7 +32,10 @@ class ReplaceableTask:
         set_fields(self._task, func=function)
 
     def wrap(self, answer: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
-        """Returns a function for the task that passes its arguments to ``answer``."""
+        """Returns a replacement for the task's function, which calls the stub ``answer``.
+
+        The stub receives the task's arguments, without Django's task context.
+        """
 
         @wraps(self.function)
         async def stand_in(*args: Any, **kwargs: Any) -> Any:

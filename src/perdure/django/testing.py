@@ -42,9 +42,9 @@ def real_processes() -> Iterator[None]:
 def holds_calls(options: Mapping[str, Any]) -> bool:
     """Returns whether a backend with these options should collect calls instead of sending them.
 
-    This is the default during tests. Django's test runner and pytest-django switch to test
-    databases, which a server's workers don't use, so they require ``send_in_tests`` to opt out.
-    Plain pytest doesn't switch databases, so an explicit ``url`` is enough.
+    Calls are collected during tests, unless ``send_in_tests`` is set. Under plain pytest, setting
+    ``url`` also causes them to be sent. That isn't enough under Django's test runner or
+    pytest-django, which switch to test databases that a server's workers don't use.
     """
     if options.get("send_in_tests"):
         return False

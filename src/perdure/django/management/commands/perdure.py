@@ -104,7 +104,7 @@ def _become(arguments: list[str]) -> None:
 def _use_project_server(arguments: list[str]) -> None:
     """Passes the project's program, admin URL and token to a command, through its environment.
 
-    If the user has chosen another server, it doesn't receive the project's token.
+    If the user has pointed the command at another server, the project's URL and token are left out.
     """
     os.environ["PYTHONPATH"] = os.pathsep.join(_project_paths())
     os.environ[PROGRAM_VARIABLE] = PROGRAM
