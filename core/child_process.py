@@ -34,9 +34,9 @@ _lifelines = set["Lifeline"]()
 
 
 class Child:
-    """A process from ``start_child`` or ``fork_child``.
+    """A handle for a child process that was created by ``start_child`` or ``fork_child``.
 
-    ``exit_code`` is None while it runs, and negative if a signal has killed it.
+    ``exit_code`` is None while the process runs, and negative if a signal has killed it.
     """
 
     def __init__(
@@ -173,10 +173,11 @@ def start_child(
 def fork_child() -> Child | None:
     """Forks this process, which must have no threads and no event loop.
 
-    Returns None in the child, which is then in a new session and has an armed lifeline.
+    Returns a ``Child`` in the parent, and None in the child. The child runs in a new session, and
+    is killed when the parent dies.
 
     Raises:
-        OSError: the process can't be started. See ``is_shortage``.
+        OSError: The process can't be started. See ``is_shortage``.
     """
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError, AttributeError):
@@ -199,7 +200,11 @@ def fork_child() -> Child | None:
 
 
 def fork_with_lifeline(theirs: int) -> Child | None:
-    """Like ``fork_child``, but ties the child to the process that owns the ``Lifeline``."""
+    """Forks a child that is killed when the process that created a ``Lifeline`` dies.
+
+    ``theirs`` is the child's end of the lifeline's pipe. Returns a ``Child`` in the parent, and
+    None in the child.
+    """
     if pid := os.fork():
         return Child(pid, None)
     os.setsid()
@@ -210,8 +215,9 @@ def fork_with_lifeline(theirs: int) -> Child | None:
 def arm_lifeline() -> bool:
     """Ensures that this process and its descendants are killed when its parent dies.
 
-    Returns False unless ``start_child`` has started this process. Also removes that function's
-    variables, including the hash seed, from the environment.
+    This works only in a process that was started by ``start_child``, and returns False in any
+    other. It also removes the environment variables that ``start_child`` uses to pass the pipe and
+    the hash seed.
     """
     hash_seed.take_from_environment()
     number, _, inode = os.environ.pop(_VARIABLE, "").partition(":")
@@ -254,7 +260,7 @@ def reset_signals_in_forks(numbers: Sequence[int]) -> None:
 
 
 def is_shortage(error: OSError) -> bool:
-    """Returns whether a start failed for lack of memory, processes or file descriptors."""
+    """Returns whether an error means that memory, processes or file descriptors have run out."""
     return error.errno in (errno.ENOMEM, errno.EAGAIN, errno.EMFILE, errno.ENFILE)
 
 
@@ -314,7 +320,10 @@ def _arm(lifeline: int) -> None:
 
 
 def _kill_on_hangup(end: int, group: int) -> bool:
-    """Asks the kernel to kill a group when a pipe's other end closes. Returns success."""
+    """Asks the kernel to kill a process group when the other end of a pipe is closed.
+
+    Returns False if the system doesn't support this or rejects the request.
+    """
     if _F_SETSIG is None:
         return False
     try:

@@ -103,7 +103,10 @@ class PoolExecutor:
             self._find_thread()
 
     def resize(self, change: int) -> None:
-        """Changes the limit on threads. A surplus thread exits instead of taking another job."""
+        """Adds ``change``, which may be negative, to the maximum number of threads.
+
+        Running jobs aren't interrupted. A surplus thread exits instead of taking another job.
+        """
         with self._changed:
             self._thread_count_max += change
             if self._jobs:
@@ -135,7 +138,11 @@ class PoolExecutor:
             self._on_idle()
 
     def _take_job(self, idle_s: float | None) -> Callable[[], None] | None:
-        """Returns the next job, ``on_idle`` after ``idle_s``, or None if the thread should exit."""
+        """Waits for the next job and returns it, or returns None if the thread should exit.
+
+        If no job arrives within ``idle_s`` seconds, the ``on_idle`` callback is returned as the
+        job.
+        """
         with self._changed:
             while not self._jobs:
                 if self._is_closed:

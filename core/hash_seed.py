@@ -28,7 +28,7 @@ def to_environment(seed: HashSeed | None) -> dict[str, str]:
 
 
 def take_from_environment() -> None:
-    """Removes a seed that ``to_environment`` has supplied, and remembers it."""
+    """Removes the parent process's seed from the environment, and saves it for ``supplied``."""
     global _supplied
     if os.environ.pop(_SUPPLIED, "") and (text := os.environ.pop(VARIABLE, "")).isdecimal():
         _supplied = HashSeed(int(text))

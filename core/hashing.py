@@ -77,8 +77,10 @@ def idempotent_uuid(
 ) -> int:
     """Returns the u128 uuid of a call with an idempotency key.
 
-    ``key`` is None for plain services. The uuid of a timed key begins with that time, so that its
-    rows are stored next to other new ones. Releases before 0.7.0 behave like ``uses_time=False``.
+    ``key`` is the object or workflow key, or None for a plain service. If a client has generated
+    the idempotency key with a timestamp in it, the uuid begins with that timestamp, so that the
+    rows of new invocations are stored together. Pass ``uses_time=False`` to get the uuid that
+    releases before 0.7.0 would derive.
     """
     uuid = _sha_uuid("ik", *_parts(scope), service, *_parts(key), handler, idempotency_key)
     timed = _TIMED_KEY.fullmatch(idempotency_key) if uses_time else None
@@ -92,7 +94,11 @@ def workflow_invocation_id(service: str, key: str, scope: str | None = None) -> 
 
 
 def workflow_use_uuid(caller: bytes, lsn: int, number: int, *names: str) -> int:
-    """Returns the u128 uuid of a handler's nth start of the reusable workflow with these names."""
+    """Returns the u128 uuid of a reusable workflow that is started by a handler.
+
+    ``caller`` and ``lsn`` identify the calling invocation, and ``names`` identify the workflow.
+    ``number`` distinguishes the calls of a handler that starts the same workflow several times.
+    """
     return _sha_uuid("use", caller.hex(), str(lsn), str(number), *names)
 
 

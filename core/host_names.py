@@ -39,6 +39,10 @@ def format_host(name: str) -> str:
 
 
 def host_parts(headers: Mapping[str, str]) -> tuple[str, ...]:
-    """Returns the components that a call's host adds to its group or unique key, if any."""
+    """Returns the name and normalized value of the host header, or ``()`` if it is missing.
+
+    They are added to a call's coalescing group or unique key, so that calls for different hosts
+    don't share an invocation.
+    """
     text = headers.get(HOST_HEADER)
     return () if text is None else (HOST_HEADER, normalize_host(unquote(text)))

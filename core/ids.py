@@ -166,7 +166,10 @@ def _payload(text: str, resource: str, width: int | None) -> str:
 
 @lru_cache(maxsize=1024)
 def _format_key(partition_key: bytes) -> str:
-    """Encodes a partition key. Caching works well, because a plain service has only 512."""
+    """Encodes a partition key in base 62.
+
+    Results are cached, because calls to a plain service usually share just 512 partition keys.
+    """
     return _b62(partition_key)
 
 

@@ -67,7 +67,7 @@ class OutputQueue(io.RawIOBase):
         return len(lines)
 
     def wait_written(self) -> None:
-        """Waits a short time for the queue to empty."""
+        """Blocks until the queue is empty, for at most ``OUTPUT_FLUSH_MS``."""
         with self._changed:
             self._changed.wait_for(lambda: not self._queued, OUTPUT_FLUSH_MS / 1000)
 

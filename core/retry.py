@@ -62,7 +62,10 @@ class Backoff:
 
 
 class RestartBackoff:
-    """Exponential backoff for restarting a process. It resets after an uptime of ``max_ms``."""
+    """Exponential backoff for restarting a process.
+
+    The delay returns to its initial value once the process has stayed up for ``max_ms``.
+    """
 
     def __init__(self, initial_ms: float, max_ms: float) -> None:
         self.failures = 0

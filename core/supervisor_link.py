@@ -57,7 +57,7 @@ class SupervisorLink:
         self._send(json.dumps([report, text]).encode() + b"\n")
 
     def limit_freezes(self, frozen_ms_max: int) -> None:
-        """Asks the supervisor to kill this worker if it ever misses pings for that long."""
+        """Asks the supervisor to kill this worker if it ignores a ping for ``frozen_ms_max`` ms."""
         self._frozen_ms_max = frozen_ms_max
         self.report(Report.ALIVE, str(frozen_ms_max))
 

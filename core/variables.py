@@ -46,7 +46,10 @@ def find_node_variables(environment: Mapping[str, str]) -> list[str]:
 
 
 def is_node_variable(stem: str) -> bool:
-    """Returns whether ``PERDURE_<stem>`` is neither for clients nor set by the platform."""
+    """Returns whether the variable ``PERDURE_<stem>`` is meant to configure a node.
+
+    All variables are, except for client settings and Kubernetes service variables.
+    """
     return stem not in _OF_CLIENTS and not is_platform_variable(stem)
 
 

@@ -147,7 +147,10 @@ class WorkerGroup:
             worker.child.kill()
 
     async def stop(self) -> None:
-        """Stops all workers, including draining ones. Their steps get the grace period."""
+        """Stops all workers, including draining ones, and waits for them to exit.
+
+        Running steps have until the end of the grace period to finish.
+        """
         self._is_stopping = True
         self._notify()
         for restart in self._restarts.values():
@@ -224,7 +227,10 @@ class WorkerGroup:
     # --- Graceful replacement ---------------------------------------------------------------------
 
     async def _recycle(self, worker: WorkerProcess, reason: str) -> None:
-        """Replaces a worker at its own request. It keeps serving until that succeeds."""
+        """Replaces a worker that has asked to be replaced, retrying with backoff.
+
+        The old worker keeps serving until its replacement is ready.
+        """
         name, backoff = worker.name, _backoff()
 
         def is_due() -> bool:

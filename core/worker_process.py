@@ -155,9 +155,10 @@ class WorkerProcess:
         return "\n".join([*lines, f"the worker exited ({describe_exit(self.child.exit_code)})"])
 
     async def _ping(self) -> None:
-        """Pings the worker periodically.
+        """Pings the worker periodically, and tracks how long a ping goes unanswered.
 
-        This counts intervals instead of reading a clock, in case the supervisor is suspended too.
+        The time is measured by counting sleep intervals. A clock would make the worker look frozen
+        after both processes had been suspended.
         """
         while not self.was_frozen:
             await asyncio.sleep(HANDLER_PING_MS / 1000)

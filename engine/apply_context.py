@@ -130,7 +130,7 @@ class ApplyContext:
     def set_shared_timer(
         self, fire_at_ms: int, kind: TimerKind, target: InvocationId, lsn: int, number: int = 0
     ) -> None:
-        """Stores an expiry timer or a pool timer, neither of which is queued by handler."""
+        """Stores a timer outside the per-handler queues. Used for retention and pool timers."""
         key = timer_key(min(fire_at_ms, TIME_MS_MAX), kind, target, number)
         timers_of(self.store, kind).put(key, lsn)
         self.actions.append(SetTimer(key))
@@ -160,9 +160,10 @@ class ApplyContext:
         self.store.locks.put(group, Lock(holder, self.now_ms, head, tail))
 
     def pool_tree(self) -> PoolTree:
-        """Returns the partition's pools, and arranges for queued work to be started.
+        """Returns the scheduler for the partition's pools, creating it on first use.
 
-        Invocations that have become eligible start at the end of the current record.
+        Once the scheduler exists, the state machine checks for queued invocations that can start
+        after it has applied the current record.
         """
         if self.pools is None:
             self.pools = PoolTree(self.store, self.now_ms)
@@ -187,9 +188,10 @@ class ApplyContext:
             self.send_by_key(home_key(pool), ReleaseSlot(target, ticket.number, pool))
 
     def forget_names(self) -> None:
-        """Deletes the names of objects that have no rows left.
+        """Deletes the ``names`` rows of objects that no longer have a lock, state or promises.
 
-        Otherwise the names of every key that was ever used would remain.
+        Only objects that the current record has accessed are checked. Without this cleanup, the
+        table would keep a row for every long key that was ever used.
         """
         store = self.store
         for group in self.hashed_groups:

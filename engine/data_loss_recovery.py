@@ -113,7 +113,8 @@ def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
 def may_skip(store: PartitionStore, partition: int, sequence: int) -> bool:
     """Returns whether data loss explains the missing messages up to ``sequence``.
 
-    It does if this partition has lost records, or if the sender has started a new era.
+    That is the case if this partition has lost records, or if ``sequence`` is in a new era: the
+    range of message numbers that the sender switches to after losing records itself.
     """
     last = store.sequences.get(inbound_counter(partition)) or 0
     return store.lost_epoch > 0 or sequence // OUTBOX_ERA_COUNT > last // OUTBOX_ERA_COUNT
@@ -133,7 +134,11 @@ def skip_messages(context: ApplyContext, command: SkipMessages) -> None:
 
 
 def trim_eras(context: ApplyContext, partition: int, below: int) -> None:
-    """Deletes outbox messages from earlier eras once the receiver has applied newer ones."""
+    """Deletes all outbox messages to ``partition`` with a sequence number less than ``below``.
+
+    Message numbers jump ahead after data loss. This removes the messages from before the jump, once
+    the receiver has applied newer ones.
+    """
     outbox, upper = context.store.outbox, outbox_key(partition, below)
     lower = outbox_key(partition, 0)
     while rows := outbox.scan(lower, _SCAN_COUNT):
@@ -179,7 +184,11 @@ def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[Reques
 
 
 def handle_result_request(context: ApplyContext, command: RequestResult) -> None:
-    """Responds to a repeated request for a result, unless delivery is already arranged."""
+    """Responds to a caller that is asking for a result again after data loss.
+
+    The result is sent now, or when the invocation ends. If the invocation itself was lost, it is
+    recreated from ``command.call``. Without that call, the caller receives a failure.
+    """
     row, sink = context.store.invocations.get(command.id), command.sink
     if sink.type == MessageType.CALL_INVOCATION_ID_COMPLETION:
         payload = notifications.invocation_id(sink.completion_id, format_invocation_id(command.id))
@@ -217,9 +226,10 @@ def handle_result_request(context: ApplyContext, command: RequestResult) -> None
 
 
 def _has_input(context: ApplyContext, call: Invoke, callee: InvocationId) -> bool:
-    """Returns whether the callee has a call's input.
+    """Returns whether the callee has received this call's input.
 
-    A shared invocation that was lost may have been recreated without it.
+    The input can be missing only from an invocation that several calls share. If such an invocation
+    was lost, one of the other calls may have recreated it.
     """
     if call.coalescing is None or call.sink is None:
         return True
@@ -284,10 +294,11 @@ def _result_request(
 
 
 def _id_request(caller: InvocationId, spec: Spec, entry: Entry) -> RequestResult | None:
-    """Returns a request for the id of the shared invocation that a call has joined.
+    """Builds a request for the id of the shared invocation that a call has joined.
 
-    The response arrives after all surviving messages, so it takes effect only if the original id
-    was lost. In that case, the caller receives the call's own id.
+    Returns None if the entry isn't a debounced, batched or unique call. The response contains the
+    call's own id as a fallback. It arrives after all messages that survived the data loss, so it
+    takes effect only if the message with the real id was lost.
     """
     if entry.call is None or entry.call.coalescing is None:
         return None

@@ -175,7 +175,10 @@ def _call_hooks(
 
 
 def _attempts_of(attempt: Effects | None) -> int:
-    """Returns the number of attempts. The leader omits the count for a first attempt."""
+    """Returns the attempt count in an ``Effects`` command, or 0 if there is no command.
+
+    The count defaults to 1, because the leader omits it for a first attempt.
+    """
     if attempt is None:
         return 0
     return next((each.attempts for each in attempt.effects if isinstance(each, Attempted)), 1)

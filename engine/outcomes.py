@@ -42,7 +42,10 @@ _CANCELLED = ("canceled", "cancelled", DEADLINE_MESSAGE)
 
 
 def outcome_of(row: Completed, result: Result | None) -> InvocationOutcome:
-    """Returns how a completed invocation ended. ``result`` matters only for older records."""
+    """Returns how a completed invocation ended.
+
+    Rows from before apply version 7 don't store the outcome, so it is inferred from ``result``.
+    """
     if row.outcome:
         return InvocationOutcome(row.outcome)
     if row.is_success:

@@ -173,7 +173,10 @@ def is_current(row: Schedule, plan: SchedulePlan) -> bool:
 
 
 def has_run(row: Schedule, planned_ms: int) -> bool:
-    """Returns whether a planned time has already run, for example while a clock was ahead."""
+    """Returns whether the schedule has already had its run for the time ``planned_ms``.
+
+    This can be true of a future time if an earlier leader's clock was ahead.
+    """
     return any(first <= planned_ms <= last for first, last in row.ran)
 
 
@@ -240,7 +243,10 @@ def _final_status(run: ScheduleRun, completion: Complete) -> RunStatus:
 
 
 def _postpone_deadline(call: Invoke, waited_ms: int) -> Invoke:
-    """Extends a call's deadline by the time it spent queued, unless it is absolute."""
+    """Returns the call with its deadline extended by the time that it spent queued.
+
+    A deadline that was given as an absolute time is left unchanged.
+    """
     if not call.deadline_ms:
         return call
     headers = pb.InputCommandMessage.FromString(call.input).headers
@@ -291,7 +297,10 @@ class Runs:
         self._set_times(until_ms, 0, 0 if row.paused_at_ms else max(now_ms, 1), "")
 
     def set_plan(self, plan: SchedulePlan) -> None:
-        """Stores the next time, unless a failure has paused the schedule."""
+        """Stores a plan's next run time, and records the times that have already run.
+
+        If the schedule has been paused in the meantime, it gets no next run time.
+        """
         is_paused = self._row.paused_at_ms > 0
         next_ms, look_at_ms = (0, 0) if is_paused else (plan.next_ms, plan.look_at_ms)
         ran = self._spans(plan)
@@ -299,9 +308,10 @@ class Runs:
         self._row = msgspec.structs.replace(self._row, ran=ran)
 
     def _spans(self, plan: SchedulePlan) -> tuple[tuple[int, int], ...]:
-        """Returns ``ran`` extended by a plan's runs, dropping the earliest span if it is full.
+        """Returns the time spans in ``Schedule.ran``, extended to cover a plan's runs.
 
-        Spans are never dropped because of their age, since the clock may be ahead.
+        If there are too many spans, the earliest is dropped. Spans are never dropped merely for
+        being old, because a clock that is ahead would make recent spans look old.
         """
         spans, until_ms = list(self._row.ran), self._row.planned_until_ms
         times = [run.planned_ms for run in plan.runs if run.call is not None or run.reason]
@@ -467,7 +477,11 @@ class Runs:
         self._context.send(call.id, call)
 
     def _note_unique_key(self, planned_ms: int, call: Invoke) -> bytes:
-        """Returns a call's unique key, if any, and marks the runs that the call will replace."""
+        """Returns a call's unique key, or empty bytes if it has none.
+
+        If the call replaces the key's holder, earlier runs with that key are marked as
+        ``CANCELING``.
+        """
         options, version = call.coalescing, self._context.store.apply_version
         if options is None or not options.on_conflict or version < TRIGGER_OPTIONS:
             return b""

@@ -77,7 +77,11 @@ def ingest(context: ApplyContext, command: Ingest) -> Ingested:
 
 
 def _count_samples(command: Ingest, era: int) -> int:
-    """Returns the number of samples in a batch that belong to the current era."""
+    """Returns how many calls in a batch will report their completion for backpressure.
+
+    Calls that were prepared before the count was last reset have an older ``era``, and are
+    excluded.
+    """
     return sum(call.sink is not None and call.sink.completion_id == era for call in command.calls)
 
 
@@ -131,9 +135,10 @@ def _forget(store: PartitionStore, subscription: str) -> None:
 
 
 def sample_sink(subscription: str, source_partition: str, created: int, era: int) -> CallerSink:
-    """Returns the sink that reports a sample's completion.
+    """Returns the address to which a sampled invocation reports its completion.
 
-    ``created`` is the version of the rules in which the subscription was created.
+    ``created`` is the version of the rules in which the subscription was created, and ``era`` is
+    the current ``SourcePartition.era``. Both are used to recognize outdated reports.
     """
     return CallerSink(
         source_partition_address(subscription, source_partition),
@@ -144,7 +149,11 @@ def sample_sink(subscription: str, source_partition: str, created: int, era: int
 
 
 def end_sample(context: ApplyContext, sink: CallerSink) -> None:
-    """Counts a sample as finished, unless the count was reset after it started."""
+    """Decrements a source partition's count of unfinished invocations when a sampled one ends.
+
+    Does nothing if the count was reset, or the subscription recreated, after the invocation
+    started.
+    """
     key, store = split_source_partition_address(sink.caller), context.store
     row = store.sources.get(key)
     if row is None or row.era != sink.completion_id or not row.open_count:

@@ -75,7 +75,10 @@ class _Partitions:
         self.delivered_count = 0
 
     def align_versions(self) -> None:
-        """Raises all partitions to the latest version among them, which a message may need."""
+        """Raises every partition to the highest apply version that any of them has.
+
+        Otherwise, a message could require a newer version than its receiver has.
+        """
         latest = max(self._stores, key=lambda store: store.apply_version)
         version, release = latest.apply_version, latest.apply_release
         check_known(latest.opened_meta.partition, version, release, APPLY_VERSION)

@@ -120,7 +120,10 @@ def divide_rows(split: Split) -> Iterator[ChildRow]:
 
 
 def _by(find_partition_key: Callable[[bytes], int]) -> Division:
-    """Returns a division that derives the partition key from each row's unprefixed key."""
+    """Returns a function that assigns a table's rows to child partitions by partition key.
+
+    ``find_partition_key`` is called with each row's key, without the leading table id.
+    """
 
     def divide(split: Split, table: TableId) -> Iterator[ChildRow]:
         for key, value in split.rows(table):

@@ -48,7 +48,11 @@ class KeyMaker:
         self._confirmed_at_ms: int | None = None
 
     def make(self, service: str, now_ms: int) -> str:
-        """Returns a key for a request that is about to be sent. Don't store it for later."""
+        """Returns a new idempotency key for a request that is about to be sent.
+
+        Don't generate keys in advance: their format depends on what the server has recently
+        confirmed.
+        """
         confirmed_at_ms = self._confirmed_at_ms
         is_timed = confirmed_at_ms is not None and 0 <= now_ms - confirmed_at_ms < CONFIRMATION_MS
         buckets = self._buckets.get(service, 0)
@@ -75,7 +79,8 @@ def make_key(
 ) -> str:
     """Returns a new random key, preferably in one of the buckets in the ``buckets`` bitmap.
 
-    A key has 128 random bits, or 80 if it is timed. Targeting buckets costs at most 7 of them.
+    A key has 128 random bits, or 80 if it includes ``time_ms``. Discarding keys that fall into
+    other buckets reduces the entropy by at most 7 bits.
     """
     draws = 0
     while True:

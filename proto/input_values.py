@@ -72,7 +72,10 @@ def find_in_input(body: bytes, pointer: str) -> str | None:
 
 
 def find_default(body: bytes, pointer: str, defaults: Defaults) -> str | None:
-    """Returns the value of a pointer into an argument that the input omits, or None."""
+    """Returns the default value for a JSON Pointer if the input omits the argument it refers to.
+
+    Returns None if the argument is present or has no default.
+    """
     default = next((each for each in defaults if each.pointer == pointer), None)
     return default.text if default is not None and _is_omitted(body, default) else None
 
@@ -87,7 +90,10 @@ def read_defaults(metadata: Mapping[str, str]) -> Defaults:
 
 
 def make_header(body: bytes, pointers: Iterable[str], defaults: Defaults = ()) -> str:
-    """Returns the header for an input. Long values are shortened, but remain distinct."""
+    """Looks up JSON Pointers in an input, and encodes their values as a header value.
+
+    A long value is truncated and followed by its hash, so that different values remain distinct.
+    """
     values = {_MISSING: ""}
     for pointer in pointers:
         text = find_in_input(body, pointer)
@@ -114,7 +120,10 @@ def find_in_header(headers: Mapping[str, str], pointer: str) -> str | None:
 
 
 def is_missing_in_header(headers: Mapping[str, str], pointer: str) -> bool:
-    """Returns whether the caller has looked up a pointer, and reports that it has no value."""
+    """Returns whether the caller's header reports that the input has no value at ``pointer``.
+
+    Headers from release 0.6.0 don't list missing pointers, so the result is always True for them.
+    """
     try:
         values = _VALUES.decode(headers.get(HEADER, ""))
     except (msgspec.MsgspecError, UnicodeError):

@@ -16,7 +16,7 @@ _Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)]
 
 
 class Retained(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A range of journal entries retained from an earlier run, with that run's identity."""
+    """A range of journal entries from an earlier run, and the values needed to replay them."""
 
     # The number of the last command in the range. The Input is number 0.
     last_command: int
@@ -27,7 +27,7 @@ class Retained(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The identity of any run after an invocation's first."""
+    """The run number, random seed and history of a run. An invocation's first run has none."""
 
     # The number of earlier runs.
     number: int

@@ -103,7 +103,8 @@ _Time = Annotated[int, msgspec.Meta(ge=0)]
 class AttemptReport(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Reports a step attempt that failed, or that succeeded after an earlier failure.
 
-    A report for ``HANDLER`` only adds details to the failure that ends the invocation's attempt.
+    If ``completion`` is ``HANDLER``, the report isn't about a step. It adds details to the
+    handler's own failure, which ends the invocation's attempt.
     """
 
     completion: _Unsigned

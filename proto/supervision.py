@@ -34,7 +34,10 @@ class RunningStep(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class IsolatedExit(msgspec.Struct, frozen=True):
-    """How an isolated worker ended, such as "died with SIGSEGV", and its running steps."""
+    """Reports that an isolated worker has exited, and which steps it was running.
+
+    ``cause`` is a phrase such as "died with SIGSEGV".
+    """
 
     cause: str
     steps: list[RunningStep]

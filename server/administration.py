@@ -123,7 +123,7 @@ class Administration:
         return plane is not None and plane.membership.is_host_leaving()
 
     def readiness_blockers(self) -> Iterable[str]:
-        """Returns the ways in which the node has yet to catch up with its cluster."""
+        """Returns the reasons why the node isn't ready yet. Empty if it isn't in a cluster."""
         cluster = self.statistics().cluster
         if cluster is None:
             return ()

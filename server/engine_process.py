@@ -23,7 +23,7 @@ ENGINE_REPORT_MS = 500
 
 
 class EngineProcess:
-    """A node's role as one of several engine processes on a machine."""
+    """Shares a node's health with the other engine processes on the same machine."""
 
     def __init__(self, config: Config, machine: MachineStatus, health: NodeHealth) -> None:
         self._name = config.node_name
@@ -37,7 +37,10 @@ class EngineProcess:
 
     @property
     def roles(self) -> tuple[NodeRole, ...]:
-        """Only the first process may hold metadata, so a machine never has two votes."""
+        """The cluster roles that this process may have.
+
+        Only a machine's first process may store metadata, so that no machine has two Raft votes.
+        """
         return tuple(role for role in NodeRole if self.is_first or role is not NodeRole.METADATA)
 
     def find_unhealthy(self) -> str:
@@ -70,7 +73,11 @@ class EngineProcess:
         return status
 
     def _record_drain(self) -> None:
-        """Updates the file that lets the next start omit this process."""
+        """Creates or deletes the marker file that shows whether this node has been drained.
+
+        The machine can be restarted with fewer engine processes only if the omitted ones are
+        drained.
+        """
         if self.is_first or self.context is None:
             return
         plane = self.context.cluster.control_plane

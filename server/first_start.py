@@ -25,13 +25,14 @@ def needs_preparation(config: Config) -> bool:
 
 
 async def prepare_single_node(config: Config, on_progress: Callable[[str], None]) -> None:
-    """Restores the data directory atomically, or checks that there is no backup to restore.
+    """Prepares the first start of a single node that has no data.
 
-    The work runs in a thread, which also calls ``on_progress``. Cancellation doesn't wait for that
-    thread.
+    If ``cluster.restore-from`` is set, the data directory is restored atomically. Otherwise, this
+    checks that there is no backup that should be restored. The work runs in a separate thread, so
+    ``on_progress`` must be thread-safe. Cancellation doesn't wait for that thread.
 
     Raises:
-        PerdureError: the node must not start, the snapshots can't be read, or the directory can't
+        PerdureError: The node must not start, the snapshots can't be read, or the directory can't
             be written.
     """
     from perdure.node.runtime.restore_setup import check_first_start

@@ -41,5 +41,5 @@ class HostProcess(msgspec.Struct, frozen=True):
 
     @property
     def has_operators(self) -> bool:
-        """Whether this is a standalone server with a data directory, and so has operators."""
+        """True if the node isn't embedded in a program, and uses the configured data directory."""
         return self.storage is None and not self.is_embedded

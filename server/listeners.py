@@ -110,7 +110,10 @@ class HttpListeners:
         self._held[name] = held
 
     async def share(self, name: Listener, bound: socket.socket) -> None:
-        """Adopts a socket from another process, which keeps it open after this one exits."""
+        """Uses a socket that another process has bound, instead of binding the listener's port.
+
+        The other process keeps the socket open after this process exits.
+        """
         from perdure.web.prebound_socket import HeldPort
 
         self._held[name] = held = HeldPort()
@@ -182,7 +185,10 @@ class HttpListeners:
         return str(self._socket.path)
 
     def socket_address(self) -> str:
-        """Like ``socket_path``, but never a link, so that workers of any release can use it."""
+        """Returns the path that the Unix socket is bound to, or an empty string if it isn't open.
+
+        Unlike ``socket_path``, this is never a symbolic link, so workers of any release can use it.
+        """
         if self._socket is None or self._socket_server is None:
             return ""
         return str(self._socket.address)

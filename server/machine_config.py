@@ -42,7 +42,10 @@ def machine_configs(config: Config, count: int) -> list[Config]:
 
 
 def needed_processes(config: Config) -> int:
-    """Returns the lowest number of processes that the data directory allows."""
+    """Returns the minimum number of engine processes that this machine must be started with.
+
+    A process that has joined the cluster can't be omitted until it has been drained.
+    """
     return max(_find_needed(config), default=1)
 
 
@@ -107,7 +110,7 @@ def _check_overlap(configs: list[Config]) -> None:
 
 
 def _check_omitted(config: Config, count: int) -> None:
-    """Checks that every process above ``count`` has been drained, if it ever joined."""
+    """Checks that starting only ``count`` processes omits none whose data may still be needed."""
     needed = {number: name for number, name in _find_needed(config).items() if number > count}
     if needed:
         drains = " and ".join(f"`perdure nodes remove {name} --drain`" for name in needed.values())

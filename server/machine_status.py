@@ -77,7 +77,7 @@ class MachineStatus:
 
 
 class Siblings:
-    """One process's view of the others, for its ``NodeHealth``."""
+    """Reports the status of a machine's other engine processes to one process's ``NodeHealth``."""
 
     def __init__(self, machine: MachineStatus, own: str) -> None:
         self._machine = machine

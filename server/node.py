@@ -48,7 +48,10 @@ class SupervisedWorkers(WorkerHealth, Protocol):
 
 
 class Node:
-    """A node's lifecycle. ``stop`` works however far ``start`` got."""
+    """A perdure node, which starts and stops all of the server's components.
+
+    It is safe to call ``stop`` even if ``start`` failed or was cancelled partway through.
+    """
 
     def __init__(
         self,
@@ -213,7 +216,7 @@ class Node:
     # --- Stopping ---------------------------------------------------------------------------------
 
     def end_drain(self) -> None:
-        """Makes ``stop`` fail all waiting requests now, with a retryable error."""
+        """Cuts a graceful shutdown short by failing all waiting requests with a retryable error."""
         self._supervisor.start("ingress.drain", self.components.ingress.drain(0))
 
     def end_grace(self) -> None:
@@ -223,11 +226,12 @@ class Node:
             self.worker_group.kill_all()
 
     async def stop(self, *, is_clean: bool) -> None:
-        """Closes everything that was opened.
+        """Shuts the node down, and closes everything that it has opened.
 
-        A clean stop lets clients move to another node and waiting requests finish
-        (``shutdown-timeout`` at most), hands over leadership and flushes the tables. After a
-        failure, components are only closed. The node's own workers stop first, with the ports open.
+        If ``is_clean`` is true, clients can move to another node, and waiting requests get up to
+        ``shutdown-timeout`` to finish. The node then hands over leadership and flushes its tables.
+        Otherwise, the components are simply closed. Supervised workers are stopped first, while the
+        ports are still open.
         """
         self._shutdown.is_requested = True
         components = self._components
@@ -249,7 +253,10 @@ class Node:
             await self._listeners.aclose()
 
     async def _stop_workers(self, ingress: IngressApplication, *, is_clean: bool) -> int:
-        """Stops the node's own workers. Returns how long the remaining requests may then take."""
+        """Stops the workers that this node supervises, if any.
+
+        Returns the number of milliseconds to wait for the remaining ingress requests.
+        """
         group = self.worker_group
         if group is None:
             # In read-only mode, no invocation that a client waits for can finish.

@@ -80,7 +80,7 @@ async def _run_until_stopped(
     handlers: HandlerOptions | None = None,
     machine: "MachineStatus | None" = None,
 ) -> int | None:
-    """Returns the exit code, or None if the node wants to be restarted."""
+    """Runs the node until it stops. Returns the exit code, or None if it should be restarted."""
     loop = asyncio.get_running_loop()
     supervisor = Supervisor()
     loop.set_exception_handler(partial(on_unhandled_exception, supervisor))

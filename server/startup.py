@@ -151,7 +151,7 @@ class LazyPrograms:
 
 
 class Startup:
-    """The steps of startup, up to the point at which the node serves calls."""
+    """Opens a node's components in dependency order, until the node can serve calls."""
 
     def __init__(
         self,
@@ -253,7 +253,7 @@ class Startup:
             task.cancel()
 
     async def _wait_for_cluster(self, work: Coroutine[Any, Any, T]) -> T:
-        """Runs a step that may wait for other systems indefinitely; ``cancel_waits`` ends it."""
+        """Runs a startup step that may block indefinitely. ``cancel_waits`` cancels it."""
         self._cluster_waits.append(task := asyncio.ensure_future(work))
         if self._shutdown.is_requested:
             task.cancel()
@@ -631,7 +631,7 @@ class Startup:
         return ingress, url
 
     async def _open_audit_log(self, registers: Registers) -> "AuditLog | None":
-        """Opens the audit log, or returns None if the node has no operators."""
+        """Opens the audit log. Returns None if the node is embedded or has no data directory."""
         if not self._host.has_operators:
             return None
         from perdure.server.setup.audit import open_audit_log
@@ -642,7 +642,10 @@ class Startup:
 
 
 def _fixed_settings(metadata: NodeMetadata, snapshots: "NodeSnapshots | None") -> dict[str, str]:
-    """Returns the actual values of the settings that are read only when data is created."""
+    """Returns the effective values of the settings that are fixed when a cluster is created.
+
+    They differ from the configured values if the configuration has been edited since then.
+    """
     fixed = {"worker.partition-count": str(metadata.identity.partition_count)}
     if metadata.cluster is not None and snapshots is not None:
         cluster, origin = metadata.cluster.joined.cluster, snapshots.origin

@@ -122,7 +122,11 @@ class LeaderAnnounced(msgspec.Struct, frozen=True):
 
 
 class WorkflowDropped(msgspec.Struct, frozen=True):
-    """A workflow's state was deleted with its run, but older replicas may still have it."""
+    """Reports that a workflow's state was deleted when the workflow ended.
+
+    Emitted only before apply version ``ALL_DROP_WORKFLOWS``, when replicas that run an older
+    release may not have deleted the state.
+    """
 
     service: str
     key: str
@@ -172,7 +176,10 @@ class SubscriptionsChanged(msgspec.Struct, frozen=True):
 
 
 class SourcePartitionChanged(msgspec.Struct, frozen=True):
-    """A sampled invocation has finished, so its source's reader may be able to continue."""
+    """Tells a subscription's reader that one of the invocations it tracks has finished.
+
+    A reader that was held back by too many unfinished invocations may now be able to continue.
+    """
 
     key: bytes
 

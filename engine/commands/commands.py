@@ -66,9 +66,10 @@ class Invoke(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
 
 
 class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
-    """Claims an idempotency key for a call with a unique key.
+    """Reserves an idempotency key for a call that also has a unique key.
 
-    The outcome is ``Accepted``, whose ``invocation`` is the call that now holds the claim.
+    The outcome is ``Accepted``, and its ``invocation`` is the call for which the key is now
+    reserved. See ``invocations/key_claims.py`` for why this is needed.
     """
 
     # The ID that a plain call with this idempotency key would have.
@@ -139,7 +140,10 @@ class Attach(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
 
 
 class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=False):
-    """Like ``Attach``, for the latest use of the workflow key that ``key_id`` is derived from."""
+    """Requests the result of the latest workflow with a given key. See ``Attach``.
+
+    ``key_id`` is the invocation id that is derived from the workflow's service and key.
+    """
 
     key_id: InvocationId
     sink: CallerSink
@@ -147,9 +151,11 @@ class AttachWorkflow(msgspec.Struct, frozen=True, array_like=True, tag=69, gc=Fa
 
 
 class TraceStart(msgspec.Struct, frozen=True, array_like=True, tag=70, gc=False):
-    """Attaches ``sink`` to a workflow if an earlier run of one of ``reruns`` led to its start.
+    """Walks one step up a workflow's chain of callers, to find out who started it.
 
-    ``id`` is a caller of the workflow, ``depth`` levels above it.
+    A rerun may call a workflow that already exists. If an earlier run of one of ``reruns`` started
+    the workflow, directly or indirectly, ``sink`` receives its result. Otherwise, the call fails.
+    ``id`` is the caller to examine, ``depth`` levels above the workflow.
     """
 
     id: InvocationId
@@ -205,7 +211,10 @@ class TrimOutbox(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False)
 
 
 class Resume(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
-    """Resumes a paused or suspended invocation. ``pin`` replaces an existing pin."""
+    """Resumes a paused or suspended invocation.
+
+    If the invocation is pinned to a deployment, ``pin`` moves it to another one.
+    """
 
     id: InvocationId
     pin: Pin | None = None
@@ -276,11 +285,11 @@ class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
 
 
 class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """Reports that the segment of ``epoch`` was closed despite lost records.
+    """Reports that records were lost when the log segment of ``epoch`` was closed.
 
     The partition continues from an earlier state. This command is written as the second record of
-    every new segment until it has been applied. It is separate from ``Announce`` so that releases
-    that don't support it stop here.
+    every new segment until it has been applied. It isn't a field of ``Announce``, because older
+    releases would ignore an unknown field, whereas they halt at an unknown command.
     """
 
     epoch: int
@@ -421,8 +430,9 @@ class StartRuns(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
     """Starts invocations for a batch of source records, and advances the read position.
 
-    The command is ignored unless the part's position equals ``seen`` and the subscription's version
-    equals ``version`` (F-4).
+    ``part`` is a partition of the source, such as a Kafka partition. The command is ignored unless
+    the stored read position equals ``seen`` and the subscription's version equals ``version``
+    (F-4).
     """
 
     subscription: str
@@ -455,7 +465,11 @@ class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=F
 
 
 class ReleaseParked(msgspec.Struct, frozen=True, array_like=True, tag=53, gc=False):
-    """Deletes parked records by number, and starts any calls provided for them."""
+    """Retries or discards source records that were parked because they couldn't become calls.
+
+    Each item of ``records`` is the number of a record to delete, and the call to make for it, if
+    any.
+    """
 
     subscription: str
     part: str

@@ -102,7 +102,10 @@ class ReportSteps(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=False
 
 
 class BindHost(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """A sticky invocation has started on this host. Ignored if an operator has just set another."""
+    """Binds a sticky invocation to the host on which its attempt has started.
+
+    Ignored if an operator has moved the invocation to another host in the meantime.
+    """
 
     host: str
 
@@ -114,7 +117,10 @@ class SetLabels(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
 
 
 class HoldBack(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
-    """Puts a shared pool on hold. Ignored unless the invocation is a member of the pool."""
+    """Stops a shared pool from starting invocations for ``duration_ms``.
+
+    Ignored unless the requesting invocation is a member of the pool.
+    """
 
     pool: str
     duration_ms: int
@@ -135,7 +141,7 @@ class RecordAttempt(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=Fal
 
 
 class RecordRetry(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=False):
-    """An attempt has started after the last one in the handler's history."""
+    """Records in the handler's attempt history when its last failed attempt was retried."""
 
     started_at_ms: int
 

@@ -38,7 +38,10 @@ class ScheduleScrub(msgspec.Struct, frozen=True, array_like=True, tag=63, gc=Fal
 
 
 class ErasePool(msgspec.Struct, frozen=True, array_like=True, tag=64, gc=False):
-    """Deletes the rate limit state and the hold of a pool, unless the pool is in use."""
+    """Deletes an idle pool's row, which resets its rate limiter and lifts any hold.
+
+    Ignored if invocations are running or waiting in the pool.
+    """
 
     pool: str
 

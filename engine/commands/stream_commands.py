@@ -73,8 +73,9 @@ class StreamAppend(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class Extension(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A compact append that continues a chunk started by a ``StreamAppend``.
 
-    It needs fewer bytes and checks, and costs half as much. It has no attempt number, because the
-    leader proposes all of an attempt's appends before starting the next attempt.
+    It is smaller than a ``StreamAppend`` and needs fewer checks, which halves its cost. It has no
+    attempt number, because the leader proposes all of an attempt's appends before starting the next
+    attempt.
     """
 
     stream: bytes

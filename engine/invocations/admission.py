@@ -192,7 +192,7 @@ def run_first_session(
 ) -> None:
     """Starts an invocation that holds its lock and all of its slots.
 
-    Its journal already contains the input, or the entries of its prefix.
+    The journal must already contain the input, and any entries retained from an earlier run.
     """
     progress = first_progress(spec, has_attachers, context.now_ms)
     run_session(context, target, Invoked(spec, progress, context.lsn), before)
@@ -277,9 +277,11 @@ def _handle_existing(context: ApplyContext, command: Invoke, known: Invocation) 
 def _rerun_to_attach_to(
     store: PartitionStore, command: Invoke, known: Invocation
 ) -> InvocationId | None:
-    """Returns the latest rerun of a failed invocation, if the call descends from a rerun too.
+    """Returns the rerun that a duplicate call should attach to instead of ``known``, if any.
 
-    Otherwise a call with a fixed idempotency key would fail every rerun of its caller.
+    If ``known`` has failed and been rerun, a call that comes from a rerun too attaches to the
+    latest rerun of ``known``. Otherwise, a handler that uses a fixed idempotency key would get the
+    original failure every time it was rerun.
     """
     latest, row = None, known
     while command.source.lineage and isinstance(row, Completed) and not row.is_success:

@@ -266,7 +266,11 @@ def _end_run(
 def _awaited_cleanup(
     context: ApplyContext, target: InvocationId, progress: Progress
 ) -> Future | None:
-    """Returns a future for the cancelled children that must finish first, if any."""
+    """Returns what a cancelled invocation must wait for before it ends, or None.
+
+    An invocation that is being replaced waits for its cancelled children to finish. Another cancel
+    signal ends the wait early.
+    """
     if progress.cancellation is None or not progress.cancellation.is_awaited:
         return None
     if not (calls := unfinished_cancelled_calls(context.store, target)):

@@ -34,7 +34,10 @@ def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]
 
 
 def keep_late(context: ApplyContext, target: InvocationId, row: Completed, signal: Signal) -> None:
-    """Stores the first late result of an awakeable, if the invocation can still be rerun."""
+    """Stores an awakeable's result that arrived after its invocation ended, for a later rerun.
+
+    Only the first result for each awakeable is stored, and only if the journal still exists.
+    """
     store = context.store
     if signal.index is None or signal.index < FIRST_AWAKEABLE or store.apply_version < LIFECYCLE:
         return

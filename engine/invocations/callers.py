@@ -51,6 +51,9 @@ def send_result(end: Termination) -> None:
 
 
 def keep_if_waiting(rerun: RerunHandover) -> None:
-    """Keeps an unfinished invocation's callers, and detaches a completed invocation's."""
+    """Clears the caller and the idempotency key for the rerun of a completed invocation.
+
+    The rerun of an unfinished invocation keeps both, because its caller is still waiting.
+    """
     if isinstance(rerun.row, Completed):
         rerun.set_spec(sink=None, idempotency_key=None)

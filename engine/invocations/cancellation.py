@@ -108,9 +108,10 @@ def rejection_for(row: Completed | None) -> OperatorResult:
 def _has_expired_unused(
     store: PartitionStore, target: InvocationId, row: Started, reason: int
 ) -> bool:
-    """Returns whether a deadline has passed before the handler did anything.
+    """Returns whether a paused or queued invocation missed its deadline before doing any work.
 
-    For an invoked row, only the leader knows whether an attempt is running, so it decides instead.
+    The result is False for an ``Invoked`` row. Only the leader knows whether an attempt is running,
+    so that case is left to the leader.
     """
     is_idle = isinstance(row, Paused | Queued)
     return reason == CancelReason.DEADLINE and is_idle and not has_begun(store, target, row)

@@ -1,8 +1,9 @@
 """Derives deterministic ids for the reusable workflows that a handler starts.
 
-The nth start of a key has the same id in every rerun of the handler. A rerun therefore attaches to
-the workflows that earlier runs started, even if its code has changed, and can still start new ones.
-The counters are stored in the ``notifications`` table, so they are deleted when the run ends.
+Each run counts how often it has started a workflow with a given key, and the id depends on that
+count. A rerun thus derives the same ids, and attaches to the workflows that earlier runs started,
+even if its code has changed. It can still start new ones. The counters are stored in the
+``notifications`` table, so they are deleted when the run ends.
 """
 
 import hashlib
@@ -40,7 +41,11 @@ def identify_start(
 
 
 def _count_kept_starts(store: PartitionStore, caller: InvocationId, start: _Call) -> None:
-    """Counts the starts of a workflow in a rerun's retained entries, once per service."""
+    """Initializes a rerun's counters from the workflow calls in its retained journal entries.
+
+    Only calls to the same service and handler as ``start`` are counted. A marker row ensures that
+    the journal is scanned only once per service.
+    """
     marker = _suffix(start.service_name)
     if store.notifications.get(caller, marker) is not None:
         return

@@ -84,7 +84,10 @@ def unfinished_cancelled_calls(store: PartitionStore, target: InvocationId) -> t
 
 
 def first_own_lsn(spec: Spec) -> int:
-    """Returns the accepted LSN of the oldest run whose calls belong to the current run."""
+    """Returns the ``accepted_lsn`` of the oldest run whose calls the current run has inherited.
+
+    If the current run hasn't inherited any calls, its own ``accepted_lsn`` is returned.
+    """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return adopted[0][0] if adopted else spec.accepted_lsn
 
@@ -109,7 +112,11 @@ def detach(handover: ContinueHandover) -> None:
 
 
 def keep_or_cancel(rerun: RerunHandover) -> None:
-    """Adopts the calls of the kept commands, and cancels those that will be made again."""
+    """Decides what happens to an invocation's children when it is rerun.
+
+    If the invocation is unfinished, the new run inherits the calls in the retained part of the
+    journal. Children from the discarded part are cancelled if the rerun would create them again.
+    """
     old = rerun.row.spec
     if rerun.attaches_to_workflows:
         rerun.set_run(
@@ -130,7 +137,11 @@ def keep_or_cancel(rerun: RerunHandover) -> None:
 
 
 def _child_to_repeat(entry: Entry) -> InvocationId | None:
-    """Returns the child of a call, unless repeating the call would attach to that same child."""
+    """Returns the child that an entry has created, if a rerun would create a new one instead.
+
+    Returns None for workflows, shared invocations and calls with an idempotency key, because
+    repeating such a call can attach to the existing child.
+    """
     if entry.call is None or handler_kind(entry.call.kind) == HandlerKind.WORKFLOW_RUN:
         return None
     kind = pb.CallCommandMessage if entry.type == T.CALL_COMMAND else pb.OneWayCallCommandMessage

@@ -29,7 +29,10 @@ _CALL = MessageType.CALL_COMPLETION
 
 
 def note_joined(context: ApplyContext, command: Complete) -> None:
-    """Records which shared invocation a call has joined, so that a cancellation can leave it."""
+    """Records which shared invocation a handler's call has joined.
+
+    If the handler later cancels that invocation, only the handler's own calls are removed from it.
+    """
     message = pb.NotificationMessage.FromString(command.payload)
     shared = parse_invocation_id(message.invocation_id)
     known, suffix = context.store.notifications, joined_suffix(shared)

@@ -47,7 +47,7 @@ from perdure.proto.frames import MessageType
 
 
 def start_coalesced(context: ApplyContext, shared: InvocationId, row: Scheduled) -> None:
-    """Starts a shared invocation with its current inputs, and closes its group."""
+    """Starts a debounced or batched invocation. Later calls can no longer join it."""
     store = context.store
     group = store.coalescing_groups.get(row.group)
     invariant(
@@ -243,7 +243,10 @@ def take_out(context: ApplyContext, shared: InvocationId, group: bytes, calls: s
 def _record_spans(
     context: ApplyContext, shared: InvocationId, inputs: list[tuple[bytes, CoalescedInput]]
 ) -> None:
-    """Records the byte range of each handler's input, so that a retry can omit it."""
+    """Records the byte range that each handler's call occupies in a batch's combined input.
+
+    A retry of the batch uses these ranges to leave out individual calls.
+    """
     calls, start = dict(context.store.calls.scan(shared)), len(b"[")
     for number, item in inputs:
         end = start + len(item.value)

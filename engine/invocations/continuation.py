@@ -41,7 +41,10 @@ def continue_as_new(
 def _pending_signals(
     journal: list[Entry], continuation: Continuation, earlier_cancels: int
 ) -> tuple[list[Entry], int | None]:
-    """Returns the signals that the handler hasn't received, and the index of the first cancel."""
+    """Returns the signals that the handler hasn't consumed, which carry over to the next run.
+
+    The second value is the journal index of the first cancel signal among them, or None.
+    """
     received = Counter[str | int]({**continuation.signals})
     received[notifications.CANCEL_SIGNAL] = max(continuation.cancels, earlier_cancels)
     pending: list[Entry] = []

@@ -42,8 +42,8 @@ def end(
 ) -> None:
     """Ends an invocation in any status. ``progress`` may be newer than ``row.progress``.
 
-    As on Restate's server, a first run that is stopped on request before it starts is removed. All
-    other invocations leave a record for their retention period.
+    The invocation is normally kept for its retention period. If a user cancels or kills it before
+    its first run has started, it is deleted immediately, as on Restate's server.
     """
     spec, status = row.spec, STATUS_OF[type(row)]
     reason = None

@@ -104,7 +104,10 @@ def close(end: Termination) -> None:
 
 
 def hand_over(handover: ContinueHandover) -> None:
-    """Transfers a run's streams to the next run, and makes their existing content final."""
+    """Transfers a run's streams to the next run after ``continue_as_new``.
+
+    From then on, retries and reruns can't remove what the old run has published.
+    """
     context = handover.context
     for key, stream in _streams_of_run(handover):
         spec = msgspec.structs.replace(stream.spec, accepted_lsn=context.lsn)
@@ -174,9 +177,10 @@ def _copy(rerun: RerunHandover, messages: KeptMessages) -> None:
 
 
 def _refuse_calls(rerun: RerunHandover, calls: list[str]) -> None:
-    """Prevents discarded calls from appending later.
+    """Prevents ``perdure.Streams`` calls that a rerun has discarded from appending later.
 
-    The calls are recorded on the main stream, but are rejected by all of the invocation's streams.
+    The calls are marked on the invocation's main stream, which is created if necessary. The marks
+    apply to all of the invocation's streams.
     """
     context, name = rerun.context, format_invocation_id(rerun.id)
     main = context.store.streams.get(stream_key(name))
@@ -200,7 +204,10 @@ def _create(context: ApplyContext, opening: Opening, accepted_lsn: int, run: int
 
 
 def delete_unless_expired(removal: Removal) -> None:
-    """Deletes the streams on an explicit purge. Otherwise, they expire independently."""
+    """Deletes an invocation's streams when it is purged on request.
+
+    If the invocation has merely expired, its streams remain until their own expiry time.
+    """
     record = removal.record
     if record is not None and record.progress.has_attachers and not removal.is_expired:
         delete(removal)

@@ -173,7 +173,10 @@ def _coalesce(
     call: CallInfo,
     message: pb.CallCommandMessage | pb.OneWayCallCommandMessage,
 ) -> CoalescingOptions | None:
-    """Returns the call's coalescing options, with a sink for the shared invocation's id."""
+    """Returns a call's coalescing options, or None if the call can't share an invocation.
+
+    ``notified`` is filled in, so that the caller is told which invocation its call has joined.
+    """
     if call.coalescing is None:
         return None
     completion_id = message.invocation_id_notification_idx
@@ -227,9 +230,10 @@ def _clear_all_state(invocation: CommandContext, command: Append) -> None:
 
 
 def _save_for_rollback(invocation: CommandContext, key: bytes | None) -> None:
-    """Saves a state value before it changes, if a rerun couldn't reconstruct it.
+    """Saves a state value before it changes, so that a rerun can restore it.
 
-    If ``key`` is None, all values are saved.
+    This is needed only for a workflow that has continued as new, whose journal doesn't contain the
+    earlier runs' writes. If ``key`` is None, all values are saved.
     """
     store, group, run = invocation.context.store, invocation.group, invocation.spec.run
     is_workflow = invocation.spec.target.kind == HandlerKind.WORKFLOW_RUN
@@ -354,7 +358,11 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
 
 
 def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: bool) -> bool:
-    """Cancels a call. Returns False if the apply version requires a plain signal instead."""
+    """Cancels the invocation ``target``, or leaves it if other calls may share it.
+
+    Before apply version 7, only leaving is handled here. In the other case, this returns False, and
+    the caller must send the cancel signal itself.
+    """
     context, suffix = invocation.context, joined_suffix(target)
     cancel_count = context.store.notifications.get(invocation.id, suffix)
     if cancel_count is not None:  # other calls may share the target

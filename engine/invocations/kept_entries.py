@@ -105,7 +105,11 @@ def retain_completed(
 
 
 def has_unknown_callee(entries: list[Entry], pending: list[Entry]) -> bool:
-    """Returns whether a retained coalesced call never received its invocation id."""
+    """Returns whether a rerun would retain a call without knowing which invocation received it.
+
+    This can happen with debounced, batched and unique calls, whose invocation ids are reported
+    asynchronously.
+    """
     called = callees(entries)
     calls = (entry.payload for entry in pending if entry.type == T.CALL_COMMAND)
     return any(entry.type == T.ONE_WAY_CALL_COMMAND for entry in pending) or any(

@@ -89,7 +89,10 @@ class KeptMessages:
             self.stream = msgspec.structs.replace(stream, spec=spec)
 
     def is_discarded(self, position: int, item: StreamItem) -> bool:
-        """Returns whether the rerun discards an unsettled item. Pass the items in order."""
+        """Returns whether the rerun discards an item published since the last ``continue_as_new``.
+
+        Call this for each item in stream order, because the result can depend on earlier items.
+        """
         commands, chunk = self._commands, self._call_chunks.get(position, item.chunk)
         if (step := step_of_chunk(chunk)) is not None:
             run, completion_id = step
@@ -111,7 +114,11 @@ class KeptMessages:
                 yield item if chunk is None else msgspec.structs.replace(item, chunk=chunk)
 
     def _match_unmarked_calls(self) -> dict[int, str]:
-        """Infers chunk names, by position, for calls' items from before apply version 7."""
+        """Works out which call published each item that was written before apply version 7.
+
+        Such items have no chunk name, so they are matched to calls by content. Returns a mapping
+        from each matched item's position to its call's chunk name.
+        """
         stream, group = self.stream, stream_group(self.stream.spec.number)
         chunks: dict[bytes, list[str]] = {}
         for id, call in self._commands.calls.items():
@@ -144,7 +151,10 @@ class KeptMessages:
 
 
 def is_plain_piece(chunk: str) -> bool:
-    """Returns whether a chunk has a name that is the same in every run."""
+    """Returns whether a chunk has a name that identifies neither a step nor a call.
+
+    Such a name is the same in every run.
+    """
     return bool(chunk) and not chunk.startswith(CALL_CHUNK) and step_of_chunk(chunk) is None
 
 

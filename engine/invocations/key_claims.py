@@ -46,7 +46,11 @@ def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing
 
 
 def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
-    """Handles a ``FORGET_CALL`` timer, which expires calls and claims once they are unused."""
+    """Handles a ``FORGET_CALL`` timer, which belongs to either a claim or a row in ``joined``.
+
+    For a claim, this asks the call's partition whether the call still exists, and sets the timer
+    again. For a row in ``joined``, see ``expire_call``.
+    """
     claim = context.store.calls.get(id, CLAIM)
     if isinstance(claim, KeyClaim):
         context.send(claim.call, ClaimKey(id, None, claim.call, is_lookup=True))

@@ -17,13 +17,16 @@ from perdure.proto.frames import MessageType
 
 
 def is_key_contested(context: ApplyContext, row: Started | Completed) -> bool:
-    """Returns whether a rerun would overlap or outlive a newer call with its unique key."""
+    """Returns whether another invocation holds or is waiting for this invocation's unique key.
+
+    In that case, a rerun would conflict with the newer call.
+    """
     holder = context.store.unique.get(row.spec.unique) if row.spec.unique else None
     return holder is not None and (isinstance(row, Completed) or holder.successor is not None)
 
 
 def take_key(rerun: RerunHandover) -> None:
-    """Acquires the unique key for the rerun of a completed invocation. It must be free."""
+    """Acquires the unique key for the rerun of a completed invocation. The key must be free."""
     if not rerun.spec.unique or not isinstance(rerun.row, Completed):
         return
     store, holder = rerun.context.store, rerun.new_id
@@ -35,7 +38,7 @@ def take_key(rerun: RerunHandover) -> None:
 
 
 def release_key(end: Termination) -> None:
-    """Passes the key to the invocation's successor, if there is one."""
+    """Releases an ending invocation's unique key, and starts any invocation that waits for it."""
     context, store, key = end.context, end.context.store, end.spec.unique
     holder = store.unique.get(key)
     invariant(holder is not None, "an unfinished invocation has its unique key", id=end.id)

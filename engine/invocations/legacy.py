@@ -56,10 +56,10 @@ def is_repeated_cancel(store: PartitionStore, target: InvocationId, reason: int)
 
 
 def adjust(end: Termination, reason: int | None) -> None:
-    """Adjusts a termination to the old rules.
+    """Modifies a ``Termination`` to match the behaviour before apply version 7.
 
-    The outcome is inferred from the error message, and an invocation that hasn't started leaves a
-    record only if it missed its deadline.
+    The outcome is inferred from the error message. An invocation that hasn't started is retained
+    only if it missed its deadline.
     """
     end.outcome = guess_outcome(end.result)
     end.is_removed = end.status in (Status.SCHEDULED, Status.INBOXED) and (

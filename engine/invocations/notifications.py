@@ -42,7 +42,7 @@ def result(completion_id: int, outcome: Result) -> bytes:
 
 
 def result_for(sink: CallerSink, outcome: Result) -> bytes:
-    """Returns the payload for a sink, which is empty for schedules and subscriptions."""
+    """Encodes a result for ``sink``. Schedules and subscriptions receive an empty payload."""
     return b"" if sink.type >= SinkType.SCHEDULE else result(sink.completion_id, outcome)
 
 

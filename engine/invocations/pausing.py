@@ -77,7 +77,10 @@ def set_paused(
 
 
 def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) -> OperatorResult:
-    """Resumes a paused or suspended invocation. ``pin`` replaces an existing pin."""
+    """Resumes a paused or suspended invocation.
+
+    If the invocation is pinned to a deployment, ``pin`` moves it to another one.
+    """
     row = _find_started(context, target)
     if not isinstance(row, OperatorResult):
         row = _skip_step_delays(context, target, row)
@@ -136,7 +139,7 @@ def _skip_step_delays(context: ApplyContext, target: InvocationId, row: Started)
 
 
 def _find_started(context: ApplyContext, target: InvocationId) -> Started | OperatorResult:
-    """Returns an invocation that has started but not completed, or the reason there is none."""
+    """Returns an invocation's row, or an error if it is unknown, not yet started or completed."""
     row = context.store.invocations.get(target)
     match row:
         case None | Completed():

@@ -1,4 +1,7 @@
-"""Retention of completed invocations: their rows, results and journals."""
+"""Retention of completed invocations: their rows, results and journals.
+
+In this module, a *record* is an invocation's ``Completed`` row, not a log record.
+"""
 
 import msgspec
 
@@ -26,7 +29,10 @@ from perdure.engine.tables.timers import UNINDEXED_OUTCOMES, TimerKind
 
 
 def write_record(end: Termination) -> None:
-    """Replaces the invocation's row with its record, or deletes it if nothing is retained."""
+    """Marks an invocation as completed, stores its result, and sets its retention timers.
+
+    An invocation that isn't retained is deleted instead.
+    """
     context, store, target, spec = end.context, end.context.store, end.id, end.spec
     if not end.is_retained:
         store.invocations.delete(target)
@@ -48,7 +54,11 @@ def write_record(end: Termination) -> None:
 
 
 def supersede_record(rerun: RerunHandover) -> None:
-    """Sets up the rerun of a completed invocation, and links or replaces the old record."""
+    """Sets the source, creation time and retention for the rerun of a completed invocation.
+
+    If the rerun has the same id, the original's row and result are deleted. Otherwise, the
+    original's ``rerun_as`` is set to the new id.
+    """
     context, row, command = rerun.context, rerun.row, rerun.command
     if not isinstance(row, Completed):
         return
@@ -69,7 +79,7 @@ def supersede_record(rerun: RerunHandover) -> None:
 
 
 def delete_record(removal: Removal) -> None:
-    """Deletes the row and the result."""
+    """Deletes a completed invocation's row and result."""
     if removal.record is not None:
         _delete(removal.context.store, removal.id, removal.record)
 
@@ -107,9 +117,10 @@ def delete_journal(removal: Removal) -> None:
 
 
 def begin_outcome_index(store: PartitionStore) -> None:
-    """Records the time up to which completed invocations are missing from ``outcomes``.
+    """Records which invocations may be missing from the newly enabled ``outcomes`` index.
 
-    Backfilling the index would require a single log record to read every retained invocation.
+    This stores the latest creation time of any invocation that has already completed. These
+    invocations aren't added to the index, because a single log record would have to read them all.
     """
     # The current time isn't a safe upper bound, because the clock may have been set back.
     completed = store.statuses.keys_back(bytes((Status.COMPLETED,)), bytes((Status.COMPLETED + 1,)))

@@ -37,7 +37,10 @@ def renew(handover: ContinueHandover) -> None:
 
 
 def renew_after_kept_commands(rerun: RerunHandover) -> None:
-    """Replays the kept commands with their original seeds, and uses a new one after that."""
+    """Assigns a rerun its own run number and random seed.
+
+    The new seed applies only after the retained commands, which replay with their original seeds.
+    """
     rerun.run = next_run(rerun.context, rerun.new_id, rerun.run, rerun.last_command)
     rerun.set_run(declared_input=rerun.command.declared_input)
     rerun.set_spec(random_seed=first_seed(rerun.run))

@@ -76,7 +76,10 @@ def record_call(
 
 
 def find_joined(store: PartitionStore, call: InvocationId) -> InvocationId | None:
-    """Returns the invocation that a call has joined, or None if a repeat counts as a new call."""
+    """Returns the invocation that a call has joined, or None if it is unknown or was deleted.
+
+    If the result is None, a call with the same id is treated as new rather than as a duplicate.
+    """
     entry = store.joined.get(call)
     if entry is None or store.apply_version < ACCOUNTED_CALLS:
         return entry
@@ -86,7 +89,10 @@ def find_joined(store: PartitionStore, call: InvocationId) -> InvocationId | Non
 
 
 def expire_call(context: ApplyContext, call: InvocationId) -> None:
-    """Deletes a call's entry when its timer fires, or waits longer if the entry is still valid."""
+    """Deletes a call's row in ``joined`` when its timer fires.
+
+    If the invocation that the call joined still exists, the timer is set again instead.
+    """
     store = context.store
     invocation = find_joined(store, call) if store.apply_version >= ACCOUNTED_CALLS else None
     row = store.invocations.get(invocation) if invocation is not None else None
@@ -140,7 +146,10 @@ def find_summary(store: PartitionStore, invocation: InvocationId) -> CallSummary
 
 
 def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -> bool:
-    """Returns whether a ``replace`` call has been followed by a newer one with its unique key."""
+    """Returns whether a newer invocation has since been accepted with the same unique key.
+
+    This is tracked only for calls with the ``replace`` policy. For all others, the result is False.
+    """
     summary = find_summary(store, invocation)
     if summary is None or not summary.is_replacing:
         return False
@@ -148,7 +157,11 @@ def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -
 
 
 def hand_over(rerun: RerunHandover) -> None:
-    """Records a rerun and the calls that it will repeat, for use by bulk retries."""
+    """Updates the rows that bulk retries rely on when an invocation is rerun.
+
+    A rerun under the same id records the calls that it will make again. A rerun under a new id
+    becomes the latest invocation with its unique key, if it has one.
+    """
     context, store = rerun.context, rerun.context.store
     if rerun.new_id == rerun.id:
         _record_repeated_calls(store, rerun.id, rerun.journal[rerun.command.cut :])
@@ -162,9 +175,10 @@ def hand_over(rerun: RerunHandover) -> None:
 def _record_repeated_calls(
     store: PartitionStore, invocation: InvocationId, discarded: list[Entry]
 ) -> None:
-    """Records the calls in the journal entries that a rerun under the same id discards.
+    """Marks the calls in the ``discarded`` journal entries as calls that the rerun will repeat.
 
-    Afterwards, nothing else distinguishes them from calls made before ``continue_as_new``.
+    A rerun under the same id replaces the journal. Without the marks, these calls would look like
+    calls from before a ``continue_as_new``, which are never repeated.
     """
     store.calls.put(invocation, REPEATED, Mark())
     for entry in discarded:

@@ -64,7 +64,12 @@ def accept_unique_call(
 def _resolve_conflict(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, holder: KeyHolder
 ) -> InvocationId:
-    """Returns the invocation that a call joins, or makes the call the holder's successor."""
+    """Handles a call whose unique key is taken, and returns the invocation that will serve it.
+
+    The call joins either the key's holder or the invocation that is waiting for the key. If it
+    can't join either, it becomes a new invocation that starts when the holder ends. With the
+    ``replace`` policy, the earlier invocations are cancelled.
+    """
     store = context.store
     # A holder that sends its own successor doesn't join or cancel itself, or replace a newer call.
     is_own = _is_from(command, holder.invocation)

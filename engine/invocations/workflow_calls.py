@@ -46,7 +46,11 @@ Admit = Callable[[ApplyContext, Invoke], Admission]
 
 
 def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admission:
-    """Passes a call that starts a workflow to ``admit``, unless its key is taken."""
+    """Accepts a call that starts a workflow, unless another workflow is using its key.
+
+    ``admit`` is called to create the invocation. A reusable key becomes available again when its
+    latest workflow completes.
+    """
     store, target = context.store, command.target
     if store.invocations.get(command.id) is not None:
         return admit(context, command)
@@ -75,7 +79,11 @@ def accept_start(context: ApplyContext, command: Invoke, admit: Admit) -> Admiss
 
 
 def accept_shared_call(context: ApplyContext, command: Invoke, admit: Admit) -> Admission:
-    """Passes a call of a shared handler to ``admit``, and binds it to the key's latest use."""
+    """Accepts a call to a workflow's shared handler. ``admit`` creates the invocation.
+
+    If the key is reusable, the call is bound to the latest workflow with that key. The call fails
+    if there is no such workflow, or if it is a one-way call and the workflow has completed.
+    """
     store, kind = context.store, command.target.kind
     if store.invocations.get(command.id) is not None or find_joined(store, command.id) is not None:
         return admit(context, _with_handler_kind(command))

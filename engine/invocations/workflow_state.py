@@ -35,7 +35,11 @@ _PROMISE_COMMANDS = (T.GET_PROMISE_COMMAND, T.PEEK_PROMISE_COMMAND, T.COMPLETE_P
 def save_initial_values(
     store: PartitionStore, target: InvocationId, group: bytes, keys: Iterable[bytes]
 ) -> None:
-    """Saves the values that a continued workflow is about to change for the first time."""
+    """Saves the current values of state keys that a workflow is about to change.
+
+    Keys that have been saved already are skipped, so a rerun can restore the values from the time
+    of the last ``continue_as_new``.
+    """
     for key in keys:
         if store.initial_state.get(target, state_suffix(key)) is None:
             value = objects.get_state(store, group, key)
@@ -60,7 +64,7 @@ def roll_back(rerun: RerunHandover) -> None:
 
 
 def drop_unless_retained(end: Termination) -> None:
-    """Deletes the state of a workflow if it leaves no record."""
+    """Deletes an ending workflow's state and promises, unless the workflow is retained."""
     context, target = end.context, end.spec.target
     if end.is_retained or target.kind != HandlerKind.WORKFLOW_RUN:
         return
@@ -92,7 +96,7 @@ def drop_workflow(context: ApplyContext, target: InvocationId, spec: Spec) -> No
 def roll_back_state(
     context: ApplyContext, target: InvocationId, group: bytes, journal: list[Entry], cut: int
 ) -> None:
-    """Restores each key that was written after the cut to its value at the cut."""
+    """Undoes the state changes made by the journal entries from index ``cut`` onwards."""
     known = {row.key: row.value for _, row in context.store.initial_state.scan(target)}
     written: set[bytes] = set()
     for index, entry in enumerate(journal):
@@ -129,7 +133,7 @@ def roll_back_state(
 def roll_back_promises(
     context: ApplyContext, group: bytes, journal: list[Entry], cut: int, continued_lsn: int
 ) -> None:
-    """Deletes the results of promises that the run used only after the cut.
+    """Deletes the results of promises that the run used only from journal index ``cut`` onwards.
 
     Results from before the workflow continued as new belong to its earlier runs, and are kept.
     """

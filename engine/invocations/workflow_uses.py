@@ -1,12 +1,13 @@
-"""Resolves workflow keys to invocations, and isolates the uses of a reusable key from each other.
+"""Resolves workflow keys to invocations, and isolates workflows that reuse the same key.
 
-State and promises are stored by key, and belong to the latest use. Every invocation of a reusable
-workflow is bound to the use that it was accepted for, and loses access to the state and promises
-when a later use starts. A workflow that runs once per key has neither a binding nor a latest use,
-so the two always compare equal.
+A reusable workflow can be started again with the same key once it has completed. Each of these
+workflows is called a *use* of the key. State and promises are stored by key, and belong to the
+latest use. Every invocation, including calls to shared handlers, is bound to the use that it was
+accepted for, and loses access to the state and promises when a later use starts. A workflow that
+runs once per key has neither a binding nor a latest use, and is never superseded.
 
-A start that a shared pool may still reject is *pending*: it reserves the key, but the previous use
-remains the latest until the start is accepted.
+A new use is *pending* for as long as a shared pool may still reject its call. It reserves the key,
+but the previous use remains the latest until the call is accepted.
 """
 
 from hashlib import blake2b
@@ -36,7 +37,10 @@ NO_OBJECT = object_group("", "")
 
 
 def resolve_key(store: PartitionStore, key_id: InvocationId) -> InvocationId | None:
-    """Returns the invocation that a workflow's key refers to, given the id derived from the key."""
+    """Returns the id of the latest workflow with a key, or None if there is none.
+
+    ``key_id`` is the result of ``key_id_of`` for that key.
+    """
     if (latest := store.workflow_uses.get(latest_key(key_id))) is not None:
         return latest.id
     is_earlier_use = store.workflow_uses.get(key_id) is not None
@@ -50,13 +54,19 @@ def key_id_of(target: Target, flow: FlowControl | None) -> InvocationId:
 
 
 def use_id_of(store: PartitionStore, id: InvocationId, spec: Spec) -> InvocationId:
-    """Returns the id of the use that a workflow, or a call of its shared handler, belongs to."""
+    """Returns the id of the workflow that a shared handler's invocation belongs to.
+
+    For the workflow itself, this is its own id.
+    """
     use = store.workflow_uses.get(id)
     return use.id if use is not None else key_id_of(spec.target, spec.flow)
 
 
 def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
-    """Returns whether an invocation belongs to a use that no longer owns its key's state."""
+    """Returns whether an invocation belongs to a workflow that isn't the latest with its key.
+
+    Such an invocation has no access to the key's state and promises.
+    """
     if spec.target.kind < HandlerKind.WORKFLOW_RUN:
         return False
     latest = store.workflow_uses.get(latest_key(key_id_of(spec.target, spec.flow)))
@@ -64,7 +74,10 @@ def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
 
 
 def group_in_latest_use(store: PartitionStore, key_id: InvocationId, group: bytes) -> bytes:
-    """Returns the digest of a unique key or a coalescing group within a workflow's latest use."""
+    """Makes the digest of a unique key or coalescing group specific to a key's latest workflow.
+
+    This stops a call from joining an invocation that belongs to an earlier workflow with that key.
+    """
     use = store.workflow_uses.get(latest_key(key_id))
     if use is None or not use.lsn:  # an adopted use keeps the groups that it already has
         return group
@@ -72,12 +85,12 @@ def group_in_latest_use(store: PartitionStore, key_id: InvocationId, group: byte
 
 
 def is_reserved(store: PartitionStore, spec: Spec) -> bool:
-    """Returns whether a pending start is about to use a workflow's key."""
+    """Returns whether a workflow's key is reserved by a call that a pool may still reject."""
     return store.workflow_uses.get(pending_key(key_id_of(spec.target, spec.flow))) is not None
 
 
 def adopt(store: PartitionStore, key_id: InvocationId) -> None:
-    """Registers a completed workflow from before reuse was enabled as its key's first use."""
+    """Creates the missing ``Use`` rows for a completed workflow from before reuse was enabled."""
     latest = resolve_key(store, key_id)
     if latest == key_id and isinstance(store.invocations.get(key_id), Completed):
         use = Use(key_id, 0)
@@ -86,7 +99,10 @@ def adopt(store: PartitionStore, key_id: InvocationId) -> None:
 
 
 def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
-    """Makes an accepted start the latest use of its key, with empty state and promises."""
+    """Makes a newly accepted workflow the latest one with its key.
+
+    The previous workflow's state and promises are deleted, and any waits for those promises fail.
+    """
     store, key_id, group = context.store, key_id_of(spec.target, spec.flow), context.object_of(spec)
     adopt(store, key_id)
     reject_pending_promises(context, group)
@@ -95,7 +111,10 @@ def begin_use(context: ApplyContext, use: Use, spec: Spec) -> None:
 
 
 def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> None:
-    """Promotes a pending start to the latest use, once no pool can reject it."""
+    """Lets a workflow take over the key that it has reserved, if any.
+
+    Call this once no shared pool can reject the workflow's call any more.
+    """
     uses = context.store.workflow_uses
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or (use := uses.get(id)) is None:
         return
@@ -106,14 +125,17 @@ def begin_if_pending(context: ApplyContext, id: InvocationId, spec: Spec) -> Non
 
 
 def group_of(context: ApplyContext, id: InvocationId, spec: Spec) -> bytes:
-    """Returns the group of the state and promises that a running invocation can access."""
+    """Returns the key prefix of the state and promises that a running invocation can access.
+
+    A shared handler gets ``NO_OBJECT`` if a newer workflow has taken over its key.
+    """
     if spec.target.kind == HandlerKind.WORKFLOW_SHARED and is_superseded(context.store, id, spec):
         return NO_OBJECT
     return context.object_of(spec)
 
 
 def has_use_ended(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
-    """Returns whether a shared handler belongs to a use that is no longer running."""
+    """Returns whether a shared handler's reusable workflow has completed or been superseded."""
     if spec.target.kind != HandlerKind.WORKFLOW_SHARED:
         return False
     use = store.workflow_uses.get(id)
@@ -135,14 +157,18 @@ def reject_pending_promises(context: ApplyContext, group: bytes) -> None:
 
 
 def keep_binding(rerun: RerunHandover) -> None:
-    """Binds the rerun of a shared handler to the same use as the original."""
+    """Binds the rerun of a shared handler to the same workflow as the original invocation."""
     uses = rerun.context.store.workflow_uses
     if rerun.new_id != rerun.id and (use := uses.get(rerun.id)) is not None:
         uses.put(rerun.new_id, use)
 
 
 def close(end: Termination) -> None:
-    """Rejects a finished use's pending promises, or unbinds an unretained invocation."""
+    """Cleans up when a reusable workflow, or a call to one of its shared handlers, ends.
+
+    If the invocation isn't retained, its ``Use`` rows are deleted. If it is a retained workflow,
+    all waits for its pending promises fail.
+    """
     context, kind = end.context, end.spec.target.kind
     if kind < HandlerKind.WORKFLOW_RUN or context.store.workflow_uses.get(end.id) is None:
         return
@@ -155,7 +181,10 @@ def close(end: Termination) -> None:
 
 
 def forget(removal: Removal) -> None:
-    """Deletes an invocation's binding, and frees the key if it was the latest use."""
+    """Deletes the row that binds an invocation to a reusable workflow.
+
+    If the invocation is the workflow that owns or has reserved the key, the key is freed too.
+    """
     uses, spec = removal.context.store.workflow_uses, removal.spec
     if spec.target.kind < HandlerKind.WORKFLOW_RUN or (use := uses.get(removal.id)) is None:
         return

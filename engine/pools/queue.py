@@ -124,8 +124,8 @@ class PoolTree:
     ) -> bool:
         """Returns whether an invocation can run now.
 
-        If ``may_overtake`` is true, a rate-limited start that has just become available counts even
-        if other invocations are waiting for it.
+        A new invocation normally can't enter a rate-limited pool in which others are waiting, even
+        if the rate limit would allow it. ``may_overtake`` skips that check.
         """
         store = self._store
         is_waited_for = False
@@ -147,7 +147,10 @@ class PoolTree:
         return not is_new or _is_free(store, lock_of_queue(queue))
 
     def _occupy(self, pool: bytes, row: Pool, is_new: bool, slots: int = 1) -> None:
-        """Updates a pool's usage and rate limiter for a start. Step retries use no slots."""
+        """Takes ``slots`` slots in a pool and, if ``is_new``, counts towards its rate limit.
+
+        ``slots`` is 0 for a step retry, because the invocation already has a slot.
+        """
         arrival_us = row.arrival_us
         starts = row.starts
         matched = rule_of(self._store.ruleset, pool) if is_new else None
@@ -162,7 +165,10 @@ class PoolTree:
     # --- Queues -----------------------------------------------------------------------------------
 
     def enqueue(self, queue: bytes, line: int, value: bytes) -> int:
-        """Adds an invocation to a line of a queue, and returns its position there."""
+        """Appends an invocation to a queue, and returns its position for use with ``dequeue``.
+
+        A queue consists of several FIFOs, and ``line`` selects one of them (see ``line_of``).
+        """
         row, position = self._append(queue, self._store.pools.get(queue) or EMPTY, line, value)
         self._store.pools.put(queue, replace(row, waiting=row.waiting + 1))
         self._count_waiting(queue, 1)
@@ -215,7 +221,10 @@ class PoolTree:
             self.refresh(queue)
 
     def refresh(self, key: bytes) -> None:
-        """Updates a branch's turns in its parent, and propagates any change up the tree."""
+        """Adds a branch to its parent's FIFOs or removes it, depending on what it can start now.
+
+        If that changes anything, the parent is refreshed too, and so on up to the root.
+        """
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
             startable = self._startable(key, row)
@@ -241,7 +250,7 @@ class PoolTree:
         self.refresh(pool)
 
     def forget(self, pool: bytes) -> None:
-        """Deletes a pool that has a row only for its rate limit or hold."""
+        """Deletes a pool's rate limiter state and hold, unless invocations run or wait in it."""
         row = self._store.pools.get(pool)
         if row is None or row.usage or row.waiting:
             return
@@ -250,10 +259,10 @@ class PoolTree:
         self._put(pool, replace(row, look_at_ms=0, held_until_ms=0))
 
     def wake_rate_limited(self, at_ms: int) -> bool:
-        """Wakes the pools whose rate limits or holds are due. Returns True if more remain.
+        """Wakes a batch of pools that were waiting for a rate limit or for a hold to expire.
 
-        ``at_ms`` is the time of the timer that fired. If the clock has since moved backwards, the
-        timer's pools are given a new timer.
+        Returns True if more pools may be due. ``at_ms`` is the time of the timer that fired. If the
+        clock has since moved backwards, the timer's pools are given a new timer.
         """
         store = self._store
         until_ms = max(self._now_ms, at_ms)
@@ -272,7 +281,7 @@ class PoolTree:
         return len(due) == POOLS_PER_RECORD_MAX
 
     def on_rule_changed(self, pool: bytes) -> None:
-        """Updates a pool's turns and rate limiter state after its rule has changed."""
+        """Adjusts a pool's rate limiter to a changed rule, and rechecks what the pool can start."""
         row = self._store.pools.get(pool)
         matched = rule_of(self._store.ruleset, pool)
         if row is not None and row.arrival_us:
@@ -313,7 +322,10 @@ class PoolTree:
     # --- The walk ---------------------------------------------------------------------------------
 
     def _walk(self, root: bytes) -> tuple[list[bytes], FifoRange] | None:
-        """Returns the path from the root to the next queue to serve, and that queue's line."""
+        """Finds the next queue to serve, or returns None if nothing can start.
+
+        Returns the keys on the path from the root to the queue, and the FIFO within that queue.
+        """
         store = self._store
         while (row := store.pools.get(root)) is not None:
             numbers = self._startable(root, row)
@@ -338,7 +350,10 @@ class PoolTree:
         return None
 
     def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
-        """Returns the lines of its parent in which a branch should have a turn."""
+        """Returns the numbers of the parent's FIFOs that a branch should be queued in.
+
+        There is one for each priority and kind of work that the branch could start now.
+        """
         if not row.lines or row.held_until_ms:
             return ()
         if is_queue(key):
@@ -389,7 +404,11 @@ class PoolTree:
     # --- Turns and lines --------------------------------------------------------------------------
 
     def _rotate_branch(self, key: bytes, priority: int) -> None:
-        """Moves a branch to the back of its line, and removes turns that it can't use."""
+        """Moves a branch that was just served to the back of its parent's FIFOs for a priority.
+
+        The branch stays in front if its weight allows it to start another invocation. It is removed
+        from any FIFO for which it has nothing left to start.
+        """
         parent = parent_of(key)
         row = self._store.pools.get(key) or EMPTY
         assert parent is not None
@@ -412,7 +431,10 @@ class PoolTree:
         return counts == [1]
 
     def _stays_first(self, key: bytes, row: Pool) -> bool:
-        """Counts a start, and returns whether the pool's weight entitles it to another."""
+        """Counts a started invocation, and returns whether the pool stays ahead of its siblings.
+
+        A pool with weight n starts up to n invocations in a row.
+        """
         matched = rule_of(self._store.ruleset, key) if is_pool(key) else None
         weight = matched[1].weight if matched is not None else 1
         starts = row.starts + 1 if row.starts + 1 < weight else 0
@@ -465,9 +487,10 @@ class PoolTree:
             self._store.pools.delete(key)
 
     def _append(self, key: bytes, row: Pool, number: int, value: bytes) -> tuple[Pool, int]:
-        """Appends a value to a line, and returns the updated row and the value's position.
+        """Appends a value to a row's FIFO, and returns the updated row and the value's position.
 
-        Lines of the same priority share one sequence of positions, so their heads can be compared.
+        FIFOs of the same priority share one sequence of positions, so comparing their heads shows
+        which value has waited longest.
         """
         tail = 0
         line = None
@@ -481,7 +504,7 @@ class PoolTree:
         return _with_line(row, FifoRange(number, head, tail + 1, count + 1)), tail
 
     def _remove(self, key: bytes, row: Pool, number: int, position: int) -> Pool:
-        """Removes a value from a line, leaving a hole, and returns the updated row."""
+        """Removes a value from a FIFO and returns the updated row. Other values don't move."""
         line = next(each for each in row.lines if each.number == number)
         self._store.pool_turns.delete(turn_key(key, number, position))
         head = line.head
@@ -492,7 +515,7 @@ class PoolTree:
         return _with_line(row, FifoRange(number, head, line.tail, line.count - 1))
 
     def _first(self, key: bytes, line: FifoRange) -> bytes:
-        """Returns the value at the head of a line. The head is never a hole."""
+        """Returns the first value in a FIFO. Its ``head`` position is always occupied."""
         value = self._store.pool_turns.get(turn_key(key, line.number, line.head))
         invariant(value is not None, "the head of a line has a value", key=key)
         assert value is not None
@@ -504,7 +527,7 @@ def _has_capacity(row: Pool, rule: Rule) -> bool:
 
 
 def _is_resuming(number: int) -> bool:
-    """Returns whether a line of branches is exempt from rate limits."""
+    """Returns whether a branch's FIFO is for resuming invocations, which skip rate limits."""
     return STARTED <= number < RUNNING
 
 
@@ -514,7 +537,7 @@ def _is_free(store: PartitionStore, lock: bytes | None) -> bool:
 
 
 def _held(row: Pool) -> tuple[int, ...]:
-    """Returns the lines of its parent in which a branch has a turn."""
+    """Returns the numbers of the parent's FIFOs that a branch is currently queued in."""
     if not row.turns:
         return (PRIORITY_DEFAULT,) if row.turn else ()
     numbers = [number for number, _ in row.turns]
@@ -522,7 +545,7 @@ def _held(row: Pool) -> tuple[int, ...]:
 
 
 def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
-    """Returns the eligible line of this priority whose first branch has waited longest."""
+    """Returns the FIFO with the oldest first entry, among ``numbers`` that have this priority."""
     lines = [
         line
         for line in row.lines
@@ -532,7 +555,7 @@ def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
 
 
 def _with_line(row: Pool, line: FifoRange) -> Pool:
-    """Returns the row with one line replaced, or removed if the line is empty."""
+    """Returns a copy of the row with one FIFO updated, or removed if it is now empty."""
     others = [each for each in row.lines if each.number != line.number]
     lines = [*others, line] if line.count else others
     return replace(row, lines=tuple(sorted(lines, key=_number) if len(lines) > 1 else lines))

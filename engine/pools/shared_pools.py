@@ -87,15 +87,17 @@ def request_next_slot(
 
 
 def confirm_call(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
-    """Confirms a client's call once no pool can reject it."""
+    """Reports a client's call as accepted. Call this once no shared pool can reject it."""
     begin_if_pending(context, target, spec)
     context.actions.append(CallDecided(target, None))
 
 
 def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
-    """Accepts a client's undecided call, because a call that can't be rejected has joined it.
+    """Accepts a client's call that a shared pool could otherwise still reject.
 
-    A rejection may already be on its way, so the invocation starts over with a new ticket.
+    This is needed when a call that must not be rejected, such as a handler's, joins the invocation.
+    A rejection may already be on its way, so the slots are requested again under a new ticket
+    number, which invalidates earlier responses.
     """
     store = context.store
     ticket = store.pool_tickets.get(target)
@@ -139,7 +141,7 @@ def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
 def request_slot(
     context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket, is_new: bool
 ) -> None:
-    """Stores the ticket, and requests a slot from its next pool."""
+    """Stores an invocation's ticket, and requests a slot from the next shared pool it needs."""
     flow = spec.flow
     assert flow is not None
     context.store.pool_tickets.put(target, ticket)

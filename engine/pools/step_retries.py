@@ -1,8 +1,9 @@
-"""Permits for retries that a worker makes while its invocation keeps running.
+"""Applies pools' rate limits and holds to step retries within a running invocation.
 
-The invocation already has its slots, so a permit counts only towards the rate limit, and waits for
-holds. An invocation has at most one request in each pool, which is dropped when it leaves the pool.
-Repeating a request that is still queued has no effect.
+Before a worker retries a step, it requests a *permit* from the pool. The invocation already has its
+slots, so the permit is granted once the rate limit allows it and the pool isn't on hold. An
+invocation has at most one request in each pool, which is dropped when it leaves the pool. Repeating
+a request that is still queued has no effect.
 """
 
 from perdure.core.ids import InvocationId
@@ -24,7 +25,7 @@ from perdure.engine.tables.pools import (
 
 
 def request_permit(context: ApplyContext, target: InvocationId, spec: Spec, pool: str) -> None:
-    """Sends a request to one of the invocation's pools."""
+    """Asks a pool for a permit to retry a step. Ignored if the invocation isn't in that pool."""
     flow = spec.flow
     if context.store.apply_version < RATE_LIMITED_RETRIES:
         return
@@ -38,7 +39,10 @@ def request_permit(context: ApplyContext, target: InvocationId, spec: Spec, pool
 
 
 def queue_request(context: ApplyContext, request: AcquirePermit) -> None:
-    """Queues a request at the pool's home. It may be granted at the end of the same record."""
+    """Queues a permit request in the partition that stores the pool.
+
+    If the pool's limits allow it, the permit is granted while the same log record is being applied.
+    """
     queue = shared_queue(request.pool, request.service + STEPS_SUFFIX)
     key, members = permit_key(root_of(queue), request.id), context.store.pool_members
     if members.get(key) is None:
@@ -48,6 +52,6 @@ def queue_request(context: ApplyContext, request: AcquirePermit) -> None:
 
 
 def grant_permit(context: ApplyContext, queue: bytes, target: InvocationId) -> None:
-    """Responds to the request that has just left this queue."""
+    """Sends a retry permit to an invocation whose request was just taken from ``queue``."""
     context.store.pool_members.delete(permit_key(root_of(queue), target))
     context.send(target, GrantPermit(target, pool_of_queue(queue).decode()))

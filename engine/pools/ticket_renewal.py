@@ -132,6 +132,6 @@ def _report(
 
 
 def _accept(context: ApplyContext, target: InvocationId, spec: Spec, ticket: PoolTicket) -> None:
-    """Confirms a client's call if it was still subject to rejection."""
+    """Reports a client's call as accepted, if the client is still waiting for that decision."""
     if ticket.may_reject:
         confirm_call(context, target, spec)

@@ -33,17 +33,18 @@ _PAGE_ROWS = 16_384
 def next_break(
     context: ApplyContext, breaks: tuple[StreamRewrite, ...], position: int
 ) -> StreamRewrite:
-    """Returns a new break whose number is unique among all streams with this name.
+    """Returns a marker (a break) saying that a stream's content changes at ``position``.
 
-    The number is based on the time, so it remains unique across partitions and after data loss. The
-    LSN distinguishes records within the same millisecond.
+    The break's number is unique among all streams that ever had this name. It is based on the time,
+    so it remains unique across partitions and after data loss. The LSN distinguishes records within
+    the same millisecond.
     """
     number = context.now_ms * 1000 + context.lsn % 1000
     return StreamRewrite(max(number, breaks[-1].number + 1) if breaks else number, position)
 
 
 def note_loss(context: ApplyContext, stream: Stream) -> Stream:
-    """Adds a break at the end of a stream before its first write after data loss.
+    """Marks a stream as rewritten from its current end, before its first write after data loss.
 
     Readers may have seen content that was lost, and new content will reuse its positions.
     """
@@ -54,10 +55,10 @@ def note_loss(context: ApplyContext, stream: Stream) -> Stream:
 
 
 def standing(stream: Stream, at: StreamRewrite) -> int:
-    """Returns the position up to which the content before an offset is unchanged.
+    """Returns the position up to which the content that a reader has seen is still valid.
 
-    This is less than the offset's position if content was removed, and is 0 if the offset belongs
-    to an earlier stream with the same name.
+    ``at`` is the reader's offset. The result is less than ``at.position`` if content before it has
+    since been removed, and is 0 if the offset belongs to an earlier stream with the same name.
     """
     position = at.position
     is_known = position == 0
@@ -78,7 +79,10 @@ def is_outdated(context: ApplyContext, stream: Stream, append: StreamAppend) -> 
 
 
 def knows_writers(store: PartitionStore) -> bool:
-    """Returns whether streams record each writer's chunk, which apply version 3 doesn't."""
+    """Returns whether streams record which chunk each writer is appending to.
+
+    Streams do so from apply version 4 onwards.
+    """
     return store.apply_version != STREAMS
 
 
@@ -113,9 +117,10 @@ def _take_back(context: ApplyContext, stream: Stream, chunk: str, begin: int) ->
 def remove_items(
     context: ApplyContext, stream: Stream, begin: int, is_removed: Callable[[int, StreamItem], bool]
 ) -> Stream:
-    """Removes matching unsettled items at or after ``begin``, and closes the gaps.
+    """Removes matching items at or after ``begin``, and moves later items up to close the gaps.
 
-    ``is_removed`` is called for each item in order, with the item's start position.
+    ``is_removed`` is called for each item in order, with the item's start position. Items from
+    before the last ``continue_as_new`` are never removed. Returns the updated stream row.
     """
     store, group = context.store, stream_group(stream.spec.number)
     cut: int | None = None

@@ -89,7 +89,10 @@ def _check(source: Stream | None, command: ForkStream) -> StreamResult:
 
 
 def _parts(source: Stream, end: int) -> tuple[StreamPart, ...]:
-    """Returns the inherited and own ranges that make up a stream's content up to ``end``."""
+    """Returns the ranges that make up a stream's content up to the position ``end``.
+
+    If the stream is itself a fork, the ranges that it has inherited come first.
+    """
     parts: list[StreamPart] = []
     for part in source.spec.inherited:
         if part.end >= end:

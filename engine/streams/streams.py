@@ -206,9 +206,10 @@ def _call_of(context: ApplyContext, append: StreamAppend) -> str:
 
 
 def _is_discarded(context: ApplyContext, stream: Stream, call: str) -> bool:
-    """Returns whether a rerun has discarded a call.
+    """Returns whether a rerun has discarded a call to ``perdure.Streams``.
 
-    Unlike a step's appends, a call's appends aren't fenced off by later attempts or runs.
+    Such calls need their own check. A step's appends are rejected as soon as a later attempt or run
+    takes over, but a call's appends are not.
     """
     owner = split_stream_name(stream.spec.name)
     main = context.store.streams.get(invocation_streams(owner[0])) if owner is not None else None

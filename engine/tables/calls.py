@@ -23,13 +23,14 @@ SIGNAL = b"s"
 
 
 class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """Describes an invocation that calls can share. It is absent before apply version 7.
+    """Describes an invocation that several calls can share. Stored since apply version 7.
 
     Attributes:
         accepted_lsn: The LSN of the first run, which distinguishes invocations with the same ID.
-        has_other_calls: Some calls have no ``HandlerCall``, so no caller's retry repeats them.
-        is_replacing: The first call had a unique key with ``replace``.
-        superseded: The replacing invocation that was the latest with that key until this one.
+        has_other_calls: Whether some calls have no ``HandlerCall`` row. Retrying the calling
+            handlers wouldn't repeat those calls.
+        is_replacing: Whether the first call had a unique key with the ``replace`` policy.
+        superseded: The previous invocation with the same unique key, if it used ``replace``.
     """
 
     accepted_lsn: int

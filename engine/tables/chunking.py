@@ -76,7 +76,11 @@ def _leaves(value: bytes) -> Iterator[bytes]:
 
 
 def _leaf_end(value: bytes, start: int) -> int:
-    """Returns the first boundary after the minimum length, skipping the bytes before that."""
+    """Returns the offset at which the leaf chunk that begins at ``start`` ends.
+
+    This is the first content-defined boundary after the minimum leaf size. If there is none, the
+    leaf ends at its maximum size or at the end of the value.
+    """
     limit = min(start + _LEAF_BYTES_MAX, len(value))
     for at in range(start + _LEAF_BYTES_MIN, limit, _BLOCK_BYTES):
         block = value[at - _WINDOW_BYTES : at + _BLOCK_BYTES + 1]

@@ -90,9 +90,9 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Identifies a run among all reruns of an invocation.
 
     Attributes:
-        origin: The invocation that the first rerun was made from.
-        accepted_lsn: The run, or 0 if it isn't a rerun.
-        ancestors: The reruns among its direct and indirect callers, nearest first.
+        origin: The original invocation, from which the first rerun was made.
+        accepted_lsn: The LSN at which the run was accepted, or 0 if it isn't a rerun.
+        ancestors: The reruns among the run's direct and indirect callers, nearest first.
     """
 
     origin: InvocationId
@@ -100,7 +100,7 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ancestors: tuple["Lineage", ...] = ()
 
     def reruns(self) -> tuple["Lineage", ...]:
-        """Returns the nearest reruns that a call from this run descends from."""
+        """Returns the reruns among this run and its callers, nearest first, up to a fixed limit."""
         own = (Lineage(self.origin, self.accepted_lsn),) if self.accepted_lsn else ()
         return (*own, *self.ancestors)[:_RERUNS_MAX]
 
@@ -130,9 +130,10 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SinkType(IntEnum):
-    """Receivers of results other than invocations. They learn only whether the call failed.
+    """The ``CallerSink.type`` values for callers that aren't invocations.
 
-    All other sinks use the type code of a completion, which is always smaller.
+    Schedules and subscriptions are told how a call ended, but don't receive its result. All other
+    sinks use a completion's type code, which is always less than these values.
     """
 
     SCHEDULE = 0x10000
@@ -160,9 +161,9 @@ class FlowControl(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         scope: The scope, or "" if there is none.
         limit_key: Either "", or one or two segments, such as ``a/b``.
-        lateness: The priority minus the default, so that most rows end in empty fields. Rows from
-            apply version 3 lack these fields.
-        pools: Shared pools, such as ``@openai/acme``, in the order in which they are entered.
+        lateness: The priority minus the default priority. Storing the difference makes 0 the usual
+            value, as in rows from apply version 3, which lack this field and ``pools``.
+        pools: Shared pools, such as ``@openai/acme``, in the order in which slots are acquired.
     """
 
     scope: str
@@ -179,7 +180,7 @@ class FlowControl(msgspec.Struct, frozen=True, array_like=True, gc=False):
 def make_flow(
     scope: str, limit_key: str, priority: int, pools: tuple[str, ...] = ()
 ) -> FlowControl:
-    """Builds a flow from an absolute priority."""
+    """Builds a ``FlowControl``, converting a priority from 0 to 7 to its stored form."""
     return FlowControl(scope, limit_key, priority - PRIORITY_DEFAULT, pools)
 
 
@@ -281,8 +282,8 @@ class Cancellation(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         reason: A ``CancelReason``.
-        is_awaited: A replacement waits for the cleanup. The invocation then ends only after the
-            calls that it has cancelled.
+        is_awaited: Whether a replacing invocation is waiting for the cleanup to finish. If so, this
+            invocation doesn't end until the calls that it has cancelled have ended.
     """
 
     reason: int
@@ -480,7 +481,7 @@ def modified_at_ms(row: Invocation) -> int:
 
 
 def result_bytes(result: Result) -> int:
-    """Returns the size of a result's large fields."""
+    """Returns the approximate size in bytes of a result's value, or its message and stack trace."""
     if isinstance(result, Success):
         return len(result.value)
     return len(result.message) + len(result.stacktrace)
@@ -523,7 +524,10 @@ def object_of(spec: Spec) -> bytes:
 
 
 def lock_of(spec: Spec) -> bytes:
-    """Returns the object, workflow or unique key that an invocation holds while it runs, if any."""
+    """Returns the key that an invocation holds exclusively while it runs, or empty bytes.
+
+    This is the key prefix of its object or workflow, or else the digest of its unique key.
+    """
     has_key = spec.target.kind in (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_RUN)
     return object_of(spec) if has_key else spec.unique
 

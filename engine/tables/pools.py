@@ -55,7 +55,10 @@ _QUEUE_MARK = b"//"  # Can't occur in a pool's name, because segments are never 
 
 
 class FifoRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A FIFO line that spans positions ``[head, tail)``, of which ``count`` are occupied."""
+    """The bounds of one FIFO (a *line*), whose entries are stored in ``pool_turns``.
+
+    The FIFO has ``count`` entries, at positions in ``[head, tail)``. Removed entries leave gaps.
+    """
 
     number: int
     head: int
@@ -114,7 +117,10 @@ class PoolTicket(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PoolMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A running or waiting member of a shared pool, or a permit request in any pool."""
+    """An invocation that holds or is waiting for a slot in a shared pool.
+
+    The same row type represents a queued request to retry a step, in any kind of pool.
+    """
 
     ticket: int
     queue: bytes
@@ -185,12 +191,16 @@ def queue_of(flow: FlowControl, target: Target) -> bytes:
 
 
 def line_of(flow: FlowControl, is_new: bool) -> int:
-    """Returns an invocation's line number: odd for a new start, and even when resuming."""
+    """Returns the number of the FIFO in which an invocation waits within its queue.
+
+    Each priority has two FIFOs: an even-numbered one for resuming invocations, and an odd-numbered
+    one for new invocations.
+    """
     return 2 * flow.priority + is_new
 
 
 def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
-    """Returns the queue and the line in which an invocation waits in its scope."""
+    """Returns the queue and FIFO in which an invocation waits for a slot in its scope."""
     flow, target = row.spec.flow, row.spec.target
     assert flow is not None
     if isinstance(row, Queued) and row.needs_start:
@@ -200,7 +210,10 @@ def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
 
 
 def branch_line(line: int) -> int:
-    """Converts a queue's line number to the corresponding line number in its ancestors."""
+    """Converts the number of a queue's FIFO to the number that the queue's ancestors use.
+
+    See ``line_of`` and ``STARTED`` for the two numbering schemes.
+    """
     return line >> 1 if line & 1 else (line >> 1) + STARTED
 
 

@@ -53,10 +53,10 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, tag="rule"):
 
 
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="membership"):
-    """Assigns the calls to matching handlers to a shared pool.
+    """A rule that puts calls in a shared pool if their handler matches a pattern.
 
-    ``apply`` doesn't read this row, because each call already lists its pools. It is stored so that
-    snapshots include it.
+    ``apply`` doesn't read this row, because each call already lists its pools. The row is stored so
+    that snapshots include it.
     """
 
     # A pattern such as ``Agent/*``.
@@ -189,7 +189,10 @@ def memberships_in(rows: dict[str, RuleRow]) -> dict[str, Membership]:
 def ranks_in(
     rules: Iterable[tuple[str, Rule]], memberships: Iterable[Membership]
 ) -> dict[str, int]:
-    """Returns the rank of each shared pool that has one, keyed by its root name."""
+    """Returns each shared pool's position in the order in which slots are acquired.
+
+    The keys are root pools, such as ``@openai``. Pools without a rank are omitted.
+    """
     ranks = [(pattern, rule.rank) for pattern, rule in rules]
     ranks += [(each.pool, each.rank) for each in memberships]
     return {pool.partition("/")[0]: rank for pool, rank in ranks if rank is not None}

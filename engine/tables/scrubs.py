@@ -13,7 +13,7 @@ SCRUB_KEY = b"scrub"
 
 
 class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A partition's pending scrub."""
+    """Tracks when a partition's erased data must be removed from the files on disk."""
 
     # Data that was deleted before this LSN must be removed from the files at ``due_ms``.
     lsn: int = 0
@@ -25,7 +25,7 @@ class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
     forced_ms: int = 0
 
     def add(self, lsn: int, now_ms: int, delay_ms: int) -> "Scrub":
-        """Returns the scrub that also covers the erasure at ``lsn``."""
+        """Returns a copy that includes the erasure at ``lsn``, which is due within ``delay_ms``."""
         due_ms = now_ms + delay_ms
         if self.due_ms > now_ms:  # erasures share a scrub, and never postpone it
             due_ms = min(due_ms, self.due_ms)
@@ -37,7 +37,10 @@ class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.lsn if now_ms >= self.due_ms else self.overdue_lsn
 
     def is_urgent(self, now_ms: int) -> bool:
-        """Returns whether a forced erasure is recent enough to replace snapshots and trim early."""
+        """Returns whether an immediate erasure was requested in the last ``SCRUB_URGENT_MS``.
+
+        While this is true, nodes replace snapshots and trim the log sooner than usual.
+        """
         return bool(self.forced_lsn) and now_ms < self.forced_ms + SCRUB_URGENT_MS
 
 

@@ -150,7 +150,10 @@ class StreamItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamWriter(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The state of a producer or a chunk, or a marker for a fork."""
+    """A row in ``stream_writers``, which tracks the progress of a producer or of a chunk.
+
+    Rows of this type also serve as markers for a stream's forks and for discarded calls.
+    """
 
     # A producer's epoch, or the latest invocation attempt that wrote a chunk.
     epoch: int
@@ -168,7 +171,10 @@ def media_type(content_type: str) -> str:
 
 
 def split_stream_name(name: str) -> tuple[InvocationId, str] | None:
-    """Splits a stream name into its invocation and the remainder. Returns None if standalone."""
+    """Splits a stream name such as ``inv_1…/logs`` into the invocation id and ``logs``.
+
+    Returns None if the stream doesn't belong to an invocation.
+    """
     if not name.startswith("inv_") or name[_INVOCATION_TEXT:][:1] not in ("", "/"):
         return None
     try:
@@ -235,18 +241,27 @@ def chunk_suffix(chunk: str) -> bytes:
 
 
 def step_of_chunk(chunk: str) -> tuple[int, int] | None:
-    """Returns the run number and completion id that the SDK's ``StepPieces`` put in a name."""
+    """Returns the run number and completion id of the step that wrote a chunk.
+
+    The SDK encodes both in the chunk's name. Returns None if the name doesn't contain them.
+    """
     match = _STEP_CHUNK.search(chunk)
     return divmod(int(match[1]), 1 << 32) if match is not None else None
 
 
 def discarded_call_suffix(call: str) -> bytes:
-    """Returns the suffix that marks a call as discarded by a rerun, in the main stream."""
+    """Returns the suffix of the row in ``stream_writers`` that marks a call as discarded.
+
+    A rerun adds these rows to the invocation's main stream.
+    """
     return b"d" + _fitted(call.encode(), _KEY_BYTES_MAX)
 
 
 def is_attempt_producer(suffix: bytes) -> bool:
-    """Returns whether a suffix belongs to a producer other than a call to ``perdure.Streams``."""
+    """Returns whether a suffix in ``stream_writers`` belongs to one of an attempt's producers.
+
+    Calls to ``perdure.Streams`` are producers too, but are excluded.
+    """
     return suffix.startswith(b"p") and not suffix.startswith(producer_suffix(0, "inv_"))
 
 

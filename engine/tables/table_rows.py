@@ -275,9 +275,10 @@ class Groups(Generic[V]):
         return None if raw is None else self._decode(raw)
 
     def peek(self, group: bytes, suffix: bytes, read: Callable[[V | memoryview], T]) -> T | None:
-        """Passes a row to ``read``, or a view of its encoding if it is only in LMDB.
+        """Calls ``read`` with a row and returns the result, or None if the row doesn't exist.
 
-        Unlike ``get``, this never copies a large row. The view is valid only during the call.
+        Unlike ``get``, this never copies a large row. If the row isn't in a memtable, ``read``
+        receives a view of its encoded bytes in LMDB, which is valid only during the call.
         """
         for memtable in (self._store.active, self._store.frozen):
             rows = None if memtable is None else memtable.groups[self._table].get(group)

@@ -45,7 +45,10 @@ class TimerTable:
         self.shared: Rows[int] = Rows(store, TableId.TIMERS, int)
 
     def begin_queues(self, lsn: int) -> None:
-        """Enables per-handler queues. If timers exist, earlier runs keep the shared queue."""
+        """Switches to per-handler timer queues at ``lsn``.
+
+        If the shared queue contains any timers, runs that were accepted earlier keep using it.
+        """
         if self.shared.scan(b"", 1):
             self._sequences.put(SHARED_TIMERS_UNTIL, lsn)
 

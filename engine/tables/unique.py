@@ -20,7 +20,10 @@ class OnConflict(IntEnum):
 
 
 class KeyHolder(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The invocation that holds a key. Its ``successor`` is Scheduled, but has no timer yet."""
+    """The invocation that holds a unique key, and the one that is waiting for it, if any.
+
+    The ``successor`` has a ``Scheduled`` row, but its start timer is set only when it gets the key.
+    """
 
     invocation: InvocationId
     successor: InvocationId | None = None

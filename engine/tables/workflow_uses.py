@@ -16,7 +16,11 @@ from perdure.engine.tables.invocations import HandlerKind
 
 
 class ReusableKind(IntEnum):
-    """The ``kind`` of a call to a reusable workflow. Its invocation has a ``HandlerKind``."""
+    """The kinds of call to a reusable workflow.
+
+    These values take the place of a ``HandlerKind`` in the call, and are converted to one when the
+    call is accepted.
+    """
 
     START = 5
     QUERY = 6
@@ -26,7 +30,7 @@ class ReusableKind(IntEnum):
 
 
 class Use(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One use of a workflow key: an invocation with all of its runs."""
+    """Identifies one of the successive workflows with a reusable key, including all of its runs."""
 
     id: InvocationId
     # The LSN of the first run. It is needed because an idempotency key can yield the same id again.
@@ -41,10 +45,10 @@ def handler_kind(kind: int) -> int:
 
 
 def latest_key(key_id: InvocationId) -> bytes:
-    """Returns the table key for a workflow key's latest use."""
+    """Returns the key of the row that points to the latest workflow with a workflow key."""
     return key_id + b"k"
 
 
 def pending_key(key_id: InvocationId) -> bytes:
-    """Returns the table key for a workflow key's pending use."""
+    """Returns the key of the row that reserves a workflow key until a call is accepted."""
     return key_id + b"p"

@@ -36,7 +36,11 @@ class HostProcess(Protocol):
 async def open_audit_log(
     config: Config, metadata: MetadataStore, process: HostProcess, entropy: Entropy
 ) -> AuditLog:
-    """Opens the audit log, waiting until its published head can be read from the metadata."""
+    """Opens the node's audit log.
+
+    The end of the log is recorded in the metadata store, so this waits until the store is
+    available.
+    """
     register = HeadRegister(metadata, config.node_name)
     head = await retry_until_available(
         register.read, "the end of the audit log", process.clock, entropy
@@ -51,7 +55,11 @@ async def open_audit_log(
 
 
 async def _record_pending(audit: AuditLog, disk: OsDisk) -> None:
-    """Records a change made while the metadata, and therefore the audit log, was unavailable."""
+    """Moves the request in ``PENDING_FILE``, if there is one, into the audit log.
+
+    The file describes a change that couldn't be audited at the time, because the audit log can't be
+    opened while the metadata store is unavailable.
+    """
     if not disk.exists(PENDING_FILE):
         return
     audited = msgspec.json.decode(disk.read_file(PENDING_FILE), type=AuditedRequest)

@@ -18,7 +18,11 @@ log = logger("handlers")
 
 
 class LatestRevisions:
-    """Updates the latest revisions after a rollback, and again if the newer version returns."""
+    """Keeps each service's latest revision pointing at a program version that has workers.
+
+    After a rollback, the older version becomes the latest revision. The newer version takes over
+    again if its workers reconnect.
+    """
 
     def __init__(self, registry: RegistryStore, start_task: StartTask) -> None:
         self._registry = registry
@@ -31,7 +35,10 @@ class LatestRevisions:
         start_task("handlers.reconnect", self._wait_for_workers())
 
     async def on_announced(self, deployment: Deployment) -> None:
-        """Applies the declarations of a worker that is about to connect, unless it is outranked.
+        """Updates the latest revisions for a worker of ``deployment`` that is about to connect.
+
+        The worker's version doesn't take over a service while a preferred version still has
+        workers.
 
         Raises:
             MetadataConflict, MetadataUnavailable: The registry can't be written now.
@@ -45,7 +52,11 @@ class LatestRevisions:
             await self._registry.change(edit)
 
     def on_workers_changed(self, has_left: bool) -> None:
-        """Called when a version's workers have changed. ``has_left`` means that none remain."""
+        """Schedules any registry update that is needed after workers connect or disconnect.
+
+        ``has_left`` is true if the program version has no workers left, and none is expected to
+        reconnect.
+        """
         # Workers reconnect to a restarted node in any order, so the first one proves nothing.
         if has_left or not self._is_starting:
             self._may_fall_back = True

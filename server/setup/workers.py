@@ -54,10 +54,10 @@ if TYPE_CHECKING:
 
 
 class ConnectedPrograms:
-    """The programs whose workers connect to this node.
+    """Accepts worker connections, and registers the programs that the workers run.
 
-    ``socket`` and ``audit`` are passed to ``ConnectEndpoint``. ``cluster`` holds the relay to other
-    nodes, which is None on a single node, and the authenticator for relayed workers.
+    ``socket`` and ``audit`` are passed to ``ConnectEndpoint``. ``cluster`` is a pair: the relay to
+    other nodes (None on a single node), and the authenticator for relayed workers.
     """
 
     def __init__(
@@ -126,7 +126,11 @@ class ConnectedPrograms:
         return True
 
     def _on_workers_changed(self, origin: Origin, connected: WorkerPresence) -> None:
-        """Updates a version's worker presence, giving lost workers time to reconnect."""
+        """Records whether a program version has workers, and notifies the registry and runtime.
+
+        If the connection was lost unexpectedly, the workers have ``CONNECTED_RETURN_MS`` to
+        reconnect before they count as gone.
+        """
         host, presence = origin.host, self._registry.presence
         if (timer := self._returning.pop(host, None)) is not None:
             timer.cancel()
@@ -144,11 +148,14 @@ class ConnectedPrograms:
         self._latest.on_workers_changed(has_left=not connected.count and not connected.is_lost)
 
     async def _announce(self, announcement: Announcement, caller: Caller) -> Announced:
-        """Registers a program version. A known version needs no write, except in a rollback.
+        """Registers the program version that a connecting worker has announced.
+
+        The registry is written only if something changes: for example, if the version is new, or if
+        a rollback makes it the latest one again.
 
         Raises:
-            RightMissing: the caller lacks permission to serve or take over one of the services.
-            PerdureError: the program can't be registered.
+            RightMissing: The caller lacks permission to serve or take over one of the services.
+            PerdureError: The program can't be registered.
         """
         self._runtime.gateway.check_version(CONNECTED_HANDLERS, "handlers that connect")
         discovered = parse_manifest(bytes(announcement.manifest), announcement.sdk)
