@@ -25,7 +25,7 @@ from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.apply_version import COMPARES_TABLES
 from perdure.engine.commands.commands import CompareTables
 from perdure.engine.tables.meta import META_KEY
-from perdure.node.partition.gateway import LocalPartition
+from perdure.node.partition.gateway import LocalPartition, propose_and_wait
 from perdure.node.runtime.partition_replica import PartitionReplica
 from perdure.node.runtime.routed_gateway import RoutedGateway
 from perdure.node.snapshots.table_digest import TableDigest
@@ -228,14 +228,8 @@ async def compare_now(
 
 async def _begin_comparison(gateway: RoutedGateway, partition: int) -> None:
     """Appends ``CompareTables`` and waits until it has been applied."""
-    applied: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-    gateway.propose(
-        CompareTables(),
-        first_partition_key(partition, gateway.partition_count),
-        lambda _: applied.set_result(None),
-        applied.set_exception,
-    )
-    await applied
+    partition_key = first_partition_key(partition, gateway.partition_count)
+    await propose_and_wait(gateway, CompareTables(), partition_key)
 
 
 def _ignore(outcome: Outcome) -> None:
