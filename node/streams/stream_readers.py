@@ -64,7 +64,7 @@ ResponseCache = dict[tuple[StreamRewrite | None, bool], StreamResponse]
 
 
 class _Follower:
-    """A live reader that is pushed new content, with a short pause between deliveries."""
+    """A reader that receives new content as it arrives, with a short pause between deliveries."""
 
     __slots__ = ("_loop", "_readers", "_take", "at", "key", "request", "rest", "taken_at")
 
@@ -205,17 +205,18 @@ class StreamReaders:
 
     def _wait(self, key: bytes, request: Read, respond: Respond) -> Cancel:
         reader = _Reader(request, respond)
-        readers = self._readers.setdefault(key, [])
-        readers.append(reader)
+        self._readers.setdefault(key, []).append(reader)
 
         def forget() -> None:
             if reader.timer is not None:
                 reader.timer.cancel()
                 reader.timer = None
+            # `proceed` moves the readers that keep waiting to a new list.
+            readers = self._readers.get(key, [])
             if reader in readers:
                 readers.remove(reader)
-            if not readers and self._readers.get(key) is readers:
-                del self._readers[key]
+                if not readers:
+                    del self._readers[key]
 
         def give_up() -> None:
             forget()
@@ -360,7 +361,10 @@ class StreamReaders:
         )
 
     def _unpublished(self, name: str) -> StreamResponse | None:
-        """Returns an empty main stream for an invocation that hasn't published anything."""
+        """Returns an empty response for an invocation that hasn't written to its main stream.
+
+        Returns None if ``name`` isn't the main stream of an existing invocation.
+        """
         owner = split_stream_name(name)
         row = self._store.invocations.get(owner[0]) if owner is not None else None
         if owner is None or owner[1] or row is None:
