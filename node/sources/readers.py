@@ -143,7 +143,11 @@ class SourceReaders:
             reader.assign(self._terms)
 
     def _find_wanted(self) -> dict[str, SubscriptionTarget]:
-        """Returns the active subscriptions from the newest ruleset of any partition led here."""
+        """Returns the subscriptions that have a connection and aren't paused, by ID.
+
+        Each partition has its own copy of the cluster rules. This uses the newest copy among the
+        partitions that this node leads.
+        """
         rules_of_partitions = [term.ports.store.ruleset for term in self._terms.values()]
         if not rules_of_partitions:
             return {}
@@ -267,6 +271,7 @@ class SubscriptionReader:
                     self._problem = f"there is a bug: {error!r}"
                     log.error("source.failed", cause=error, subscription=self._id, part="all")
                 else:
+                    backoff.reset()
                     self.assign(self._terms)
                     await asyncio.sleep(SOURCE_PARTITIONS_REFRESH_MS / 1000)
                     if not self._running:

@@ -5,16 +5,17 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+import pytest
 from msgspec.structs import replace
 from tests.engine.engine_harness import EngineHarness
 from tests.engine.entries import output
-from tests.node.sources.memory_source import MemoryBroker, Topic
+from tests.node.sources.memory_source import MemoryBroker, MemoryClient, Topic
 from tests.sim.loop import SimLoop, run
 from tests.sim.ports import SimClock, SimEntropy
 from tests.sim.registered_service import make_catalogue
 
 from perdure.core.errors import Overloaded, PerdureError
-from perdure.core.limits import MESSAGE_BYTES_MAX, SOURCE_PARKED_MAX
+from perdure.core.limits import MESSAGE_BYTES_MAX, SOURCE_PARKED_MAX, SOURCE_RETRY_MS_INITIAL
 from perdure.engine.commands.actions import Outcome
 from perdure.engine.commands.commands import AdoptRules, Ingest
 from perdure.engine.tables.invocations import Invoked
@@ -28,6 +29,7 @@ from perdure.node.registry.templates import Template
 from perdure.node.ruleset.register import Ruleset
 from perdure.node.sources import edits
 from perdure.node.sources.calls import SOURCE_PARKED_BYTES_MAX
+from perdure.node.sources.interface import SourceUnavailable
 from perdure.node.sources.partition_consumer import ReadingPorts
 from perdure.node.sources.readers import (
     SOURCE_IDLE_MS,
@@ -396,5 +398,23 @@ def test_node_without_parts_disconnects() -> None:
         assert len(reading.broker.clients) == 3  # it has looked for new parts
         other.stop()
         reading.term.start()
+
+    play(main)
+
+
+def test_backoff_starts_over_after_the_source_recovers(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main(reading: Reading) -> None:
+        attempts, failures = asyncio.Queue[float](), iter([True, True, False, True])
+
+        async def parts(_: MemoryClient) -> tuple[str, ...]:
+            attempts.put_nowait(asyncio.get_running_loop().time())
+            if next(failures, False):
+                raise SourceUnavailable("the broker is down")
+            return ("0",)
+
+        monkeypatch.setattr(MemoryClient, "parts", parts)
+        reading.subscribe()
+        *_, failed_at, retried_at = [await attempts.get() for _ in range(5)]
+        assert round((retried_at - failed_at) * 1000) == SOURCE_RETRY_MS_INITIAL
 
     play(main)
