@@ -96,7 +96,10 @@ class KafkaClient:
         self._tasks = [asyncio.create_task(self._pump()), asyncio.create_task(self._check_often())]
 
     def _make_clients(self) -> None:
-        """Creates both clients. Runs on the thread, since this may block on an OAuth token."""
+        """Creates the consumer and the admin client.
+
+        This runs on the consumer's thread, because fetching an OAuth token may block.
+        """
         from confluent_kafka import Consumer
         from confluent_kafka.admin import AdminClient
 
@@ -109,7 +112,10 @@ class KafkaClient:
     # --- Metadata and offsets ---------------------------------------------------------------------
 
     async def parts(self) -> tuple[str, ...]:
-        """Returns the partition numbers, and fails open readers if the topic was recreated."""
+        """Returns the topic's partition numbers.
+
+        If the topic has been deleted and recreated, all open readers fail and must be reopened.
+        """
         from confluent_kafka import TopicCollection
 
         if not self._tasks:
@@ -235,7 +241,7 @@ class KafkaClient:
         return reader
 
     def _assign(self, number: int, serial: int, offset: int) -> None:
-        """Starts fetching a partition. Runs on the thread."""
+        """Starts fetching a partition. Must be called on the consumer's thread."""
         self._unassign(number)
         partition = self._partition(str(number), offset)
         self._consumer.incremental_assign([partition])
@@ -243,7 +249,7 @@ class KafkaClient:
         self._serials[number] = serial
 
     def _unassign(self, number: int) -> None:
-        """Stops fetching a partition. Runs on the thread."""
+        """Stops fetching a partition. Must be called on the consumer's thread."""
         if self._serials.pop(number, None) is not None:
             self._consumer.incremental_unassign([self._partition(str(number))])
 
@@ -283,9 +289,10 @@ class KafkaClient:
                     reader.end = end
 
     def _poll(self) -> "tuple[list[tuple[int, Message]], dict[int, int]]":
-        """Runs the queued jobs, and then polls for messages. Runs on the thread.
+        """Runs the queued jobs, and then polls for messages, on the consumer's thread.
 
-        Returns each message with its reader's serial number, and the partitions' high watermarks.
+        Returns a list of ``(reader's serial number, message)`` pairs, and the high watermarks by
+        partition.
         """
         while self._jobs:
             self._jobs.popleft()()
@@ -325,7 +332,10 @@ class KafkaClient:
             self._source_partitions[number].fail(reason)
 
     def _commit(self) -> None:
-        """Commits offsets to the group, best effort. The tables hold the authoritative ones."""
+        """Queues a best-effort commit of the applied offsets to the Kafka consumer group.
+
+        A failed commit is harmless, because readers resume from the offsets in perdure's tables.
+        """
         offsets = [
             self._partition(str(number), offset)
             for number, reader in self._source_partitions.items()
@@ -352,7 +362,7 @@ class KafkaClient:
         self._thread.close()
 
     def _close(self) -> None:
-        """Commits the last offsets, and closes the consumer. Runs on the thread."""
+        """Commits the last offsets and closes the consumer, on the consumer's thread."""
         while self._jobs:
             self._jobs.popleft()()
         self._consumer.close()
@@ -375,7 +385,10 @@ class KafkaPartition:
         self._arrived = asyncio.Event()
 
     async def read(self, count_max: int) -> SourceBatch:
-        """Waits for the next batch, which is empty if only control records were passed."""
+        """Waits for the next batch of up to ``count_max`` records.
+
+        The batch is empty if the offset advanced only past Kafka's control records.
+        """
         while True:
             if self._failure:
                 raise SourceUnavailable(self._failure)
@@ -438,11 +451,11 @@ class KafkaPartition:
             self._client.pause(self.number)
         self._arrived.set()
 
-    def _is_full(self, source_partition: int) -> bool:
-        """Returns whether the buffer is at least 1/n full, where n is the argument."""
+    def _is_full(self, divisor: int) -> bool:
+        """Returns whether the buffer is at least ``1 / divisor`` full."""
         return (
-            source_partition * len(self._messages) >= KAFKA_BUFFERED_MAX
-            or source_partition * self._bytes >= KAFKA_BUFFERED_BYTES_MAX
+            divisor * len(self._messages) >= KAFKA_BUFFERED_MAX
+            or divisor * self._bytes >= KAFKA_BUFFERED_BYTES_MAX
         )
 
     def fail(self, reason: str) -> None:
