@@ -2,7 +2,7 @@
 
 from hashlib import sha256
 
-from perdure.cluster.metadata.register_store import Registers
+from perdure.cluster.metadata.register_store import Registers, Versioned
 
 _PREFIX = "access-file/"
 _NO_FILE = b""
@@ -26,13 +26,20 @@ class FileDigests:
         """
         digest = sha256(content).digest() if content is not None else _NO_FILE
         if digest != self._published:
-            stored = await self._registers.get(self._key)
-            if digest != (stored.value if stored is not None else _NO_FILE):
-                version = stored.version if stored is not None else None
-                await self._registers.cas(self._key, version, digest)
-            self._published = digest
+            # After a write that may have failed, the next exchange reads the register again.
+            self._published = None
+            if await self._publish(digest):
+                self._published = digest
         if content is None:
             self.known = {}
             return
         registers = await self._registers.scan(_PREFIX)
         self.known = {key.removeprefix(_PREFIX): each.value for key, each in registers.items()}
+
+    async def _publish(self, digest: bytes) -> bool:
+        """Writes the digest if necessary, and returns whether it is known to be stored."""
+        stored = await self._registers.get(self._key)
+        if digest == (stored.value if stored is not None else _NO_FILE):
+            return True
+        version = stored.version if stored is not None else None
+        return isinstance(await self._registers.cas(self._key, version, digest), Versioned)

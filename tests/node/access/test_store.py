@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from perdure.cluster.metadata.file_store import FileMetadata
+from perdure.cluster.metadata.register_store import Unknown
 from perdure.core.clock import SystemClock
 from perdure.core.entropy import SystemEntropy
 from perdure.core.errors import Conflict, InvalidConfiguration, UnreadableConfiguration
@@ -178,6 +179,21 @@ def test_nodes_compare_their_access_files(tmp_path: Path) -> None:
         await removed.load()
         await one.load()
         assert one.file_digests["two"] == b""
+
+    asyncio.run(work())
+
+
+def test_digest_is_published_again_after_a_lost_write(tmp_path: Path) -> None:
+    async def lose(*_: object) -> Unknown:
+        return Unknown()
+
+    async def work() -> None:
+        digests = FileDigests(FileMetadata(OsDisk(tmp_path)), "one")
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(FileMetadata, "cas", lose)
+            await digests.exchange(b"[keys]")
+        await digests.exchange(b"[keys]")
+        assert digests.known.keys() == {"one"}
 
     asyncio.run(work())
 
