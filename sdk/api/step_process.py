@@ -66,7 +66,8 @@ async def _run_in_test(
     Arguments and the result are still pickled, so that tests catch pickling errors.
     """
     args, kwargs = pickle.loads(_make_job(attempt, function, call).arguments)
-    value = await attempt.run_in_thread(partial(function, *args, **kwargs))
+    unbound = split_call(function).func  # `call` already includes the bound arguments
+    value = await attempt.run_in_thread(partial(unbound, *args, **kwargs))
     if inspect.iscoroutine(value):
         value = await attempt.run_in_task(run_async(value))
     try:
@@ -157,7 +158,11 @@ def _ask_to_stop(child: Child | Fork, connection: socket.socket) -> None:
 async def _relay_signal(
     signalled: asyncio.Event, earlier_signals: int, stop: Callable[[], None]
 ) -> None:
-    """Stops a process that has received a stop signal, unless the worker has received one too."""
+    """Calls ``stop`` if a step's process receives a stop signal but the worker doesn't.
+
+    If both receive one, the worker is shutting down, and the step may use the grace period to
+    finish.
+    """
     await signalled.wait()
     if not await shutdown.wait_for_signal(earlier_signals, shutdown.SIGNAL_WAIT_MS):
         stop()

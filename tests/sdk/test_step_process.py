@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from perdure import Retry, Service, StepFailed, TerminalError, current_step, propagate, step
+from perdure.sdk.api import django_tests
 from perdure.sdk.api.propagation import propagated
 from perdure.testing import Stuck
 
@@ -143,6 +144,17 @@ class Renderer:
         return os.getpid()
 
 
+class Scaler:
+    @step(process=True, retry=Retry(tries=1))
+    def triple(self, width: int) -> int:
+        return 3 * width
+
+
+def multiply(factor: int, width: int) -> int:
+    return factor * width
+
+
+triple = step(functools.partial(multiply, 3), name="triple", process=True, retry=Retry(tries=1))
 job = ContextVar("job", default="")
 
 
@@ -186,6 +198,12 @@ def test_decorated_function_or_method_runs_in_another_process(durable, work):
     assert int(run(durable, work).result) != os.getpid()
 
 
+@pytest.mark.parametrize("work", [Scaler().triple, triple], ids=["method", "partial"])
+def test_bound_arguments_are_passed_once_in_a_django_test(durable, monkeypatch, work):
+    monkeypatch.setattr(django_tests, "is_django_test", lambda: True)
+    assert run(durable, work, 2).result == "6"
+
+
 def test_records_reach_the_handlers_of_the_worker(durable, caplog):
     async def work():
         job.set("7")
@@ -197,7 +215,7 @@ def test_records_reach_the_handlers_of_the_worker(durable, caplog):
 
 
 def test_signal_to_the_process_alone_fails_the_attempt(durable):
-    with pytest.raises(TerminalError, match="failed 1 time"):
+    with pytest.raises(TerminalError, match="failed once"):
         _ = run(durable, signal_itself).result
 
 
