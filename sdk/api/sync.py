@@ -16,6 +16,7 @@ from typing import (
     Any,
     Concatenate,
     Generic,
+    Literal,
     ParamSpec,
     Protocol,
     Self,
@@ -367,7 +368,7 @@ def step(
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
     thread: bool = True,
-    process: bool = False,
+    process: bool | Literal["fork"] = False,
 ) -> SyncStep[P, R]: ...
 @overload
 def step(
@@ -379,7 +380,7 @@ def step(
     stall_timeout: Duration | None = None,
     stop_grace: Duration = ...,
     thread: bool = True,
-    process: bool = False,
+    process: bool | Literal["fork"] = False,
 ) -> _StepDecorator: ...
 @overload
 def step(  # type: ignore[overload-overlap]  # for Django, whose models find their connection
