@@ -28,6 +28,7 @@ from perdure.engine.invocations.children import children, joined_invocations
 from perdure.engine.invocations.workflow_uses import is_superseded, use_id_of
 from perdure.engine.objects import drop_object
 from perdure.engine.outcomes import ERASED
+from perdure.engine.tables.calls import CALLER
 from perdure.engine.tables.coalescing import CoalescedInput
 from perdure.engine.tables.invocations import (
     FROM_SERVICES,
@@ -67,7 +68,7 @@ def apply_command(context: ApplyContext, command: ErasureCommand) -> None:
 
 
 def object_selector(group: bytes) -> bytes:
-    """Returns the selector for the invocations of an object or workflow."""
+    """Returns the ``Erase.selector`` that matches all invocations of an object or workflow."""
     return hashlib.sha256(group).digest()
 
 
@@ -146,7 +147,8 @@ def _is_child_in_version_6(store: PartitionStore, command: Erase, spec: Spec) ->
 def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool:
     """Removes the erased calls from an invocation. Returns True if no calls remain.
 
-    A call with a different value for the label belongs to someone else, regardless of its caller.
+    A call whose label has a different value, such as another customer's id, is kept even if its
+    caller is being erased.
     """
     store, parent = context.store, command.parent
     if isinstance(row, Scheduled) and (inputs := store.coalesced_inputs.scan(command.id)):
@@ -184,6 +186,7 @@ def _erase_inputs(
     for number, item in inputs.items():
         if number in erased:
             store.coalesced_inputs.delete(batch, number)
+            store.calls.delete(batch, CALLER + number)
         elif item.call in own:
             redacted = replace(item, sender=_without_key(item.sender))
             store.coalesced_inputs.put(batch, number, redacted, len(item.value))
@@ -211,7 +214,10 @@ def _fail_call(context: ApplyContext, command: Erase, sink: CallerSink) -> None:
 
 
 def _clear_first_input(store: PartitionStore, batch: InvocationId) -> None:
-    """Deletes the copy of the first call's input, which a batch replaces only when it starts."""
+    """Blanks the input in the journal of a batch that hasn't started.
+
+    Until the batch starts, its Input entry contains a copy of the first call's input.
+    """
     entry = store.journal.get(batch, index_suffix(0))
     assert entry is not None
     message = pb.InputCommandMessage.FromString(entry.payload)
@@ -278,9 +284,10 @@ def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> 
 
 
 def _erase_workflow(context: ApplyContext, command: Erase, row: Invocation) -> None:
-    """Erases a workflow with its state and the calls of its other handlers.
+    """Erases a workflow, its state, and the calls to its shared handlers.
 
-    Other customers' calls are spared, and so are other uses of its key.
+    Calls whose label has a different value, such as another customer's id, are kept. So are earlier
+    and later workflows that reuse the same key.
     """
     store, spec, selector, label = context.store, row.spec, command.selector, command.label
     use = use_id_of(store, command.id, spec)

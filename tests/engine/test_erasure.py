@@ -16,6 +16,7 @@ from perdure.engine.commands.erasure_commands import Erase, ErasePool, EraseStat
 from perdure.engine.erasure import object_selector
 from perdure.engine.hook_events import EVENTS
 from perdure.engine.invocations.notifications import input_entry
+from perdure.engine.tables.calls import HandlerCall
 from perdure.engine.tables.invocations import HandlerKind, Invoked, Source, SourceKind, Target
 from perdure.engine.tables.keys import object_group
 from perdure.engine.tables.labels import label_prefix
@@ -147,6 +148,16 @@ def test_batch_is_erased_only_with_its_last_caller(is_shared: bool) -> None:
     assert (harness.row(run) is not None) is is_shared
     assert not calls(harness)
     assert not has_secret(harness)
+
+
+def test_erased_input_leaves_no_record_of_its_caller() -> None:
+    harness = with_hooks()
+    erased, other, batch = start(harness, "c1"), start(harness, "c2"), harness.new_id()
+    harness.effects(erased, joining(call(2, batch, SERVICE, b"1"), BATCH))
+    harness.effects(other, joining(call(2, harness.new_id(), SERVICE, b"2"), BATCH))
+    erase(harness, erased)
+    rows = harness.partition_for(batch).store.calls.scan(batch)
+    assert [row.caller for _, row in rows if isinstance(row, HandlerCall)] == [other]
 
 
 def test_workflow_takes_its_state_promises_and_other_calls_along() -> None:
