@@ -82,10 +82,12 @@ class JobSignal(msgspec.Struct):
 class JobRequest(msgspec.Struct, kw_only=True):
     """An operation to apply to all invocations that match `filter` or are listed in `ids`.
 
-    `filter` accepts the query parameters of `GET /perdure/invocations`. `deployment` (`keep`,
-    `latest` or an ID) applies to resume, retry and restart-as-new. Set `dry_run` for a preview.
-    Retry selects failed invocations unless the filter includes `result`. `signal` is for the signal
-    verb, which requires a `filter` and the `complete` permission.
+    - `filter` accepts the query parameters of `GET /perdure/invocations`. A retry selects failed
+      invocations unless the filter includes `result`.
+    - `deployment` is `keep`, `latest` or an ID. It applies to resume, retry and restart-as-new.
+    - `dry_run` returns a preview instead of starting the job.
+    - `signal` is the signal to send if `verb` is `signal`. That operation requires a `filter` and
+      the `complete` permission.
     """
 
     verb: Verb
@@ -274,8 +276,8 @@ def _find(context: Context, request: Request, permission: Permission) -> Job:
     if job is None or not _is_visible(request.caller, permission, job.status):
         raise NotFound(
             f"there is no job {id}: its node has stopped, or no longer leads the job's partition. "
-            "You can start the job again, because invocations that it already changed no longer "
-            "match"
+            "You can start the job again, but a signal or restart-as-new job may repeat its action "
+            "on invocations that it has already processed"
         )
     return job
 

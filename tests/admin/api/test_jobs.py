@@ -80,6 +80,11 @@ def test_unknown_job(server: RunningNode, job: str, status: int) -> None:
     assert server.admin("GET", f"/perdure/jobs/{job}").status == status
 
 
+def test_lost_job_warns_about_verbs_that_are_not_idempotent(server: RunningNode) -> None:
+    message = server.admin("GET", "/perdure/jobs/job_0_1f").json()["message"]
+    assert "signal" in message and "restart-as-new" in message
+
+
 def run_job(pages: int, stop_after: int | None = None, fails_at: int | None = None) -> JobStatus:
     """Runs a job over pages of ten invocations."""
     status = JobStatus(
