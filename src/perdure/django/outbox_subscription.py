@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 from urllib.parse import urlencode
 
 import msgspec
@@ -56,7 +57,7 @@ def subscribe(outbox: Outbox, schema: str) -> bool:
     """
     service, sink = outbox.handler.partition("/")[0], f"service://{outbox.handler}"
     wanted = {"source": f"postgres://{outbox.name}/{schema}.{outbox.table}", "sink": sink}
-    with SyncClient(outbox.admin_url, token=outbox.token) as admin:
+    with SyncClient(outbox.admin_url, token=outbox.token, **_find_tls_files(outbox)) as admin:
         try:
             admin.request("GET", f"/services/{service}", b"", {})
             database = msgspec.json.encode({"properties": outbox.properties})
@@ -72,6 +73,16 @@ def subscribe(outbox: Outbox, schema: str) -> bool:
                 raise
             return error.code == _EXISTS
     return True
+
+
+def _find_tls_files(outbox: Outbox) -> dict[str, Any]:
+    """Returns the TLS options of the backend that an outbox belongs to."""
+    from perdure.django.backend import find_outboxes  # Django is imported only after the fork
+
+    for backend in find_outboxes():
+        if (backend.database, backend.admin_url) == (outbox.database, outbox.admin_url):
+            return backend._tls_files()
+    return {}
 
 
 def _unsubscribe(admin: SyncClient, source: str, sink: str) -> None:
@@ -112,8 +123,9 @@ def _subscribe_when_ready(outbox: Outbox, server: int) -> None:
             sleep(_SERVER_RETRY_S)
     except TerminalError as error:
         print(
-            f"The server doesn't read the outbox {outbox.table}: {error}. Calls of "
-            f"{outbox.handler} wait there. docs/python/django.md has the commands for this.",
+            f"Couldn't subscribe the server to the outbox {outbox.table}: {error}. Calls to "
+            f"{outbox.handler} will remain in the outbox until you create the subscription. "
+            "See docs/python/django.md for instructions.",
             file=sys.stderr,
         )
 
