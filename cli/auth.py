@@ -362,7 +362,11 @@ def _show_doors(document: Document) -> None:
 
 
 def _callers(document: Document, ports: Iterable[str], field: str) -> list[list[object]]:
-    """Returns a table row for each caller that these ports list under ``field``."""
+    """Returns a table row for each recent caller of ``ports``.
+
+    ``document`` is the node's authentication status. It has several lists of callers for each port,
+    and ``field`` selects one of them.
+    """
     return [
         [door.get("port"), *(each.get(name) for name in ("address", "program", "count", "last_at"))]
         for door in rows_of(document, "doors")
@@ -406,8 +410,8 @@ def _remove_expired(client: AdminClient) -> None:
     """Removes the API keys of expired browser sessions."""
     now_ms = SystemClock().now_ms()
     for key in rows_of(client.get(_KEYS_AT), "keys"):
-        name, newest = str(key["name"]), rows_of(key, "secrets")[0]
-        if name.startswith(_BROWSER_KEY_PREFIX) and parse_time(str(newest["expires_at"])) < now_ms:
+        name, expiry = str(key["name"]), _newest(key).get("expires_at")
+        if name.startswith(_BROWSER_KEY_PREFIX) and expiry and parse_time(str(expiry)) < now_ms:
             client.request("DELETE", f"{_KEYS_AT}/{name}")
 
 

@@ -6,16 +6,20 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
+from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Done, Terminal
 from tests.cli.test_node import node_words, running
 from tests.process.processes import clean_environment
 
+from perdure.cli.admin_client import AdminClient
+from perdure.cli.auth import _remove_expired
 from perdure.node.access.access_file import parse_access
 from perdure.node.access.keys import has_valid_checksum
 
@@ -169,3 +173,15 @@ def test_check_needs_neither_address_nor_key(node: dict[str, Any], tmp_path: Pat
         command, env={**clean_environment(), **local}, capture_output=True, text=True, check=False
     )
     assert (done.returncode, "in-flight" in done.stderr) == (0, True), done
+
+
+def test_login_spares_a_browser_key_that_never_expires(admin: FakeAdminServer) -> None:
+    keys = [
+        {"name": "browser-tests", "secrets": [{}]},
+        {"name": "browser-1", "secrets": [{"expires_at": "2020-01-01T00:00:00Z"}]},
+    ]
+    admin.documents["GET", "/perdure/keys"] = (200, {"keys": keys})
+    admin.documents["DELETE", "/perdure/keys/browser-1"] = (200, {})
+    with closing(AdminClient(admin.url)) as client:
+        _remove_expired(client)
+    assert admin.requests[1:] == [("DELETE", "/perdure/keys/browser-1")]
