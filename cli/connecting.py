@@ -34,7 +34,11 @@ def connect(address: tuple[str, int], timeout: float, source: None = None) -> so
         while left or running.get_map():
             if left:
                 family, kind, protocol, _, found = left.popleft()
-                sock = stack.enter_context(socket.socket(family, kind, protocol))
+                try:
+                    sock = stack.enter_context(socket.socket(family, kind, protocol))
+                except OSError as error:  # for example, the kernel doesn't support IPv6
+                    failure = error
+                    continue
                 sock.setblocking(False)
                 if (code := sock.connect_ex(found)) in _STARTED:
                     running.register(sock, selectors.EVENT_WRITE)

@@ -33,3 +33,12 @@ def test_failure_of_all_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
         _resolve_to(monkeypatch, silent)
         with pytest.raises(TimeoutError):
             connect(("node.test", 1), 0.01)
+
+
+def test_unsupported_address_family_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as good:
+        families = (socket.AF_UNSPEC, socket.AF_INET)
+        addresses = [(each, socket.SOCK_STREAM, 6, "", good.getsockname()) for each in families]
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: addresses)
+        with connect(("node.test", 1), 5.0) as sock:
+            assert sock.getpeername() == good.getsockname()
