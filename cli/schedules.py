@@ -202,7 +202,7 @@ def put(
     document: Document = {
         key: list(value) if isinstance(value, tuple) else value
         for key, value in options.items()
-        if value
+        if value or value == 0
     }
     if "omitted" in document:
         document["except"] = document.pop("omitted")

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from tests.admin.api.running_node import RunningNode
+from tests.cli.fake_admin_server import FakeAdminServer
 from tests.cli.terminal import Done, Terminal
 
 FILE = """
@@ -86,3 +87,10 @@ def test_mistakes_have_advice(terminal: Terminal, tmp_path: Path) -> None:
     assert "Expected a table such as [call]" in done.err
     done = terminal.type("schedules", "put", "x", "--call", "A/b", "--input", "hello")
     assert "Strings need quotes" in done.err
+
+
+def test_catching_up_can_be_disabled(terminal: Terminal, admin: FakeAdminServer) -> None:
+    admin.documents["PUT", "/perdure/schedules/job"] = (200, {"change": "created"})
+    options = ("--call", "A/b", "--every", "1h", "--catch-up-most", "0")
+    terminal.type("schedules", "put", "job", *options, "--json", "--admin-url", admin.url)
+    assert admin.bodies == [{"call": "A/b", "every": ["1h"], "zone": "UTC", "catch_up_most": 0}]
