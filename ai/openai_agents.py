@@ -175,7 +175,10 @@ class DurableModel(Model):
 
 
 def _is_final(error: Exception) -> bool:
-    """Returns whether an error is non-retryable, using the code in the Agents SDK's message."""
+    """Returns whether a failed model request is non-retryable.
+
+    For a ``ModelBehaviorError``, the provider's error code has to be parsed out of the message.
+    """
     if not isinstance(error, ModelBehaviorError):
         return is_refused(error)
     code = re.search(r"\bcode(?:=|': )'?(?!None\b)([\w-]+)", error.message)
@@ -208,7 +211,9 @@ class StateSession(SessionABC):
         self._items = items
 
     async def get_items(self, limit: int | None = None) -> list[TResponseInputItem]:
-        return self._items[-limit:] if limit else list(self._items)
+        if limit is None:
+            return list(self._items)
+        return self._items[-limit:] if limit else []
 
     async def add_items(self, items: list[TResponseInputItem]) -> None:
         self._items.extend(items)

@@ -305,3 +305,8 @@ def test_agent_works_outside_of_handlers() -> None:
     )
     result = asyncio.run(Runner.run(Agent(name="helper", model="small"), "Hi", run_config=config))
     assert result.final_output == "hello"
+
+
+@pytest.mark.parametrize(("limit", "items"), [(None, [1, 2]), (0, []), (1, [2]), (3, [1, 2])])
+def test_session_returns_the_latest_items(limit: int | None, items: list[int]) -> None:
+    assert asyncio.run(StateSession([1, 2]).get_items(limit)) == items
