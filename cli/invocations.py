@@ -499,12 +499,12 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
     "--from-step",
     metavar="NAME",
     help="Rerun from this step or call, reusing earlier results. If the name occurs more "
-    "than once, use NAME#2 or NAME#last. Also works for workflows.",
+    "than once, use NAME#2 or NAME#last.",
 )
 @click.option(
     "--from-start",
     is_flag=True,
-    help="Rerun from the start, reusing only the input. Also works for workflows.",
+    help="Rerun from the start, reusing only the input. This is the default.",
 )
 @click.option(
     "--interrupt",
@@ -517,7 +517,7 @@ def _on_host(context: CliContext, host: str) -> Iterator[str]:
     "--from",
     "from_index",
     type=click.IntRange(0),
-    help="Reuse the journal up to this entry. By default, only the input is reused.",
+    help="Reuse the journal up to this entry. Not supported for workflows.",
 )
 @click.option(
     "--deployment",
@@ -543,7 +543,10 @@ def rerun(
     if from_step is not None:  # an older node would ignore it, and repeat every step
         check_release(context, "--from-step")
     given = {"from_step": from_step, "from": from_index, "deployment": deployment}
-    given["from_entry"] = 0 if from_start or (interrupt and from_step is None) else None
+    # Under its former name, the command reruns a workflow only if a flag asks for it.
+    is_explicit = interrupt or click.get_current_context().info_name == "rerun"
+    if from_start or (is_explicit and from_step is None and from_index is None):
+        given["from_entry"] = 0
     given["interrupt"] = "true" if interrupt else None
     query = {name: str(value) for name, value in given.items() if value is not None}
     path = path_to("/invocations", invocation_id, "restart-as-new")
