@@ -1,1 +1,1 @@
-"""Adapters that make the agents of popular AI frameworks durable."""
+"""Adapters that add durable execution to popular AI agent frameworks."""

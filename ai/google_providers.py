@@ -1,7 +1,7 @@
-"""Makes the ids and timestamps that Google's Agent Development Kit generates deterministic.
+"""Deterministic ID and time providers for Google's Agent Development Kit (ADK).
 
-ADK stores its providers in context variables, so they apply to one invocation. Its steps inherit
-them, and get random ids and the real time.
+ADK stores its providers in context variables, so they are scoped to one invocation. Steps inherit
+the providers, but inside a step they return random IDs and the real time.
 """
 
 from collections.abc import Callable, Iterator
@@ -35,8 +35,8 @@ def install_providers() -> None:
 def agent_run() -> Iterator[None]:
     """Gives ADK a deterministic clock for the duration of one agent run.
 
-    The clock starts at the current time, which is recorded, and then follows the time of the
-    handler's event loop. This avoids a journal entry for the timestamp of every event.
+    Only the start time is recorded in the journal. After that, the clock advances with the
+    handler's event loop, so event timestamps don't each need a journal entry.
     """
     if not is_in_handler():
         yield

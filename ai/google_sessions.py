@@ -173,7 +173,10 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
             self._update(stored, {name: stored["state"].pop(name)})
 
     def _old_values(self) -> list[tuple[Stored, str]]:
-        """Returns the user and app values that are still stored inside sessions, oldest first."""
+        """Finds legacy ``user:`` and ``app:`` values that are still stored inside sessions.
+
+        Returns ``(session, name)`` pairs, with the least recently updated session first.
+        """
         found = [
             (stored, name)
             for stored in self._sessions()
@@ -188,7 +191,7 @@ def _key(*names: str) -> str:
 
 
 def _shared_key(stored: Stored, name: str) -> str:
-    """Returns the key of the entry that stores one of a session's ``app:`` or ``user:`` values."""
+    """Returns the key of the shared entry that holds the ``app:`` or ``user:`` value ``name``."""
     if name.startswith(State.APP_PREFIX):
         return _key(stored["app_name"])
     return _key(stored["app_name"], stored["user_id"])
@@ -203,6 +206,6 @@ def _dump(event: Event) -> Any:
 
 
 def _to_json(actions: EventActions) -> dict[str, Any]:
-    """Returns the state changes as JSON, converted as ADK converts them for storage."""
+    """Returns an event's state delta as JSON-compatible values, the way ADK stores it."""
     values: dict[str, Any] = actions.model_dump(mode="json", include={"state_delta"})["state_delta"]
     return values

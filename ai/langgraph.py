@@ -56,7 +56,7 @@ R = TypeVar("R")
 
 
 class _Steps(HandlerExecutor):
-    """Runs synchronous functions as steps, where LangChain would run them in threads."""
+    """An executor that runs LangChain's synchronous functions as steps instead of in threads."""
 
     def run(self, work: Callable[[], R]) -> "asyncio.Future[R]":
         return asyncio.get_running_loop().create_task(self._record(work))
@@ -129,7 +129,7 @@ def durable(node: Any, *, retry: Retry = UNTIL_IT_WORKS, timeout: float | None =
 
 
 def _with_steps(tool: StructuredTool, retry: Retry, timeout: float | None) -> StructuredTool:
-    """Returns a tool whose calls are steps."""
+    """Wraps a tool so that each call runs as a step."""
     function, explain = tool.coroutine, tool.handle_tool_error
     if function is None:
         return tool  # synchronous functions already run as steps
@@ -216,7 +216,7 @@ class DurableModel(BaseChatModel):
     def bind_tools(
         self, tools: Sequence[Any], *, tool_choice: str | None = None, **kwargs: Any
     ) -> Runnable[LanguageModelInput, AIMessage]:
-        """Returns the model with these tools bound to it."""
+        """Returns a runnable that calls this model with the given tools."""
         if tool_choice is not None:
             kwargs["tool_choice"] = tool_choice
         bound = self.model.bind_tools(tools, **kwargs)

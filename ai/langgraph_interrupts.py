@@ -160,7 +160,7 @@ def _raise_again(raised: dict[str, Any]) -> None:
 
 
 def _task_of(config: Any) -> Any:
-    """Returns the graph's state for the current task, or None if the config isn't a task's."""
+    """Returns LangGraph's per-task state from ``config``, or None if it isn't a task config."""
     found = config.get("configurable") if isinstance(config, dict) else None
     return found.get(_ANSWERS) if isinstance(found, dict) else None
 

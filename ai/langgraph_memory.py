@@ -1,8 +1,8 @@
-"""Gives each attempt of a handler its own LangGraph checkpoints.
+"""Isolates LangGraph's in-memory checkpoints between attempts of a handler.
 
-Programs compile a graph once, with an ``InMemorySaver``. A replay would find the checkpoints of the
-invocation's earlier attempts in it, so inside a handler the saver delegates to a fresh one for each
-attempt.
+A graph is compiled once, so all attempts share its ``InMemorySaver``, and a replay would see
+checkpoints left by earlier attempts. Inside a handler, the shared saver therefore delegates to a
+new saver for each attempt.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ _savers = WeakKeyDictionary()
 
 
 def _of_attempt(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Redirects a saver's method to the saver of the calling attempt."""
+    """Wraps an ``InMemorySaver`` method so that it uses the current attempt's own saver."""
 
     @wraps(method)
     def call(saver: InMemorySaver, *args: Any, **kwargs: Any) -> Any:

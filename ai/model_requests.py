@@ -46,7 +46,7 @@ async def request_model(
 
 
 def retry_after(error: Exception, now_ms: int) -> float | None:
-    """Returns the retry delay that the provider requested, in seconds, if there is one."""
+    """Returns the retry delay in seconds from the error's response headers, or None."""
     headers = next(filter(None, map(_headers_of, causes_of(error))), None)
     if headers is None:
         return None

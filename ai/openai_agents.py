@@ -120,7 +120,7 @@ class DurableModel(Model):
         self._name = f"model {name}" if name else "model"
 
     def get_default_model_settings(self) -> ModelSettings | None:
-        """Returns the model's settings. In a handler, they disable the Agents SDK's retries."""
+        """Returns the wrapped model's settings, with the SDK's retries disabled in a handler."""
         settings = self._model.get_default_model_settings()
         if not is_in_handler():
             return settings
@@ -188,7 +188,7 @@ def _is_final(error: Exception) -> bool:
 
 
 def _check_tools() -> None:
-    """Re-raises the error of a tool that used a file, the network or a thread outside a step.
+    """Re-raises the error if a tool tried to use a file, the network or a thread outside a step.
 
     The Agents SDK catches this error, and would otherwise pass it to the model.
     """

@@ -35,7 +35,7 @@ class DurableMCPServer(MCPServer):
         self._unconnected = make()
 
     def __getattr__(self, name: str) -> Any:
-        """Returns one of the server's settings, such as which tools require approval."""
+        """Delegates to the wrapped server for settings, such as which tools require approval."""
         if name.startswith("__") or name == "_unconnected":
             raise AttributeError(name)
         return getattr(self._unconnected, name)
@@ -48,7 +48,7 @@ class DurableMCPServer(MCPServer):
         """Does nothing, because each call opens its own connection."""
 
     async def cleanup(self) -> None:
-        """Does nothing: each call closes its connection."""
+        """Does nothing, because each call closes its own connection."""
 
     async def list_tools(self, run_context: Any = None, agent: Any = None) -> list[Tool]:
         return await self._record(

@@ -129,7 +129,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
 
     @property
     def in_durable_context(self) -> bool:
-        """True in a handler, but not in its steps."""
+        """Whether the caller is running in a handler and outside any step."""
         return is_in_handler()
 
     def get_durable_operation_backend(self) -> "_Steps":
@@ -156,7 +156,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
     async def wrap_run(
         self, ctx: RunContext[AgentDepsT], *, handler: WrapRunHandler
     ) -> AgentRunResult[Any]:
-        """Runs the agent. In a handler, it uses no threads and doesn't trace replays."""
+        """Runs the agent. In a handler, threads are disabled and replays aren't traced."""
         if not self.in_durable_context:
             return await super().wrap_run(ctx, handler=handler)
         with (
@@ -225,7 +225,7 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
         await asyncio.sleep(seconds)
 
     def external_event_waiter(self) -> ExternalEventWaiter:
-        """Returns the provider of external events, whose tokens are awakeable ids."""
+        """Returns a waiter that implements external events, using awakeable IDs as tokens."""
         return _Awakeables()
 
 
@@ -313,7 +313,7 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
         return outcome["value"]
 
     def _readable(self, operation_id: DurableOperationId, name: str) -> str:
-        """Returns a step's name: either the tool's name, or a name such as ``helper model``."""
+        """Returns a step's display name: a tool's name, or a label such as ``helper model``."""
         operation = name.removeprefix(f"{self._agent_name}__")
         if isinstance(operation_id, ToolsetCallToolId) and ":" in operation:
             return operation.rpartition(":")[2]

@@ -12,7 +12,7 @@ from perdure.sdk.runtime.invocation import current
 
 
 class RunClock:
-    """The clock of one agent run. It advances when a step or a timer completes."""
+    """A deterministic clock for one agent run. It advances when a step or a timer completes."""
 
     def __init__(self) -> None:
         self._loop = current().loop
@@ -40,7 +40,7 @@ def move_clock(moment_ms: int) -> None:
 
 
 def stamp(message: ModelMessage) -> None:
-    """Replaces a new message's timestamp, taken from the system clock, with the run's time."""
+    """Overwrites a new message's wall-clock timestamps with the run's deterministic time."""
     clock = _clock.get()
     if clock is None:
         return

@@ -1,6 +1,6 @@
-"""Serializes pydantic-ai's errors, so that a replay raises them with their original class.
+"""Serializes pydantic-ai's errors, so that a replay raises the same exception type.
 
-Capabilities such as ``ModelFallback`` depend on the class.
+Capabilities such as ``ModelFallback`` use the type to decide how to handle an error.
 """
 
 from typing import Any

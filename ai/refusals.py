@@ -1,8 +1,9 @@
-"""Classifies model providers' errors as retryable or non-retryable.
+"""Classifies errors from model providers as retryable or non-retryable.
 
-A request that is invalid, too long, against a policy, or lacks a valid key or credit is rejected
-every time, and may be billed every time. Client libraries report this with an HTTP status, an error
-code or a flag. None of them is imported here: their errors are recognized by their attributes.
+Retrying doesn't help if a request is invalid, is too long or violates a policy, or if the account
+has no valid key or no credit. Each attempt may still be billed. Client libraries report these cases
+with an HTTP status, an error code or a flag. Errors are recognized by their attributes, so this
+module doesn't import those libraries.
 
 Each ``_by_*`` classifier returns True for a non-retryable error, False for a retryable one, and
 None if it can't tell.
@@ -57,7 +58,7 @@ def has_final_status(error: BaseException) -> bool:
 
 
 def is_final_code(code: str) -> bool:
-    """Returns whether a code such as ``invalid_prompt`` or ``400`` makes a retry pointless."""
+    """Returns whether an error code, such as ``invalid_prompt`` or ``400``, is non-retryable."""
     if _ERROR_STATUS.match(code):
         return _is_final_status(int(code))
     words = re.sub(r"[- ]|(?<=[a-z])(?=[A-Z])", "_", code).lower()
@@ -65,7 +66,7 @@ def is_final_code(code: str) -> bool:
 
 
 def causes_of(error: BaseException) -> Iterator[BaseException]:
-    """Yields an error, followed by the errors that it was explicitly raised from."""
+    """Yields ``error``, followed by the exceptions in its ``__cause__`` chain."""
     for _ in range(_CAUSES_MAX):
         yield error
         if error.__cause__ is None:
@@ -111,7 +112,7 @@ def _by_status(error: BaseException) -> bool | None:
 
 
 def _by_message(error: BaseException) -> bool | None:
-    """Classifies the plain ``ValueError`` in which LangChain passes on a provider's error."""
+    """Classifies a provider error that LangChain has wrapped in a plain ``ValueError``."""
     if type(error) is not ValueError or len(error.args) != 1:
         return None
     (content,) = error.args

@@ -1,1 +1,1 @@
-"""The ``perdure`` command, with a module for each of its commands."""
+"""The ``perdure`` command-line interface, with one module per subcommand."""

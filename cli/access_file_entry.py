@@ -13,7 +13,10 @@ from perdure.node.access.permissions import Grant
 
 
 def make_entry(name: str, grant: Grant, lifetime_ms: int | None) -> tuple[str, Secret[str]]:
-    """Returns a TOML entry with a new key's digest and permissions, along with the key itself."""
+    """Generates an API key, and returns its access file entry and the key itself.
+
+    The entry is a TOML table that holds the key's digest and permissions.
+    """
     key = make_key(SystemEntropy().bits(SECRET_BITS))
     fields = {"digest": format_digest(digest_of(key)), **msgspec.to_builtins(grant)}
     lines = [f"{field} = {_toml(value)}" for field, value in fields.items()]

@@ -166,7 +166,7 @@ class AdminClient:
                 self.close()
 
     def with_token(self, token: str) -> "AdminClient":
-        """Returns a client for the same node that sends another token."""
+        """Returns a new client for the same node, authenticated with ``token``."""
         return AdminClient(self.url, token, self._socket_path, self._make_tls)
 
     def close(self) -> None:
@@ -237,7 +237,7 @@ class AdminClient:
 
 
 class _UnixConnection(http.client.HTTPConnection):
-    """A connection to the Unix socket of a node."""
+    """An HTTP connection over a Unix socket."""
 
     def __init__(self, path: Path) -> None:
         super().__init__("localhost")
@@ -248,7 +248,7 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 def rows_of(document: Document, name: str) -> list[Document]:
-    """Returns the list of objects in a field of a JSON document."""
+    """Returns the JSON objects in ``document[name]``, or an empty list if it isn't an array."""
     rows = document.get(name)
     if not isinstance(rows, list):
         return []

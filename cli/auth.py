@@ -1,4 +1,4 @@
-"""``perdure auth``: manages API keys and tokens, and which ports require authentication."""
+"""``perdure auth``: manages API keys, tokens and per-port authentication."""
 
 import sys
 from collections.abc import Iterable

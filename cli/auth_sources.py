@@ -17,7 +17,10 @@ _AT = "/perdure/access/sources"
 def _claims(
     context: click.Context, parameter: click.Parameter, value: tuple[str, ...]
 ) -> dict[str, Any]:
-    """Parses ``--when`` options, each ``name=value`` or a JSON object for non-string values."""
+    """Parses ``--when`` options into a dictionary of claims.
+
+    Each option is either ``name=value`` or, for values that aren't strings, a JSON object.
+    """
     found: dict[str, Any] = {}
     for text in value:
         if text.lstrip().startswith("{"):

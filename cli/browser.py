@@ -10,7 +10,7 @@ _DESKTOP_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
 
 
 def ui_url(admin_url: str) -> str:
-    """Returns the address of the web UI on an admin port."""
+    """Returns the web UI's URL for the given admin API URL."""
     return f"{admin_url.rstrip('/')}/ui/"
 
 

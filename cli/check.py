@@ -152,7 +152,7 @@ def _load(program: str) -> "App":
 async def _compare(
     comparison: "Comparison", admin: "JournalClient", services: set[str], save: Path | None
 ) -> "list[Skipped]":
-    """Replays these services' in-flight journals, and returns the skipped invocations."""
+    """Replays the in-flight invocations of ``services``, and returns any that were skipped."""
     from perdure.cli.journals import JournalSource
     from perdure.embed.check import journals
     from perdure.embed.check.fetching import IN_FLIGHT, fetch_journals

@@ -27,7 +27,7 @@ def has_fixed_seed() -> bool:
 
 
 def rerun_with_random_seed(context: click.Context) -> int:
-    """Runs the command again in a child process, and returns its exit code."""
+    """Reruns the command in a child process with a random hash seed. Returns its exit code."""
     command = [sys.executable, "-P", "-m", "perdure", "check"]
     for parameter in context.command.params:
         value = context.params.get(parameter.name or "")

@@ -1,4 +1,4 @@
-"""``perdure cluster finalize``: completes an upgrade that ``hold-upgrade`` is holding back."""
+"""``perdure cluster finalize``: completes an upgrade deferred by the ``hold-upgrade`` setting."""
 
 import threading
 from typing import cast

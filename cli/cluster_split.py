@@ -85,7 +85,7 @@ def split(
 
 
 def _take_snapshot(client: AdminClient) -> None:
-    """Takes a snapshot set, retrying while leaders are moving or another node is taking one."""
+    """Snapshots all partitions, retrying during leader changes or another node's snapshot."""
     for retries_left in range(_SNAPSHOT_RETRIES, -1, -1):
         try:
             client.request("POST", "/perdure/snapshots")
@@ -119,7 +119,7 @@ def _follow(client: AdminClient) -> Document:
 
 
 def _wait_until_settled(client: AdminClient) -> None:
-    """Waits until all partitions' leaders and replicas are ready, ignoring unrelated problems."""
+    """Waits until every partition's leader and replicas are ready. Other problems are ignored."""
     shown = ""
     for _, status in zip(
         range(_SETTLING_POLLS_MAX), _poll(client, "/perdure/cluster"), strict=False
@@ -145,7 +145,10 @@ def _wait_until_settled(client: AdminClient) -> None:
 
 
 def _poll(client: AdminClient, path: str) -> Iterator[Document | None]:
-    """Polls a path, yielding None while the node is unavailable. Stops if the node stays down."""
+    """Polls ``path`` and yields each response, or None while the node is unavailable.
+
+    Stops after ``_SILENT_POLLS_MAX`` consecutive failures.
+    """
     silent_polls = 0
     while silent_polls < _SILENT_POLLS_MAX:
         document = None

@@ -108,7 +108,7 @@ def engine_processes_option(command: Command) -> Command:
 
 
 def add_notice(loaded: ResolvedConfig, notice: str) -> ResolvedConfig:
-    """Returns the configuration with another warning to log at startup."""
+    """Returns a copy of ``loaded`` with ``notice`` added to the warnings logged at startup."""
     return replace(loaded, notices=(*loaded.notices, notice))
 
 

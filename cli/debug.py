@@ -124,8 +124,8 @@ def debug(
 def _load_subject(source: str, url: str | None, ca_file: Path | None) -> "tuple[Subject, str]":
     """Loads the invocation to debug. ``source`` is an invocation ID or a file path.
 
-    Also returns a warning to show after a journal mismatch, which says that this process may not
-    have the workers' hash seed. The warning is empty if it doesn't apply.
+    Returns the invocation and a warning to show after a journal mismatch. The warning says that
+    this process and the workers may have different hash seeds. It is empty if that doesn't apply.
     """
     from perdure.cli.debugging.subject import fetch_subject, read_subject
     from perdure.cli.journals import JournalClient
@@ -172,7 +172,10 @@ def _restart(seed: hash_seed.HashSeed) -> NoReturn:
 def _report(
     session: "Session", subject: "Subject", program: str, test: str | None, may_run_step: bool
 ) -> dict[str, object]:
-    """Replays without a debugger, and writes a test unless ``test`` is None."""
+    """Replays without a debugger and returns the report.
+
+    Unless ``test`` is None, also saves a test to that path, or to the default path if it is empty.
+    """
     from perdure.cli.debugging.account import show_account
     from perdure.cli.debugging.saved_test import default_path, save_test
 

@@ -176,7 +176,7 @@ def remove(context: CliContext, deployment_id: str, force: bool, yes: bool) -> N
 
 
 def _add_programs(context: CliContext, rows: list[Document]) -> None:
-    """Adds the program, version and processes to deployments served by connected workers."""
+    """Adds program, version and process details to each row served by connected workers."""
     programs = [row for row in rows if _PROGRAM in cast(Document, row.get("metadata") or {})]
     if not programs:
         return

@@ -107,7 +107,7 @@ class _Printer:
         self._began = self._clock.monotonic()
 
     def tell(self, report: "Report") -> None:
-        """Prints a report about a version of the program."""
+        """Prints a status update, such as a reload. Opens the browser on first start if asked."""
         from perdure.embed.dev_process import Blocked, Failed, Loaded, Started
 
         if isinstance(report, Started) and self.opens_browser:

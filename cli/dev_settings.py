@@ -1,4 +1,4 @@
-"""Derives the configuration of ``perdure dev`` from the usual flags, variables and file."""
+"""Builds the ``perdure dev`` configuration from flags, the environment and the config file."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""``perdure disk``: shows the disk space of a node, and compacts its tables."""
+"""``perdure disk``: shows a node's disk usage and compacts its tables."""
 
 import threading
 

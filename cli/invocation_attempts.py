@@ -19,7 +19,7 @@ _HISTORIES_SHOWN = 10
 
 
 def fetch_attempts(context: CliContext, path: str) -> Document:
-    """Returns an invocation's recorded attempts, and its current failure in full."""
+    """Fetches an invocation's attempt histories, with full details for the failing step."""
     try:
         times = context.client.get(f"{path}/times")
         attempts = {name: times[name] for name in ("attempt_histories",) if name in times}

@@ -36,7 +36,10 @@ def find_replayable_cause(why: Document) -> Document | None:
 
 
 def describe_cause(why: Document) -> list[tuple[str, str]]:
-    """Returns rows for the blocking invocation, if there is one, and a command to examine it."""
+    """Returns display rows that name the blocking invocation and a command to examine it.
+
+    The list is empty if no other invocation is blocking this one.
+    """
     links = rows_of(why, "chain")
     if len(links) <= 1:
         return []

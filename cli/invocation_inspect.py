@@ -1,4 +1,4 @@
-"""``perdure invocations inspect``: shows the arguments and stacks that a replay recovers."""
+"""``perdure invocations inspect``: replays an invocation to show its arguments and stacks."""
 
 import json
 import os
@@ -146,8 +146,8 @@ def _fetch_subjects(
 ) -> "list[InspectedCommand]":
     """Returns the steps and calls that the report's stacks refer to.
 
-    A limited number are fetched from other pages of the report. Returns an empty list if the whole
-    journal fits on the screen, since there is then no need to repeat them.
+    Any that aren't on the current page are fetched, up to a limit. Returns an empty list if the
+    whole journal fits on the screen, since they are already visible.
     """
     if inspection.next_from is None and len(inspection.commands) <= _SCREEN_COMMANDS:
         return []

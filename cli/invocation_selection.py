@@ -64,7 +64,10 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
         return not self.ids
 
     def find(self, context: CliContext, verb: str) -> list[str]:
-        """Returns the ids of all invocations that match now."""
+        """Returns the IDs of all invocations that currently match the filters.
+
+        Without a status filter, only statuses that are eligible for ``verb`` are included.
+        """
         query = {"status": ",".join(ELIGIBLE[verb]), **self.query, "limit": str(_PAGE)}
         query["order"] = "newest"  # otherwise 0.5.0 nodes reject cursors from newer nodes
         found: list[str] = []

@@ -1,4 +1,4 @@
-"""Human-readable formatting of invocations' statuses, waits and other fields."""
+"""Human-readable formatting of invocation details, such as statuses and awaited futures."""
 
 from collections.abc import Iterable, Mapping
 from typing import cast
@@ -46,7 +46,7 @@ def entry_duration(entry: Document, milliseconds: int) -> str:
 
 
 def move_text(move: Document) -> str:
-    """Describes a move to another deployment."""
+    """Describes when and why an invocation moved to another deployment."""
     cause = "when it was resumed" if move["cause"] == "resume" else "automatically"
     return (
         f"from {move['from_deployment']} to {move['to_deployment']} {cause}, "

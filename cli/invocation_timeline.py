@@ -63,7 +63,10 @@ class Timeline(msgspec.Struct):
         return self.is_gone or self.state.get("status") == _ENDED
 
     def update(self, document: Document) -> list[Document]:
-        """Merges a response whose journal starts at ``next_index``, and returns the changes."""
+        """Merges a poll response into the timeline, and returns a list of changes.
+
+        The response's journal must start at ``next_index``.
+        """
         changes: list[Document] = []
         for entry in rows_of(document, "journal"):
             if entry.get("index") == self.next_index:
@@ -98,7 +101,10 @@ class Timeline(msgspec.Struct):
         return changes
 
     def mark_gone(self) -> list[Document]:
-        """Records that the invocation no longer exists, because it completed without retention."""
+        """Marks the invocation as deleted, and returns the corresponding change.
+
+        This happens when an invocation completes and has no retention period.
+        """
         self.is_gone = True
         return [{"change": "gone"}]
 

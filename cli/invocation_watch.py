@@ -142,7 +142,7 @@ def describe(change: Document, timeline: Timeline) -> str:
 
 
 def render(timeline: Timeline, now_ms: int, height: int) -> "Group":
-    """Renders the screen: the state, the latest steps that fit, and the latest events."""
+    """Renders the invocation's state, recent events and as many recent steps as will fit."""
     from rich.console import Group
     from rich.text import Text
 

@@ -209,7 +209,7 @@ def describe(context: CliContext, invocation_id: str, journal_limit: int) -> Non
 
 
 def _why(context: CliContext, path: str) -> Document:
-    """Fetches the ``why`` field, or returns an empty document if the node is too old to have it."""
+    """Fetches the status explanation as ``{"why": ...}``, or ``{}`` if the node is too old."""
     try:
         return {"why": fetch_why(context.client, path)}
     except AdminApiError as error:
@@ -219,7 +219,7 @@ def _why(context: CliContext, path: str) -> Document:
 
 
 def _fetch_awaited(context: CliContext, path: str, document: Document) -> list[Document]:
-    """Fetches the journal entries that the invocation is waiting on, if ``document`` lacks them."""
+    """Fetches any awaited journal entries that aren't already included in ``document``."""
     reason, shown = cast(Document, document.get("reason", {})), len(rows_of(document, "journal"))
     indexes = (cast(int, each.get("index", -1)) for each in rows_of(reason, "waits_for"))
     queries = ({"from": str(index), "limit": "1"} for index in indexes if index >= shown)
@@ -315,7 +315,7 @@ def _note_with_move(row: Document) -> str:
 
 
 def _note(row: Document) -> str:
-    """Returns the reason for the status, in a few words."""
+    """Returns a short explanation of an invocation's status, or "" if none is needed."""
     if holder := row.get("deadlocked_with"):
         return f"deadlock: waiting for {holder}, which is waiting for this call"
     reason = row.get("reason")
@@ -341,7 +341,7 @@ def _note_without_reason(row: Document) -> str:
 
 
 def _text(value: object) -> object:
-    """Formats a failure or another structure as one line, and returns a scalar unchanged."""
+    """Formats a failure, dictionary or list as one line. Scalars are returned unchanged."""
     if not isinstance(value, dict | list):
         return value
     if not isinstance(value, dict) or "message" not in value:
@@ -480,7 +480,7 @@ def move(
 
 
 def _on_host(context: CliContext, host: str) -> Iterator[str]:
-    """Yields the ids of a host's unfinished invocations."""
+    """Yields the IDs of unfinished sticky invocations that are assigned to ``host``."""
     query = {**filters(None, None, None, (*_STARTED, "scheduled")), "limit": str(_PAGE)}
     while True:
         page = context.client.get("/perdure/invocations", query)

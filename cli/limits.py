@@ -299,10 +299,10 @@ def remove(context: CliContext, pattern: str) -> None:
 
 
 def _warn_about_input(template: str, shared: str) -> None:
-    """Warns that a template can't read encrypted inputs.
+    """Prints a warning if ``template`` uses ``{input:...}``, which can't read encrypted inputs.
 
-    The warning appears for every input template, because the server can't tell whether callers
-    encrypt their payloads.
+    The server can't tell whether callers encrypt their payloads, so every such template triggers
+    the warning.
     """
     if "{input:" in template:
         print_message(

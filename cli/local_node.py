@@ -17,7 +17,10 @@ _TIMEOUT_S = 5.0
 
 
 def find_socket() -> Path | None:
-    """Returns the socket of the node that the environment configures, if it is running."""
+    """Returns the path of the local node's admin socket, or None if the node isn't running.
+
+    Environment variables can override the default data directory and node name.
+    """
     place = DEFAULT_PLACE
     # Loading the configuration is slow, so skip it unless a variable could change the defaults.
     if any(name.startswith(_PREFIXES) for name in os.environ):

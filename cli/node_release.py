@@ -1,4 +1,4 @@
-"""A version check for commands that an older node would ignore or not recognize."""
+"""A version check for features that older nodes would reject or silently ignore."""
 
 import click
 

@@ -41,7 +41,7 @@ _TOKEN_FILE_VARIABLE = "PERDURE_AUTH_TOKEN_FILE"
 class CommandGroup(click.Group):
     """A group whose help lists its commands in definition order, with untruncated summaries.
 
-    ``aliases`` maps the former names of commands to their current ones. The help omits them.
+    ``aliases`` maps old command names to current ones. Aliases are hidden from the help.
     """
 
     def __init__(self, *args: Any, aliases: dict[str, str] | None = None, **options: Any) -> None:
@@ -82,7 +82,7 @@ class CliContext(msgspec.Struct, frozen=True):
             show()
 
     def emit_rows(self, document: Document, field: str, columns: Columns[Document]) -> None:
-        """Prints ``document`` as JSON, or as a table of the objects in one of its fields."""
+        """Prints ``document[field]`` as a table, or the whole document with ``--json``."""
         self.emit(document, lambda: emit_rows(rows_of(document, field), columns))
 
     def remove(self, name: str, path: str, query: dict[str, str] | None = None) -> None:
@@ -133,7 +133,7 @@ def admin_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def open_client(url: str | None, ca_file: Path | None) -> AdminClient:
-    """Returns an ``AdminClient``. See ``open_client_of``."""
+    """Returns an ``AdminClient`` for ``url`` or the local node. See ``open_client_of``."""
     return open_client_of(AdminClient, url, ca_file)
 
 
@@ -215,7 +215,7 @@ def pairs(context: click.Context, parameter: click.Parameter, value: tuple[str, 
 
 
 def duration(context: click.Context, parameter: click.Parameter, value: str | None) -> int | None:
-    """Parses an option such as ``30s`` into milliseconds."""
+    """A click callback that parses a duration such as ``30s`` into milliseconds."""
     from perdure.core.durations import parse_duration
 
     try:
@@ -225,7 +225,9 @@ def duration(context: click.Context, parameter: click.Parameter, value: str | No
 
 
 def read_token() -> str | None:
-    """Returns the API key or token that the environment provides, directly or in a file.
+    """Reads the API key or token from an environment variable, or a file named by one.
+
+    Returns None if no token is configured.
 
     Raises:
         click.UsageError: The token contains characters that are invalid in an HTTP header.
@@ -257,7 +259,7 @@ def check_token(token: str, name: str) -> str:
 
 
 def check_url(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
-    """Checks the value of ``--admin-url`` and adds ``http://`` if it is missing."""
+    """Validates ``--admin-url``, and prepends ``http://`` if the URL has no scheme."""
     if value is None:
         return None
     try:

@@ -36,7 +36,9 @@ def make_authority(now: datetime.datetime) -> Issued:
 
 
 def issue(authority: Issued, names: Sequence[str], now: datetime.datetime, days: int) -> Issued:
-    """Issues a server and client certificate for these host names and IP addresses.
+    """Issues a certificate for the given host names and IP addresses, signed by ``authority``.
+
+    The certificate is valid for both server and client authentication.
 
     Raises:
         ValueError: The CA's certificate or key is unusable, or a name is invalid.

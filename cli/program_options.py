@@ -78,7 +78,7 @@ _FOR_PROGRAMS = ("processes", "only", "concurrency", "grace", "max_invocations",
 
 
 def program_options(command: Callable[..., int | None]) -> Callable[..., int | None]:
-    """Adds the program and its options, which the command receives as ``handlers``."""
+    """Adds the program argument and worker options, which the command receives as ``handlers``."""
 
     @functools.wraps(command)
     def wrapped(loaded: ResolvedConfig, program: str | None, **arguments: Any) -> int | None:

@@ -205,7 +205,10 @@ def _argparse_options(parser: argparse.ArgumentParser) -> list[_Option]:
 
 
 def _option(usage: str, text: str | None, default: str, facts: Iterable[str] = ()) -> _Option:
-    """Builds a row, moving the notes at the end of the help text to their own columns."""
+    """Builds an option's table row.
+
+    Any default value or environment variable noted at the end of ``text`` moves to its own column.
+    """
     if not text:
         raise ValueError(f"{usage} has no help text")
     notes: dict[str, str] = {}

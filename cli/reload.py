@@ -1,4 +1,4 @@
-"""``perdure reload``: switches running workers to new code without interrupting anything."""
+"""``perdure reload``: switches running workers to new code without downtime."""
 
 from contextlib import closing
 from pathlib import Path

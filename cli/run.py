@@ -1,4 +1,4 @@
-"""``perdure run``: delegates to the SDK, which works without the rest of perdure."""
+"""``perdure run``: a wrapper around the SDK's standalone command for serving handlers."""
 
 import click
 

@@ -173,7 +173,10 @@ def _run_worker(
 
 
 def _wait_for_lock(config: Config, folder: Path) -> bool:
-    """Waits for a previous process to release the folder. Returns False after a stop signal."""
+    """Waits for a previous process to release its lock on the data directory.
+
+    Returns False if a stop signal arrives first.
+    """
     timeout_ms = config.lock_timeout_ms
     if timeout_ms is None:  # in a terminal, a second node is more likely to be a mistake
         timeout_ms = 0 if sys.stderr is not None and sys.stderr.isatty() else LOCK_TIMEOUT_MS
@@ -197,7 +200,7 @@ def _log_configuration(loaded: ResolvedConfig) -> None:
 
 
 def emit_ready(info: ReadyInfo) -> None:
-    """Prints a line of JSON with the addresses of a node that is ready."""
+    """Prints a ``ready`` event with the node's addresses, as one line of JSON."""
     document = {
         "event": "ready",
         "pid": os.getpid(),

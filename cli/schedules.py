@@ -332,7 +332,7 @@ def apply(context: CliContext, file: Path, prune: bool, dry_run: bool) -> None:
 
 
 def _read_all(context: CliContext, prefix: str) -> Iterable[Document]:
-    """Yields all schedules, page by page."""
+    """Yields every schedule whose name starts with ``prefix``, fetching pages as needed."""
     query = {"limit": str(_PAGE), "prefix": prefix}
     while True:
         page = context.client.get(_AT, query)

@@ -1,4 +1,4 @@
-"""``perdure snapshots keys``: shows which encryption keys a destination still needs."""
+"""``perdure snapshots keys``: shows which encryption keys are needed to read stored snapshots."""
 
 import click
 
@@ -17,7 +17,7 @@ _STATUSES = {
 
 
 def show_keys(store: ObjectStore, as_json: bool) -> None:
-    """Lists the keys and what depends on each. Exits with code 1 if a needed key is missing."""
+    """Lists each encryption key and what uses it. Exits with code 1 if a needed key is missing."""
     assert isinstance(store, SealedStore)
     # Without this check, a mistyped destination would report the keys as no longer needed.
     if next(store.list(""), None) is None:

@@ -172,7 +172,10 @@ def _shown(row: Document) -> object:
 
 
 def _encoded(value: bytes) -> str | list[int]:
-    """Encodes a value as a string if possible, since a byte array is up to four times larger."""
+    """Returns ``value`` as a string if it is valid UTF-8, and as a list of bytes otherwise.
+
+    Strings are preferred because a JSON array of bytes is up to four times larger.
+    """
     try:
         return value.decode()
     except UnicodeDecodeError:

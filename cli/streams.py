@@ -1,4 +1,4 @@
-"""``perdure streams``: shows, reads and deletes streams, and subscribes to them."""
+"""``perdure streams``: lists, reads and deletes streams, and manages their subscriptions."""
 
 import contextlib
 import json
@@ -94,7 +94,7 @@ class _Printer:
         self._is_in_line = False
 
     def print(self, text: str) -> None:
-        """Prints the messages in a JSON array, or any other text verbatim."""
+        """Prints each message if ``text`` is a JSON array. Other text is printed verbatim."""
         messages: object = None
         if text.startswith("["):
             with contextlib.suppress(ValueError):

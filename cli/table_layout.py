@@ -39,7 +39,10 @@ def cut(table: Table, width: int) -> Table:
 
 
 def align(table: Table, line_width: int = _ALIGNED_CELL_WIDTH) -> list[str]:
-    """Returns a line for each row. Cells wider than ``line_width`` don't widen their column."""
+    """Pads cells into aligned columns, and returns one line per row.
+
+    Cells wider than ``line_width`` are ignored when computing column widths.
+    """
     widths = [
         max((width for width in map(cell_len, column) if width <= line_width), default=0)
         for column in zip(*table, strict=True)

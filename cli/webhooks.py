@@ -1,4 +1,4 @@
-"""``perdure webhooks``: manages the signed webhooks through which other systems call handlers."""
+"""``perdure webhooks``: manages signed webhooks, which let external systems call handlers."""
 
 import click
 

@@ -22,9 +22,9 @@ async def scrape_processes(sockets: Sequence[Path]) -> list[bytes]:
 
 
 def merge(texts: Iterable[bytes]) -> bytes:
-    """Merges expositions whose samples have different labels.
+    """Merges scrapes in the Prometheus text format. Their samples must have different labels.
 
-    The text format requires each metric to be described once, with all of its samples together.
+    The format requires each metric to be described once, with all of its samples together.
     """
     families: dict[bytes, list[bytes]] = {}
     for text in texts:

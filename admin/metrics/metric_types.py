@@ -92,12 +92,12 @@ def sample_rows(rows: Iterable[Row[S]], statistics: S) -> Iterator[Sample]:
 def sample_each(
     rows: Iterable[Row[S]], items: Sequence[S], label_of: Callable[[S], str]
 ) -> Iterator[Sample]:
-    """Reads the rows from several objects, and yields their samples grouped by metric.
+    """Reads each metric in ``rows`` from every item, and yields the samples grouped by metric.
 
     Args:
-        rows: Rows whose first label identifies the object. Their readers omit that label.
-        items: The objects, such as the statistics of each partition.
-        label_of: Returns the value of the first label for an object.
+        rows: Metrics whose first label identifies the item. Their ``read`` functions omit it.
+        items: The objects to read from, such as the statistics of each partition.
+        label_of: Returns the value of the first label for an item.
     """
     for row in rows:
         for item in items:

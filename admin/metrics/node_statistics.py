@@ -1,4 +1,4 @@
-"""A consistent snapshot of the statistics of all of a node's components."""
+"""A consistent snapshot of statistics from every component in a node."""
 
 from collections.abc import Mapping
 
@@ -20,7 +20,7 @@ from perdure.web.connection_pool import ClientStatistics
 
 
 class NodeStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """The input from which health reports and metrics are computed."""
+    """A snapshot of a node's statistics, used to compute health reports and metrics."""
 
     cluster_name: str
     node_name: str

@@ -1,4 +1,4 @@
-"""CPU time, memory and open files of this process."""
+"""Measures this process's resource usage: CPU time, memory and open files."""
 
 import os
 

@@ -15,11 +15,11 @@ _HAS_TABLES = ("leader", "candidate", "follower")
 
 
 def readiness_blockers(status: ClusterStatus, targets: dict[int, int]) -> Iterator[str]:
-    """Yields the reasons why the node that produced ``status`` isn't ready.
+    """Yields the reasons why this node isn't ready, given its view of the cluster in ``status``.
 
-    ``targets`` is updated in place, so pass the same dictionary on every call. It records each
-    leader's applied LSN when it was first observed. The local tables must reach that LSN: a small
-    lag isn't enough, because even a few missing records may be large.
+    ``targets`` is updated in place, so pass the same dictionary on every call. It records the first
+    applied LSN seen for each leader. The local tables must reach that LSN: a small lag isn't
+    enough, because even a few missing records may be large.
     """
     own = status.own
     if own is None:

@@ -16,7 +16,7 @@ from perdure.node.webhooks.statistics import Counts
 def without_removed(
     node: NodeStatistics, has_service: Callable[[str], bool], ruleset: Ruleset
 ) -> NodeStatistics:
-    """Returns the statistics without deleted services, hooks, webhooks and subscriptions."""
+    """Returns ``node`` without entries for deleted services, hooks, webhooks and subscriptions."""
 
     def is_current(service: str) -> bool:
         return not service or has_service(service)  # Empty if the request had no service.

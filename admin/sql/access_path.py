@@ -63,7 +63,7 @@ def can_order(scan: Restriction) -> bool:
 
 
 def table_of(ranges: list[Range]) -> TableId:
-    """Returns the table to which the ranges belong."""
+    """Returns the table that ``ranges`` belong to, or ``INVOCATIONS`` if the list is empty."""
     return TableId(ranges[0].lower[0]) if ranges else TableId.INVOCATIONS
 
 
@@ -99,7 +99,7 @@ def _is_search_by_key(names: StatusNames, need: ScanRequirements) -> bool:
 def _find_by_key(
     names: StatusNames, view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> list[Range]:
-    """Returns the ranges of the objects whose keys the statement filters on.
+    """Returns a key range for each object that matches the statement's key filter.
 
     Falls back to the ``statuses`` index if there are too many services to search.
     """
@@ -157,7 +157,7 @@ def _split_by_object(
 
 
 def _is_covered(key_columns: frozenset[str], need: ScanRequirements) -> bool:
-    """True if an index's keys contain all columns that the statement needs."""
+    """Returns whether an index on ``key_columns`` covers every column that the statement needs."""
     return need.columns is not None and need.columns <= key_columns
 
 
@@ -188,7 +188,7 @@ def _row_from_status_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
 
 
 def read_by_status(view: ReadView, raw: RawRow) -> InvocationRow | None:
-    """Fetches the invocation for an entry of the ``statuses`` index, or None if it is stale."""
+    """Fetches the invocation for a ``statuses`` index entry. Returns None for a stale entry."""
     status, _, id = split_status_key(raw.key)
     value = view.get(raw.partition, TableId.INVOCATIONS, invocation_key(id))
     if value is None:
@@ -209,7 +209,7 @@ def _row_from_target_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
 
 
 def _row_with_object_key(view: ReadView, raw: RawRow) -> InvocationRow | None:
-    """Builds a row from an index entry, or fetches it from the table if the key is empty.
+    """Builds a row from an index entry, falling back to the table if the object key is empty.
 
     The index can't distinguish an object with an empty key from a plain service, which has no key.
     """

@@ -170,7 +170,7 @@ class _OrderedLimit:
 
 
 class TableDataset(dataset.Dataset):  # type: ignore[misc]
-    """A table as a dataset with a single fragment."""
+    """Exposes a ``Table`` as an Arrow dataset with a single fragment."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -199,7 +199,7 @@ class _Fragment(dataset.Fragment):  # type: ignore[misc]
 
 
 class _Scanner:
-    """The methods of an Arrow scanner that DataFusion calls."""
+    """Implements the subset of Arrow's scanner interface that DataFusion uses."""
 
     def __init__(self, table: Table, options: dict[str, Any]) -> None:
         columns = options.get("columns")

@@ -277,7 +277,7 @@ def _session(tables: dict[str, Table], memory_bytes_max: int) -> Any:
 
 
 def _empty(context: Any, name: str, table: Table) -> None:
-    """Replaces a table with an empty one."""
+    """Replaces the table registered as ``name`` with an empty table that has the same schema."""
     context.deregister_table(name)
     context.register_record_batches(name, [[arrow.RecordBatch.from_pylist([], table.schema)]])
 

@@ -121,7 +121,7 @@ class InvocationRow:
         return self._failure
 
     def retry_at_ms(self) -> int:
-        """Returns when a queued invocation's retry delay ends, or 0 if there is none."""
+        """Returns the time of a queued invocation's next retry, or 0 if no retry is scheduled."""
         if not hasattr(self, "row"):
             raw = self.view.get(self.partition, TableId.INVOCATIONS, invocation_key(self.id))
             if raw is None:
@@ -130,7 +130,7 @@ class InvocationRow:
         return self.row.retry_at_ms if isinstance(self.row, Queued) else 0
 
     def result_failure(self) -> str | None:
-        """Returns the invocation's terminal error as text, or None."""
+        """Returns the invocation's terminal error as text, or None if it hasn't failed."""
         failure = self.failed_with()
         return completion_failure(failure) if failure is not None else None
 
@@ -179,7 +179,7 @@ def _canonical_id(r: InvocationRow) -> str:
 
 
 def _queue_id(r: InvocationRow) -> str | None:
-    """Returns the id of the queue in which an invocation would wait (``sys_scheduler``)."""
+    """Returns the ``sys_scheduler`` id of the queue that the invocation would wait in, if any."""
     flow, target = r.row.spec.flow, r.row.spec.target
     if flow is not None and flow.scope:
         return format_queue_id(key_partition_key(flow.scope), queue_of(flow, target))

@@ -192,7 +192,7 @@ def _prefix_in_scope(scope: str, service: str) -> bytes:
 
 
 def requested_ids(need: ScanRequirements, column: str = "id") -> list[InvocationId] | None:
-    """Returns the invocation ids that a statement filters on, or None if it needs all ids."""
+    """Returns the invocation ids that a statement filters on, or None if any scan is unfiltered."""
     ids: list[InvocationId] = []
     for scan in need.scans:
         if column not in scan.equal:
@@ -223,7 +223,7 @@ def whole_tables(table: TableId, partitions: Iterable[int]) -> list[Range]:
 
 
 def merged(ranges: list[Range]) -> list[Range]:
-    """Returns the ranges sorted, with overlapping and adjacent ones joined."""
+    """Sorts the ranges and merges any that overlap or are adjacent."""
     merged: list[Range] = []
     for key_range in sorted(ranges):
         last = merged[-1] if merged else None

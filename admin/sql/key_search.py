@@ -1,8 +1,8 @@
 """A skip scan that finds objects by key when the service isn't known.
 
-Object groups start with the service name, so a partition's services can be enumerated with one
-lookup each instead of a full scan. Unless the filters specify a scope, the object may be in any
-partition.
+An object's rows share a key prefix, called its group, that starts with the service name. A
+partition's services can therefore be enumerated with one lookup each instead of a full scan. Unless
+the filters specify a scope, the object may be in any partition.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,9 +21,10 @@ _GROUPS_MAX = 256
 
 
 def searched_keys(need: ScanRequirements, service_column: str, key_column: str) -> list[str] | None:
-    """Returns the object keys to look up with a skip scan, or None if one can't be used.
+    """Returns the object keys to look up, or None if a skip scan can't be used.
 
-    The statement must scan the table only once, and filter by key but not by service.
+    A skip scan requires a statement that scans the table once and filters by key but not by
+    service.
     """
     if len(need.scans) > 1:
         return None

@@ -16,7 +16,10 @@ _TABLE = bytes((TableId.LABELS,))
 
 
 def label_ranges(scan: Restriction, partitions: Collection[int]) -> list[list[Range]]:
-    """Returns one list of ranges per filtered label. Each list contains all matching rows."""
+    """Returns a list of index ranges for each label that the scan filters on.
+
+    The lists are alternatives: any one of them covers all matching rows.
+    """
     span = creation_span(scan)
     return [
         [

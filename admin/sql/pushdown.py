@@ -54,14 +54,14 @@ class _SortWithLimit(msgspec.Struct, frozen=True):
 
 
 def scans(plan: Any) -> list[Scan]:
-    """Returns all table scans of a plan."""
+    """Returns every table scan in ``plan``, with the filters and order pushed down to it."""
     return list(_walk(plan, [], None))
 
 
 def _walk(plan: Any, conditions: list[Any], sort: _SortWithLimit | None) -> Iterator[Scan]:
-    """Yields the scans below ``plan``.
+    """Recursively yields the table scans in ``plan``.
 
-    ``conditions`` and ``sort`` are the filters and the sort that parent nodes apply to its output.
+    ``conditions`` and ``sort`` are inherited from parent nodes and apply to the output of ``plan``.
     """
     node = _variant(plan)
     inputs = plan.inputs()
@@ -151,7 +151,7 @@ def _conjuncts(condition: Any) -> Iterator[Any]:
 
 
 def _allowed_values(condition: Any) -> tuple[str, frozenset[object]] | None:
-    """Returns a column and its allowed values, or None for other kinds of condition."""
+    """Returns ``(column, values)`` if ``condition`` limits a column to fixed values, or None."""
     node = _variant(condition)
     if isinstance(node, ast.InList):
         return None if node.negated() else _in_list(node)
@@ -174,7 +174,7 @@ def _allowed_values(condition: Any) -> tuple[str, frozenset[object]] | None:
 
 
 def _excluded_values(condition: Any) -> tuple[str, frozenset[object]] | None:
-    """Returns a column and its excluded values, or None for other kinds of condition."""
+    """Returns ``(column, values)`` for a ``!=`` or ``NOT IN`` condition, or None otherwise."""
     node = _variant(condition)
     if isinstance(node, ast.InList):
         return _in_list(node) if node.negated() else None
@@ -225,7 +225,7 @@ def _compared(operator: str, time_ms: int) -> Span:
 
 
 def _is_never_true(condition: Any) -> bool:
-    """True if the condition was reduced to a constant other than true."""
+    """Returns whether the optimizer folded ``condition`` into a constant other than true."""
     if not isinstance(_variant(condition), ast.Literal):
         return False
     value = condition.python_value()

@@ -49,7 +49,7 @@ if TYPE_CHECKING:  # importing it loads the query engine
 
 
 class RemainingChunks:
-    """An async iterator over the chunks of a query result that follow the first one.
+    """An async iterator over a query result, starting at the second chunk.
 
     Requesting a chunk marks the previous one as consumed, which lets the query thread produce more.
     """

@@ -60,7 +60,7 @@ _WAITING = msgspec.msgpack.Decoder(Waiting).decode
 
 
 class StateEdit(NamedTuple):
-    """A state edit that is waiting in an object's inbox for the lock."""
+    """A state edit that is queued in an object's inbox until the object's lock is free."""
 
     group: bytes
     position: int
@@ -192,9 +192,9 @@ def _next_at(r: InvocationRow) -> int | None:
 
 
 def _attempts(r: InvocationRow) -> int | None:
-    """Returns an invocation's number of attempts, or None if the number is unknown.
+    """Returns 0 if the invocation hasn't started, and None (unknown) otherwise.
 
-    No total is tracked, so the number is known only before the invocation starts.
+    The total number of attempts isn't tracked.
     """
     return 0 if r.status in _UNSTARTED else None
 

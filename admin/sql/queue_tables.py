@@ -44,7 +44,7 @@ _INBOX_POSITIONS_MAX = 64  # How far to search an inbox for its first invocation
 
 
 class Limit(NamedTuple):
-    """A row of ``sys_user_limits``, which describes one pool."""
+    """A row of ``sys_user_limits``: the usage of one scope or limit key, and its rule."""
 
     parts: list[str]
     usage: int
@@ -82,7 +82,7 @@ class Queue(NamedTuple):
 
 
 def rules(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[Any]]:
-    """Yields all rules with their patterns."""
+    """Yields all limit rules as a single batch of sorted ``(pattern, rule)`` pairs."""
     yield sorted(view.rules.items())
 
 
@@ -92,7 +92,7 @@ def pool_ranges(need: ScanRequirements, count: int) -> list[Range]:
 
 
 def limits(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[Limit]]:
-    """Yields the scopes and limit keys that are in use."""
+    """Yields batches of ``Limit`` rows for the scopes and limit keys that are in use."""
     for key_range in ranges:
         pools = _pools(view, key_range)
         queues: Counter[str] = Counter()
@@ -174,7 +174,7 @@ def _inbox(view: ReadView, partition: int, group: bytes, value: bytes) -> Queue 
 
 
 def names_of(view: ReadView, partition: int, group: bytes) -> tuple[str, str]:
-    """Returns an object group's stored service name, including any scope, and its key."""
+    """Returns ``(service, key)`` for an object group. The service name includes any scope."""
     names = split_object_group(group)
     if names is not None:
         return names

@@ -67,7 +67,7 @@ class RemoteScan(Protocol):
 
 
 class RemoteNode(Protocol):
-    """The part of a statement's view that another node holds."""
+    """A handle to the part of a statement's read view that is open on another node."""
 
     @property
     def partitions(self) -> frozenset[int]:
@@ -115,7 +115,7 @@ class ReadView:
         self._worked_since = clock.monotonic()
 
     def get(self, partition: int, table: TableId, key: bytes) -> bytes | None:
-        """Returns one row of a partition, or None."""
+        """Returns the value stored under ``key`` in a partition's table, or None."""
         self.rows_read += 1
         return self._snapshots[partition].get(bytes([table]) + key)
 
@@ -170,8 +170,8 @@ class ReadView:
     ) -> Iterator[list[RawRow]]:
         """Yields the rows of all ranges, sorted by the last ``suffix_bytes`` of their keys.
 
-        Each range must be sorted that way already. Batches start small and grow, because a
-        statement with a limit often stops early.
+        Each range must already be in that order. Batches start small and grow, because a statement
+        with a limit often stops early.
         """
         count = max(order.limit // max(len(ranges), 1), _MERGE_ROWS_MIN)
         runs = [self._run(each, order.is_descending, count) for each in ranges]
@@ -203,7 +203,7 @@ class ReadView:
             count *= 2
 
     def pause(self) -> None:
-        """Sleeps if the scan has worked long enough, so that the event loop can run.
+        """Sleeps after every ``QUERY_PAUSE_MS`` of work, so that the event loop can run.
 
         Raises:
             QueryTooLarge: the statement was cancelled.
@@ -221,7 +221,7 @@ class ReadView:
             other.cancel()
 
     def close(self) -> None:
-        """Closes the snapshots, here and on other nodes."""
+        """Cancels all scans and closes the local and remote snapshots."""
         self.cancel()
         for other in self.remote_nodes:
             other.close()

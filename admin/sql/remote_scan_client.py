@@ -179,10 +179,10 @@ async def open_all(
     needed: tuple[list[int], list[int]],
     timeout_s: float,
 ) -> list[RemoteReadView]:
-    """Opens a view on every node that leads one of the required partitions.
+    """Opens a read view on every node that leads one of the required partitions.
 
-    ``needed`` holds the partitions whose tables are read and the partitions whose sessions are
-    read. If any view fails to open, all of them are closed.
+    ``needed`` is a pair of lists: the partitions to read tables from, and the partitions to read
+    sessions from. If any view fails to open, all the views are closed.
 
     Raises:
         PartitionUnavailable: a partition has no leader, or a leader is unreachable.

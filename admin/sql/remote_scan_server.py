@@ -84,7 +84,10 @@ class _RemoteStatement:
 
 
 class RemoteScanServer:
-    """Handles the requests defined in ``admin/sql/scan_messages.py``."""
+    """Serves other nodes' requests to open read views and scan this node's partitions.
+
+    The messages are defined in ``admin/sql/scan_messages.py``.
+    """
 
     def __init__(
         self,
@@ -228,7 +231,7 @@ class RemoteScanServer:
         return statement
 
     def _next_thread(self) -> Executor:
-        """Returns the thread that will run a new scan from start to finish, chosen round-robin."""
+        """Picks a thread for a new scan, round-robin. The scan stays on that thread throughout."""
         if len(self._threads) < QUERY_REMOTE_SCAN_THREADS:
             self._threads.append(SingleThreadExecutor(f"query-remote-{len(self._threads)}"))
             return self._threads[-1]

@@ -34,7 +34,7 @@ class Encoder(Protocol):
         ...
 
     def take(self) -> bytes:
-        """Returns the bytes encoded since the last call."""
+        """Returns the buffered bytes and clears the buffer."""
         ...
 
     def finish(self) -> bytes:
@@ -123,7 +123,7 @@ class ArrowEncoder:
 
 
 def _distinct(names: list[str]) -> list[str]:
-    """Numbers duplicate column names, so that a join returns ``id`` and ``id_1``, for example."""
+    """Adds numeric suffixes to duplicate column names, so that a second ``id`` becomes ``id_1``."""
     taken = set(names)
     unique: list[str] = []
     for name in names:

@@ -21,7 +21,7 @@ class Conditions(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadViewOpened(Message, frozen=True, tag=0x0601):
-    """Confirms that the view is open. Its snapshots don't change until it is closed."""
+    """Confirms that a read view is open. Its snapshots stay fixed until the view is closed."""
 
 
 class OpenReadView(Request[ReadViewOpened], frozen=True, tag=0x0602):

@@ -60,13 +60,13 @@ def schedule_ranges(table: TableId, need: ScanRequirements, count: int) -> list[
 def schedule_rows(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[ScheduleRow]]:
-    """Yields schedules in batches."""
+    """Yields batches of ``perdure_schedules`` rows from the given key ranges."""
     for batch in view.scan(ranges):
         yield [ScheduleRow(split_schedule_key(raw.key), _SCHEDULE(raw.value)) for raw in batch]
 
 
 def run_rows(view: ReadView, need: ScanRequirements, ranges: list[Range]) -> Iterator[list[RunRow]]:
-    """Yields runs in batches."""
+    """Yields batches of ``perdure_schedule_runs`` rows from the given key ranges."""
     for batch in view.scan(ranges):
         yield [
             RunRow(

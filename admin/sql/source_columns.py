@@ -35,7 +35,7 @@ class ParkedRow(NamedTuple):
 def source_partition_rows(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[SourcePartitionRow]]:
-    """Yields source partitions in batches."""
+    """Yields batches of ``perdure_sources`` rows, one row per source partition."""
     for batch in view.scan(ranges):
         yield [
             SourcePartitionRow(*split_source_partition_key(raw.key), _SOURCE_PARTITION(raw.value))
@@ -46,7 +46,7 @@ def source_partition_rows(
 def parked_rows(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[ParkedRow]]:
-    """Yields parked records in batches."""
+    """Yields batches of ``perdure_parked`` rows, one row per parked record."""
     for batch in view.scan(ranges):
         yield [
             ParkedRow(

@@ -48,7 +48,7 @@ _CREATION_COLUMNS = ("created_at", "scheduled_at")
 
 
 def status_ranges(names: StatusNames, need: ScanRequirements, count: int) -> list[Range]:
-    """Returns the ranges of the index that contain the rows for all scans."""
+    """Returns the ``statuses`` index ranges that cover every scan in ``need``."""
     ranges: list[Range] = []
     for scan in need.scans:
         partitions = partitions_of(scan, count, KEY_COLUMN)
@@ -69,7 +69,7 @@ def stored_statuses(shown: Iterable[str], names: StatusNames = PUBLIC_STATUS_NAM
 
 
 def ranges_of_statuses(statuses: set[Status], span: Span, partitions: Iterable[int]) -> list[Range]:
-    """Returns the ranges of invocations with one of ``statuses`` that were created in ``span``."""
+    """Returns the index ranges for the given statuses, limited to creation times in ``span``."""
     if span.lower >= span.upper:
         return []
     return [

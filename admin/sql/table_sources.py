@@ -436,7 +436,7 @@ _STREAMS: dict[str, Column] = {
 
 
 class _SubscriptionRow(NamedTuple):
-    """A stream subscription, which is stored as an object of a built-in service under ``key``."""
+    """A stream subscription and its key. Each one is stored as an object of a built-in service."""
 
     key: str
     found: Subscription
@@ -450,7 +450,7 @@ def _subscription_ranges(need: ScanRequirements, partition_count: int) -> list[R
 
 
 def _subscription_row(key: str, entry: StateEntry) -> _SubscriptionRow | None:
-    """Decodes a state entry, or returns None if it holds only cursors."""
+    """Decodes a subscription from a state entry. Returns None for entries that hold cursors."""
     if entry.key != MAIN.encode():
         return None
     return _SubscriptionRow(key, decode_subscription(entry.value))
@@ -510,7 +510,7 @@ _RULE_ROW = msgspec.msgpack.Decoder(RuleRow).decode
 def _hooks(
     view: ReadView, need: ScanRequirements, ranges: list[Range]
 ) -> Iterator[list[tuple[str, Hook]]]:
-    """Yields all hooks with their names."""
+    """Yields batches of ``(name, hook)`` pairs."""
     for batch in view.scan(ranges):
         yield list(hooks_in({raw.key.decode(): _RULE_ROW(raw.value) for raw in batch}).items())
 

@@ -1,8 +1,8 @@
 """Key ranges in the ``targets`` index, which sorts invocations by service, object and time.
 
-Each key contains the creation time and id, as well as the service name and object key unless they
-are long enough to be hashed. A service's objects are adjacent. Invocations are sorted by creation
-time within each object, or within the service if it has no keys.
+Each index key contains the service name, object key, creation time and invocation id. Long service
+names and object keys are hashed. A service's objects are adjacent. Invocations are sorted by
+creation time within each object, or within the whole service if it isn't keyed.
 """
 
 from perdure.admin.sql.key_ranges import (
@@ -41,7 +41,7 @@ def target_ranges(need: ScanRequirements, count: int) -> list[Range]:
 
 
 def object_range(partition: int, group: bytes, span: Span) -> Range:
-    """Returns the range of an object's invocations that were created in ``span``.
+    """Returns the index range for one object, limited to creation times in ``span``.
 
     ``group`` must be prefixed with the table id.
     """

@@ -54,12 +54,12 @@ def last_failure(failure: AttemptFailure) -> str:
 
 
 def command_type(type_code: int) -> str:
-    """Returns the type's name without its category, such as ``Run`` or ``GetLazyState``."""
+    """Returns a journal entry type's base name, such as ``Run`` or ``GetLazyState``."""
     return type_name(type_code).removesuffix("Completion")
 
 
 def future_json(future: Future) -> str:
-    """Returns the tree of completions and signals that a future waits for."""
+    """Serializes a future as a JSON tree of the completions and signals that it waits for."""
     return to_json(_future(future))
 
 
@@ -72,7 +72,7 @@ def event_type(event: Event) -> str:
 
 
 def event_json(event: Event) -> str:
-    """Returns an event as JSON, with its type as ``ty``."""
+    """Serializes an event as JSON. The ``ty`` field holds the event type."""
     document: Document = {"ty": event_type(event)}
     if event.awaiting is not None:
         document["awaiting_on"] = _future(event.awaiting)

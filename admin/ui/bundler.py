@@ -96,7 +96,7 @@ def _function(path: str, source: str, files: dict[str, str]) -> str:
 
 
 def _relative(path: str, file: str) -> str:
-    """Returns the relative specifier with which ``file`` imports ``path``."""
+    """Returns the import specifier for ``path``, relative to the module at ``file``."""
     return _way(path, posixpath.dirname(file))
 
 

@@ -41,7 +41,7 @@ class BrowserGuard(msgspec.Struct, frozen=True, kw_only=True):
     is_read_only: bool = False
 
     def check(self, method: str, target: str, headers: Headers) -> None:
-        """Checks a request's headers.
+        """Rejects unsafe browser requests, based on their headers.
 
         Raises:
             CrossSiteRequest: the request may come from another site, or is a write from a browser

@@ -83,7 +83,7 @@ class Site:
 
     Args:
         path: The path prefix that a proxy adds, if known.
-        decoder_url: The payload decoder, which the content security policy lets pages connect to.
+        decoder_url: The payload decoder's URL. The content security policy allows its origin.
     """
 
     def __init__(self, path: str = "", decoder_url: str | None = None) -> None:

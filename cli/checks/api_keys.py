@@ -18,7 +18,7 @@ _DAY_MS = 86_400_000
 
 
 def check_api_keys(client: AdminClient, clock: Clock) -> Iterator[Finding]:
-    """Reports API keys that haven't been used recently, if the caller may list them."""
+    """Reports API keys that haven't been used recently. Yields nothing if listing keys fails."""
     try:
         keys = cast("list[dict[str, Any]]", client.get("/perdure/keys")["keys"])
     except AdminApiError:

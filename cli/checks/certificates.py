@@ -24,7 +24,7 @@ _DAY_S = 86_400
 
 
 def check_certificates(config: Config, clock: Clock) -> Iterator[Finding]:
-    """Checks every certificate in the configuration."""
+    """Checks the configured certificates' validity periods, private keys and CA signatures."""
     cluster = config.cluster
     now = datetime.fromtimestamp(clock.now_ms() / 1000, UTC)
     for file in certificate_files(config):

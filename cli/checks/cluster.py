@@ -1,4 +1,4 @@
-"""Checks the status that a running node reports for its cluster, and the clocks of all nodes."""
+"""Checks a running cluster for reported problems, low disk space and clock skew."""
 
 import http.client
 from collections.abc import Callable, Iterator, Mapping
@@ -53,7 +53,7 @@ def check_cluster(document: Document) -> Iterator[Finding]:
 
 
 def check_disk_reserve(client: AdminClient, url: str) -> Iterator[Finding]:
-    """Reports the node's free disk space, as a warning if only the disk reserve is left."""
+    """Reports the node's free disk space, and warns if only the disk reserve is left."""
     if (disk := read_disk(client)) is None:
         return
     if disk["is_full"]:

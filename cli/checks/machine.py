@@ -56,8 +56,8 @@ _CONTAINER_MARKS = (".dockerenv", "run/.containerenv")  # created by Docker and 
 def check_settings(config: Config, *, has_users: bool = True) -> Iterator[Finding]:
     """Checks that the settings are consistent, and that the files they refer to are readable.
 
-    If ``has_users`` is true, the machine may have other users, so secrets mustn't be
-    world-readable.
+    ``has_users`` means that the machine may have other users. In that case, world-readable secret
+    files are reported too.
     """
     cluster = config.cluster
     found = [
@@ -131,7 +131,7 @@ def _secret(setting: str, path: Path | None) -> Iterator[Finding]:
 
 
 def _tls(config: Config) -> Iterator[Finding]:
-    """Reads the cluster's certificates in the same way as the node."""
+    """Checks the cluster's TLS files by loading them the way the node does."""
     certificate, key, authority = (
         config.cluster.tls_certificate_file,
         config.cluster.tls_key_file,
@@ -145,7 +145,7 @@ def _tls(config: Config) -> Iterator[Finding]:
 
 
 def _http_tls(config: Config) -> Iterator[Finding]:
-    """Loads the certificates for clients and services in the same way as the node."""
+    """Checks the ``tls`` and ``invoker`` certificates by loading them the way the node does."""
     try:
         open_certificate(config.tls)
     except PerdureError as error:
@@ -168,7 +168,7 @@ def _identity(config: Config) -> Iterator[Finding]:
 
 
 def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[Finding]]:
-    """Checks the data directory. Returns whether a node is using it, and the findings."""
+    """Checks the data directory. Returns whether it is in use, and a list of findings."""
     folder = config.base_dir / config.node_name
     where = str(folder)
     if not os.path.exists(folder):
@@ -222,7 +222,7 @@ def check_folder(config: Config, *, has_users: bool = True) -> tuple[bool, list[
 
 
 def _empty(folder: Path) -> Finding:
-    """Reports an empty data directory, with a warning if the node may have been renamed."""
+    """Reports an empty or missing data directory, and warns if the node may have been renamed."""
     what = (
         "the directory is empty"
         if folder.exists()
@@ -275,7 +275,7 @@ def check_disk(config: Config, clock: Clock) -> Iterator[Finding]:
 
 
 def check_ports(config: Config, *, is_running: bool) -> Iterator[Finding]:
-    """Checks that the node's ports accept connections if it is running, or are free if not."""
+    """Checks that a running node's ports are reachable, or that a stopped node's are free."""
     callers = [
         ("ingress.bind-address", config.ingress.bind_address),
         ("admin.bind-address", config.admin.bind_address),
@@ -391,7 +391,7 @@ def _connect(address: Address) -> str | None:
 
 
 def existing_folder(path: Path) -> Path:
-    """Returns the path, or its nearest parent that exists."""
+    """Returns ``path`` if it exists, and its nearest existing ancestor otherwise."""
     path = path.absolute()
     while not os.path.exists(path):  # unlike Path.exists, this never raises PermissionError
         path = path.parent
@@ -444,7 +444,10 @@ def _is_world_readable(path: Path) -> bool:
 
 
 def is_container(root: Path = Path("/"), environment: Mapping[str, str] = os.environ) -> bool:
-    """Returns whether this process runs in a container, where there are no other users."""
+    """Returns whether this process is running in a container.
+
+    The checks assume that a container has no other users.
+    """
     return "KUBERNETES_SERVICE_HOST" in environment or any(
         (root / each).exists() for each in _CONTAINER_MARKS
     )

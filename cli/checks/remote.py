@@ -40,8 +40,8 @@ _ADVICE: dict[type[PerdureError], str] = {
 async def check_members(config: Config, clock: Clock, entropy: Entropy) -> list[Finding]:
     """Checks that the other nodes in ``cluster.members`` respond and accept this node.
 
-    An unreachable node is a warning, as in the cluster's status. It is critical if every check
-    fails.
+    An unreachable node is reported as a warning, as it is in the cluster status. If the check fails
+    for every node, the result is critical.
     """
     others = [(name, at) for name, at in config.cluster.members if name != config.node_name]
     if not others:
@@ -78,7 +78,7 @@ async def _check_member(fabric: Fabric, name: str, address: str) -> Finding:
 
 
 async def check_etcd(config: Config, clock: Clock) -> list[Finding]:
-    """Checks all etcd endpoints, and whether the cluster exists there."""
+    """Checks the health of each etcd endpoint, and whether the cluster has been provisioned."""
     if not config.etcd.endpoints:
         return []
     from perdure.cluster.control.cluster_register import read_cluster

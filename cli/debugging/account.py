@@ -21,7 +21,7 @@ _LISTED_MAX = 5  # applies to non-determinism warnings and to stacks
 
 
 class Account(msgspec.Struct, kw_only=True):
-    """The report on a replay. Its fields are also the ``--json`` output."""
+    """A report of a replay's outcome. It is also serialized as the ``--json`` output."""
 
     id: str
     target: str

@@ -43,12 +43,12 @@ _REPLAY = (Invocation.drive.__code__, Invocation._unwind.__code__, HandlerThread
 
 
 class NotReplayed(RuntimeError):
-    """Raised at the prompt for an operation that only the replayed handler may perform."""
+    """Raised when a step, call or other durable operation is run from the debugger prompt."""
 
 
 @contextmanager
 def rejecting_prompt_calls() -> Iterator[None]:
-    """Makes durable operations raise ``NotReplayed`` if a debugger is evaluating them."""
+    """Makes durable operations raise ``NotReplayed`` when called from a debugger prompt."""
     with ExitStack() as stack:
         for owner, name, reason in _GUARDED:
             method = vars(owner)[name]

@@ -18,7 +18,7 @@ class ReplayStopped(Exception):
 
 
 def find_editor() -> Any:
-    """Returns the debugger that has launched or attached to this process, or None."""
+    """Returns the pydevd debugger that is attached to this process, or None."""
     pydevd = sys.modules.get("pydevd")
     return None if pydevd is None else pydevd.get_global_debugger()
 
@@ -38,7 +38,7 @@ def stop_in_editor(debugger: Any, stack: Stack) -> None:
 
 @contextmanager
 def _without_tracing(pydevd: Any, thread: object) -> Iterator[None]:
-    """Keeps the debugger from stopping a second time, in this module's own frames."""
+    """Suspends tracing, so that the debugger doesn't stop again in this module's own frames."""
     state = pydevd.set_additional_thread_info(thread)
     uses_monitoring = getattr(pydevd, "PYDEVD_USE_SYS_MONITORING", False)  # since Python 3.12
     if uses_monitoring:

@@ -21,7 +21,7 @@ _STEPPING = ("s", "step", "n", "next", "unt", "until", "r", "return", "run", "re
 
 
 class ReplayDebugger(pdb.Pdb):
-    """Steps through the program's code, and skips perdure and the standard library."""
+    """A debugger that steps through user code, skipping perdure and the standard library."""
 
     def __init__(self) -> None:
         super().__init__(skip=["perdure"], nosigint=True)
@@ -75,7 +75,7 @@ class ReplayDebugger(pdb.Pdb):
         return self._step_request
 
     def stop_watching(self) -> None:
-        """Ignores breakpoints, so that the handler's cleanup code doesn't stop at them."""
+        """Disables breakpoints, so that they don't trigger in the handler's cleanup code."""
         sys.settrace(None)
         sys.breakpointhook = lambda *_, **__: None
         self.quitting = True  # for other threads

@@ -49,7 +49,7 @@ _ID_CHARACTERS = 8
 
 
 def default_path(subject: Subject) -> Path:
-    """Returns a file in ``tests/``, or in the current directory if there is no such folder."""
+    """Returns the default test path: in ``tests/`` if it exists, else in the current directory."""
     folder = Path("tests") if Path("tests").is_dir() else Path()
     return folder / f"test_{_name(subject)}.py"
 
@@ -114,7 +114,10 @@ def _name(subject: Subject) -> str:
 
 
 def _locate(program: str, folder: Path) -> str:
-    """Returns a Python expression for the program, with file paths relative to the test."""
+    """Returns the Python expression that the generated test uses to locate ``program``.
+
+    File paths are made relative to ``folder``, which contains the test.
+    """
     path, colon, app = program.partition(":")
     if not path.endswith(".py"):
         return repr(program)

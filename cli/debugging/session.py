@@ -121,9 +121,9 @@ class Session:
             raised = self._run_step(choice, debugger)
 
     def _run_step(self, choice: str, debugger: ReplayDebugger | None) -> list[Stack]:
-        """Runs the step that ``choice`` selects on this machine, by default the failing step.
+        """Runs a step locally. ``choice`` selects the step, and defaults to the failing one.
 
-        Returns the stacks to debug if the step raises an exception, and otherwise an empty list.
+        Returns the stacks to debug if the step raises an exception, and an empty list otherwise.
         """
         if (step := self._choose_step(choice)) is None:
             return []
@@ -197,7 +197,7 @@ class Session:
 
 
 def check_sdk(subject: Subject) -> None:
-    """Raises ``CannotDebug`` if another SDK has recorded the journal."""
+    """Raises ``CannotDebug`` if the journal was recorded by an SDK other than perdure's."""
     sdk = subject.description.sdk_version
     if sdk and not sdk.startswith(OWN_SDK):
         raise CannotDebug(

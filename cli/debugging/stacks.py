@@ -1,4 +1,4 @@
-"""The stacks in which the debugger can stop, with the most relevant first."""
+"""Collects the call stacks that the debugger can open, with the most relevant first."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,7 +23,7 @@ class Stack(NamedTuple):
 
     @property
     def location(self) -> str:
-        """The innermost line, such as ``shop.py:41 in buy``."""
+        """The innermost frame's location, such as ``shop.py:41 in buy``."""
         frame, line = self.frames[-1]
         return f"{Path(frame.f_code.co_filename).name}:{line} in {frame.f_code.co_name}"
 
@@ -65,7 +65,10 @@ def _describe_failing(replay: Replay, step: ReplayedCommand) -> str:
 
 
 def find_step_stacks(name: str, error: BaseException) -> Iterator[Stack]:
-    """Yields stacks for a locally run step's exception, its causes and its group members."""
+    """Yields the stacks of an exception raised by a step that ran locally.
+
+    Chained exceptions and the members of exception groups are included.
+    """
     pending, seen = [(f"Step {name} raised ", error)], set[int]()
     while pending:
         prefix, error = pending.pop()

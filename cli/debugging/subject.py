@@ -41,7 +41,7 @@ class CannotDebug(click.ClickException):
 
 
 class Failure(msgspec.Struct, frozen=True):
-    """The last failed attempt."""
+    """The error from a failed attempt, as reported by the admin API."""
 
     message: str = ""
     stacktrace: str = ""
@@ -51,7 +51,7 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 class Event(msgspec.Struct, frozen=True):
-    """A failed attempt, pause or suspension."""
+    """An event in an invocation's history: a failed attempt, a pause or a suspension."""
 
     failure: Failure = Failure()
 
@@ -71,7 +71,7 @@ class Reason(msgspec.Struct, frozen=True):
 
 
 class StepAttempts(msgspec.Struct, frozen=True):
-    """An unfinished step that has failed attempts."""
+    """Identifies an unfinished step that has failed at least once."""
 
     step: str
     command_index: int | None = None
@@ -183,7 +183,7 @@ def fetch_subject(admin: JournalClient, invocation: str) -> Subject:
 
 
 def read_subject(file: Path) -> Subject:
-    """Reads a file that the UI has exported, or a journal from ``perdure check --save``.
+    """Loads an invocation from a UI export, or from a journal saved by ``perdure check --save``.
 
     Raises:
         CannotDebug: The file is unreadable, corrupt or in another format, or contains no journal.

@@ -8,10 +8,10 @@ from perdure.core.errors import DataDirectoryTooNew
 
 
 async def read_cluster(store: MetadataStore) -> ClusterMeta | None:
-    """Returns the cluster's register, or None before the cluster is provisioned.
+    """Reads the ``cluster`` register. Returns None if the cluster hasn't been provisioned.
 
     Raises:
-        DataDirectoryTooNew: a later release created it.
+        DataDirectoryTooNew: the cluster's format is too new for this release.
     """
     register = await store.get(CLUSTER_KEY)
     if register is None:

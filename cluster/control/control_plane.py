@@ -124,10 +124,10 @@ class ControlPlane:
         self._leaving: list[NodeId] = []
 
     def nodeset(self, partition: int) -> QuorumRule:
-        """Chooses the replicas and the quorum rule of the next segment that this node opens.
+        """Chooses the replicas and quorum rule for a partition's next log segment.
 
         Raises:
-            PartitionUnavailable: the usable log servers are not a write quorum.
+            PartitionUnavailable: too few log servers are usable to form a write quorum.
         """
         cluster, partitions = self.membership.cluster, self.membership.partitions
         assert cluster is not None
@@ -155,7 +155,7 @@ class ControlPlane:
         return rule
 
     def common_apply_version(self) -> int:
-        """Returns the highest apply version that every member has reported supporting."""
+        """Returns the highest apply version supported by all members, according to gossip."""
         return min(
             (self.detector.report_of(node).apply_version for node in self.membership.members()),
             default=1,
@@ -176,7 +176,7 @@ class ControlPlane:
         ]
 
     def writable_nodes(self) -> list[str]:
-        """Returns the names of the members that haven't reported that they are read-only."""
+        """Returns the names of all members, except those that report being read-only."""
         return [
             self.membership.nodes[node].name
             for node in self.membership.members()
@@ -297,9 +297,9 @@ class ControlPlane:
         await self._serve_storage()
 
     async def _serve_storage(self) -> None:
-        """Makes this node's log available for new segments, unless its disk was marked lost.
+        """Makes this node's log server eligible for new segments, unless its disk is marked lost.
 
-        The log must already be open.
+        The local log must already be open.
         """
         node = self.membership.me.node
         known = self.membership.nodes[node]

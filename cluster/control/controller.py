@@ -31,7 +31,7 @@ CONTROLLER_PAUSE_MS = 50
 
 
 def view(membership: Membership, detector: FailureDetector) -> View | None:
-    """Returns the cluster as this node sees it, or None before the cluster's register was read."""
+    """Returns this node's view of the cluster, or None until the cluster register is read."""
     cluster = membership.cluster
     if cluster is None:
         return None
@@ -43,9 +43,9 @@ def view(membership: Membership, detector: FailureDetector) -> View | None:
 
 
 class Controller:
-    """Places replicas and leaders, and drains nodes.
+    """Assigns replicas and leaders to nodes, and drains nodes.
 
-    Every node with the admin role runs one, but only one of them is active at a time.
+    Every node with the admin role runs a controller, but only one controller is active at a time.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class Controller:
         self._wake_event.set()
 
     async def run(self) -> None:
-        """Makes decisions until cancelled."""
+        """Reevaluates the cluster on every tick or wake-up, until cancelled."""
         while True:
             try:
                 async with asyncio.timeout(CONTROLLER_TICK_MS / 1000):

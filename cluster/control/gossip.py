@@ -1,4 +1,4 @@
-"""Connects the failure detector to a timer and the transport."""
+"""Drives the failure detector from a timer, and exchanges its gossip with other nodes."""
 
 import asyncio
 from collections.abc import Callable
@@ -54,7 +54,7 @@ class Gossiper:
         self._perform(self.detector.set_members(nodes))
 
     async def run(self) -> None:
-        """Runs the ticks of the failure detector until cancelled."""
+        """Ticks the failure detector every ``FD_TICK_MS`` until cancelled."""
         while True:
             asleep_at = self._clock.monotonic()
             await asyncio.sleep(FD_TICK_MS / 1000)

@@ -22,7 +22,10 @@ COPY_RETRY_MS_MAX = 60_000
 
 
 class LogMover:
-    """Copies one segment at a time, to leave most disk and network bandwidth for calls."""
+    """Copies closed log segments off lost and draining disks.
+
+    Segments are copied one at a time, which leaves most disk and network bandwidth for calls.
+    """
 
     def __init__(self, plane: ControlPlane, server: LogServer, supervisor: Supervisor) -> None:
         self._plane = plane

@@ -60,10 +60,10 @@ class Identify(Request[Peer], frozen=True, tag=0x0205):
 
 
 def make_running_check(transport: Transport) -> IsRunning:
-    """Returns a function that checks whether the process in a node's register is still running.
+    """Returns a function that checks whether a node's registered process is still running.
 
-    The function asks the process at the node's address for its identity. It works even before this
-    process has joined the cluster.
+    The check sends ``Identify`` to the node's address, so it works even before this process has
+    joined the cluster.
     """
 
     async def is_running(node: NodeId, known: NodeMeta) -> bool:
@@ -90,7 +90,7 @@ class Joined(msgspec.Struct, frozen=True):
 
 
 async def provision(store: Registers, proposed: ClusterMeta) -> ClusterMeta:
-    """Creates the cluster's register. If it exists already, it is returned unchanged."""
+    """Creates the cluster register if it doesn't exist yet, and returns its current value."""
     created = await edit_register(
         store, CLUSTER_KEY, ClusterMeta, lambda known: proposed if known is None else None
     )
@@ -167,7 +167,7 @@ async def _find_cluster(store: Registers, name: str, marker: Marker | None) -> C
 
 
 async def _check_name_is_free(plan: StartPlan, known: NodeMeta, is_running: IsRunning) -> None:
-    """Prevents an empty disk from taking over the name of a node that is still running."""
+    """Raises ``MembershipRefused`` if the node that owns this name is still running."""
     if await is_running(plan.node, known):
         raise MembershipRefused(
             f"node {plan.node} is already running as {known.name!r} at {known.addresses.fabric}: "
@@ -190,9 +190,9 @@ def _marker(cluster: ClusterMeta, plan: StartPlan) -> Marker:
 async def _publish(
     store: Registers, plan: StartPlan, seen: NodeMeta | None, registers: dict[str, Versioned]
 ) -> NodeMeta | None:
-    """Writes the planned value to the node's register, provided that it still equals ``seen``.
+    """Writes ``plan.value`` to the node's register if the current value is still ``seen``.
 
-    Returns the register's new value, or None if another process changed it first.
+    Returns the new value, or None if another process changed the register first.
     """
     edited = await edit_register(
         store,
@@ -225,7 +225,7 @@ def _log_joined(plan: StartPlan) -> None:
 
 
 def decode_nodes(registers: dict[str, Versioned]) -> dict[NodeId, NodeMeta]:
-    """Decodes the registers with the prefix ``nodes/``."""
+    """Decodes ``nodes/`` registers into a map from node ID to ``NodeMeta``."""
     return {
         NodeId(int(key.removeprefix(NODES_PREFIX))): msgspec.msgpack.decode(
             value.value, type=NodeMeta
@@ -247,19 +247,19 @@ class Membership(RegisterCache):
         self._on_partition: list[Callable[[int, PartitionMeta], None]] = []
 
     def on_nodes(self, callback: Callable[[], None]) -> None:
-        """Registers a callback for changes of any node's register."""
+        """Adds a callback that runs whenever any node's register changes."""
         self._on_nodes.append(callback)
 
     def on_partition(self, callback: Callable[[int, PartitionMeta], None]) -> None:
-        """Registers a callback for each new value of a partition's register."""
+        """Adds a callback that runs whenever any partition's register changes."""
         self._on_partition.append(callback)
 
     def members(self) -> list[NodeId]:
-        """Returns the nodes that were not removed."""
+        """Returns the sorted IDs of all nodes that haven't been removed."""
         return [node for node, value in sorted(self.nodes.items()) if not value.is_removed]
 
     def is_host_leaving(self) -> bool:
-        """True if all nodes of this node's host are being removed."""
+        """Returns whether every node on this host is being removed."""
         own = self.nodes[self.me.node]
         return own.is_leaving and host_edits.is_leaving(self.nodes, own.host_name)
 
@@ -284,7 +284,7 @@ class Membership(RegisterCache):
         self.notify_changed(f"{PARTITIONS_PREFIX}{partition}")
 
     def record_partition(self, partition: int, register: Versioned) -> None:
-        """Records a value that this process has read or written itself."""
+        """Caches a partition register that this process has just read or written."""
         self.record(f"{PARTITIONS_PREFIX}{partition}", register)
 
     def partition_register(self, partition: int) -> Versioned | None:

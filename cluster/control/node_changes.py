@@ -36,7 +36,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
-    """The status of a replacement or removal: its next steps and the cluster state behind them."""
+    """The next steps of a replacement or removal, and the cluster state used to plan them."""
 
     seen: Situation
     quorums: Quorums
@@ -163,10 +163,9 @@ class NodeChanges:
         )
 
     async def _check_voters(self, progress: Progress) -> None:
-        """Postpones the metadata move while the new voters can't reach each other.
+        """Postpones the plan's voter change if the new voters can't reach each other.
 
-        The cause may be a brief stall rather than a firewall, so the change waits instead of
-        failing.
+        The cause may be a brief stall rather than a firewall, so the plan waits instead of failing.
         """
         plan, seen = progress.plan, progress.seen
         if plan.voters is None:
@@ -216,5 +215,5 @@ def _has_had(value: NodeMeta, disks: Collection[str]) -> bool:
 def _if_same_run(
     seen: NodeMeta, edit: Callable[[NodeMeta], NodeMeta], known: NodeMeta
 ) -> NodeMeta | None:
-    """Skips the edit if the node has started again since the plan was made."""
+    """Applies ``edit``, or returns None if the node has restarted since the plan was made."""
     return edit(known) if known.generation == seen.generation else None

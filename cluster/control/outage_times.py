@@ -20,7 +20,7 @@ class OutageTimes:
         self._led_at: dict[int, float] = {}
 
     def observe(self, view: View) -> None:
-        """Records which nodes were heard from since the last tick, and which partitions are led."""
+        """Records the current time for nodes with a new heartbeat and partitions with a leader."""
         now = self._clock.monotonic()
         for node in view.nodes:
             if view.detector.has_fresh_heartbeat(node):

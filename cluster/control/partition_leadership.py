@@ -80,7 +80,7 @@ class Replica(Protocol):
         ...
 
     def retire(self) -> None:
-        """Stops permanently, with no further callbacks, as this node is no longer a replica."""
+        """Stops the replica for good once it is unassigned. No further callbacks are made."""
         ...
 
     async def take_over(
@@ -110,7 +110,7 @@ class Replica(Protocol):
         ...
 
     def pause(self, is_paused: bool) -> None:
-        """Sets whether the leader holds off starting new invocation attempts."""
+        """Pauses or resumes the dispatch of new invocation attempts."""
         ...
 
     async def drain(self) -> None:
@@ -122,11 +122,11 @@ class Replica(Protocol):
         ...
 
     def step_down(self, epoch: int, reason: str) -> None:
-        """Stops leading and follows the log. Waiting proposals get an unknown outcome."""
+        """Reverts to being a follower. Pending proposals complete with an unknown outcome."""
         ...
 
     def positions(self) -> ReplicaPositions:
-        """Returns how far the replica has applied and stored the log."""
+        """Returns the replica's progress, including its applied and durable LSNs."""
         ...
 
 
@@ -137,7 +137,7 @@ class _Slot(msgspec.Struct):
 
 
 class PartitionLeaderships:
-    """Leads or follows each partition that this node is a replica of."""
+    """Manages this node's partition replicas, switching each between leader and follower."""
 
     def __init__(
         self,
@@ -166,7 +166,7 @@ class PartitionLeaderships:
     # --- Events -----------------------------------------------------------------------------------
 
     def on_partition(self, partition: int, meta: PartitionMeta) -> None:
-        """Handles a newer value of the partition's register."""
+        """Handles a change to a partition's register, opening a local replica if needed."""
         slot = self._slots.get(partition)
         if slot is None:
             sets = meta.replicas
@@ -185,7 +185,7 @@ class PartitionLeaderships:
         self._notify(partition, lambda core: core.on_announced(epoch))
 
     def on_log_stopped(self, partition: int, reason: str) -> None:
-        """Called when this leader's segment accepts no more records."""
+        """Called when this leader's log segment stops accepting records."""
         self._notify(partition, lambda core: core.on_log_stopped(reason))
 
     def on_broken(self, partition: int, reason: str) -> None:
@@ -195,11 +195,11 @@ class PartitionLeaderships:
             self._perform(slot, slot.core.on_broken(reason))
 
     def on_repaired(self, partition: int) -> None:
-        """Called when a broken replica has emptied its tables, and can get new ones."""
+        """Called when a broken replica has cleared its tables and is ready to bootstrap again."""
         self._notify(partition, LeadershipCore.on_repaired)
 
     def on_gap(self, partition: int) -> None:
-        """Called when the log has been trimmed past the replica's tables, so it needs new ones."""
+        """Called when a replica needs new tables because the log was trimmed past its position."""
         self._notify(partition, LeadershipCore.on_gap)
 
     def _on_message(self, peer: Peer, message: Message, respond: Respond) -> None:
@@ -217,8 +217,8 @@ class PartitionLeaderships:
     def tick(self, own: Report) -> None:
         """Ticks all partitions and updates this node's gossip report.
 
-        Call this on every tick of the failure detector. The report is ``own`` with the replicas and
-        the clock filled in.
+        Call this on every tick of the failure detector. ``own`` is the base report, to which the
+        replica and clock fields are added.
         """
         now = self._now()
         for slot in [*self._slots.values()]:
@@ -230,12 +230,12 @@ class PartitionLeaderships:
     # --- State ------------------------------------------------------------------------------------
 
     def state(self, partition: int) -> ReplicaState:
-        """Returns the state of a partition on this node."""
+        """Returns the state of a partition's local replica, or ``IDLE`` if there isn't one."""
         core = self.core(partition)
         return core.state if core is not None else ReplicaState.IDLE
 
     def led(self) -> list[tuple[int, int]]:
-        """Returns the partitions that this node leads, with their epochs."""
+        """Returns ``(partition, epoch)`` for each partition that this node leads."""
         return [
             (partition, slot.core.epoch)
             for partition, slot in sorted(self._slots.items())

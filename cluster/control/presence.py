@@ -33,9 +33,9 @@ def absent_nodes(nodes: Nodes) -> tuple[AbsentNode, ...]:
 
 
 async def check_silent(transport: Transport, nodes: Sequence[AbsentNode]) -> None:
-    """Raises ``MembershipRefused`` if any of these nodes responds.
+    """Raises ``MembershipRefused`` if any of the given nodes responds.
 
-    A process with an empty disk at a node's address doesn't count as that node.
+    A process that has started at a node's address with an empty disk doesn't count as that node.
     """
     probes = (_probe(transport, each.node, each.address) for each in nodes)
     for each, response in zip(nodes, await asyncio.gather(*probes), strict=True):
@@ -48,7 +48,7 @@ async def check_silent(transport: Transport, nodes: Sequence[AbsentNode]) -> Non
 
 
 async def _probe(transport: Transport, node: NodeId, address: str, retries: int = 2) -> str:
-    """Describes how the node responds, or returns an empty string if it doesn't."""
+    """Contacts a node, and describes its response. Returns "" if the node is absent."""
     try:
         found = (await transport.request_at(address, Identify(), _TIMEOUT_S)).node
     except Unreachable:

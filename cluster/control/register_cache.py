@@ -64,7 +64,7 @@ class RegisterCache:
         raise NotImplementedError
 
     def get(self, key: str) -> Versioned | None:
-        """Returns the latest known value."""
+        """Returns the cached value of the register ``key``, or None."""
         return self._newest.get(key)
 
     def notify_changed(self, key: str) -> None:
@@ -74,7 +74,7 @@ class RegisterCache:
             self._has_changes.set()
 
     def record(self, key: str, register: Versioned) -> None:
-        """Records a value that this process has read or written, if it is newer."""
+        """Caches ``register`` and calls ``on_register``, if it is newer than the cached value."""
         known = self._newest.get(key)
         if known is not None and register.version <= known.version:
             return
@@ -147,7 +147,10 @@ class RegisterCache:
 
 
 def _check(key: str, known: Versioned, register: Versioned | None) -> None:
-    """Checks that a register is not older than ``known``, which was seen before the read."""
+    """Raises ``MetadataRegressed`` if ``register`` is missing or older than ``known``.
+
+    ``known`` must have been cached before the read began.
+    """
     if register is None or register.version < known.version:
         raise MetadataRegressed(
             f"metadata key {key} had version {known.version} and is now at "

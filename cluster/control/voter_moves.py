@@ -1,9 +1,9 @@
-"""Starts changes of the metadata voters, either for an operator or automatically.
+"""Changes the set of metadata voters, either at an operator's request or automatically.
 
 The ``voters`` register records whether the cluster may choose its own voters. If the register is
-missing, that is allowed only for the initial quorum, because any later quorum must have been chosen
-by an operator under an earlier release. A restore discards the operator's choice along with the
-voters.
+missing, automatic changes are allowed only while the initial quorum is in use: any later quorum
+must have been chosen by an operator under an earlier release. A restore resets both the voters and
+the operator's choice.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ VOTERS_KEY = "voters"
 
 
 class VoterPolicy(msgspec.Struct, frozen=True):
-    """The value of the ``voters`` register."""
+    """Whether voters are chosen automatically. This is stored in the ``voters`` register."""
 
     is_automatic: bool
     # The number of the quorum that was current when the policy was set.
@@ -50,13 +50,13 @@ class VoterPolicy(msgspec.Struct, frozen=True):
 
 
 async def read_quorum_register(store: MetadataStore) -> Quorums:
-    """Returns the current and the next quorum."""
+    """Reads the ``quorum`` register, which holds the current quorum and any planned successor."""
     register = await store.get(QUORUM_KEY)
     return decode_quorums(register.value) if register is not None else Quorums()
 
 
 async def is_automatic(store: MetadataStore, quorums: Quorums) -> bool:
-    """True if the cluster may choose its voters."""
+    """Returns whether the cluster may change its metadata voters automatically."""
     register = await store.get(VOTERS_KEY)
     policy = msgspec.msgpack.decode(register.value, type=VoterPolicy) if register else None
     return _is_automatic(policy, quorums)
@@ -91,7 +91,10 @@ async def keep_policy(store: MetadataStore, quorums: Quorums) -> bool:
 
 
 async def move_from(store: MetadataStore, seen: Quorums, target: Quorum) -> None:
-    """Starts a move to ``target``, unless another move has started since ``seen`` was read."""
+    """Starts moving the metadata to the ``target`` quorum.
+
+    Does nothing if the ``quorum`` register has changed since ``seen`` was read.
+    """
     await edit_register(
         store,
         QUORUM_KEY,
@@ -113,7 +116,7 @@ async def check_voters(store: MetadataStore, voters: Iterable[NodeMeta]) -> None
 def plan_quorum(
     nodes: Nodes, voters: Collection[NodeId], fingerprint: str, entropy: Entropy
 ) -> Quorum:
-    """Builds a quorum of these nodes for ``begin_move``, with members ordered by node id."""
+    """Builds the target quorum for ``begin_move`` from ``voters``, ordered by node id."""
     values = [nodes[node] for node in sorted(voters)]
     positions = range(1, len(values) + 1)
     return Quorum(

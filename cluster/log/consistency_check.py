@@ -88,7 +88,10 @@ class _HeldRange(msgspec.Struct, frozen=True):
 
 
 class Verifier:
-    """Compares local and remote replicas. If throttled, it sleeps between windows."""
+    """Compares a log's replicas, one window of records at a time.
+
+    If ``is_throttled`` is true, it sleeps between windows.
+    """
 
     def __init__(
         self, server: LogServer, transport: Transport | None = None, *, is_throttled: bool = False
@@ -99,7 +102,7 @@ class Verifier:
         self._share = VERIFY_THROTTLED_SHARE if is_throttled else 1.0
 
     async def verify(self, partition: int, meta: PartitionMeta) -> list[SegmentReport]:
-        """Returns a report for each segment of the chain.
+        """Verifies each segment of a partition's log, and returns one report per segment.
 
         Raises:
             LogDamaged: this node's log can't be read.
@@ -142,7 +145,10 @@ class Verifier:
         upper: int,
         findings: "_Findings",
     ) -> None:
-        """Compares one window. Removes members from ``members`` that no longer respond."""
+        """Compares the replicas' records in ``[lower, upper)``, and adds problems to ``findings``.
+
+        Replicas that stop responding are removed from ``members``.
+        """
         digests: dict[Member, list[Extent]] = {}
         for member in list(members):
             extents = await self._digest(member, key, (lower, upper, DIGEST_EXTENT_RECORDS))
@@ -164,9 +170,10 @@ class Verifier:
     async def _settled_states(
         self, segment: SegmentMeta, partition: int
     ) -> tuple[dict[Member, _HeldRange], int]:
-        """Returns the members that respond, and the committed tail up to which to compare.
+        """Returns each responding replica's state, and the committed tail to verify up to.
 
-        Replicas learn of commits a little later than the writer, so this waits briefly for them.
+        Replicas learn of commits slightly after the writer, so this waits briefly for them to catch
+        up.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + VERIFY_CATCH_UP_MS / 1000

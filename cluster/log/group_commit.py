@@ -128,7 +128,7 @@ class WalWriter:
         self._after_sync.append(callback)
 
     def stage(self, frame: Frame, on_durable: Callable[[], None] | None) -> None:
-        """Adds a frame to the next group. ``on_durable`` is called after its sync."""
+        """Adds a frame to the next group. ``on_durable`` is called once the group is synced."""
         size = FRAME_HEADER_BYTES + sum(map(len, frame.body))
         self._staged.append(_Staged(frame, size, on_durable))
         self._staged_bytes += size
@@ -164,7 +164,7 @@ class WalWriter:
         )
 
     def close(self) -> None:
-        """Stops all timers. Staged frames are not written."""
+        """Stops the writer and cancels its timers. Frames that are still staged aren't written."""
         self._is_failed = True
         for timer in (self._mark_timer, self._full_timer):
             if timer is not None:

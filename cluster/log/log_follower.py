@@ -147,7 +147,7 @@ class Follower:
         self._early_polls = _EARLY_POLLS if ports.transport is not None else 0
 
     def use_chain(self, register: Versioned) -> None:
-        """Adopts a register value that the caller has already read."""
+        """Updates the segment chain from a partition register that the caller has already read."""
         self._meta = decode_meta(register)
         self._ports.server.on_chain(self._partition, self._meta, register.version)
         self._core.on_chain(self._meta, register.version)
@@ -312,7 +312,7 @@ class Follower:
         self._read_tail(key)
 
     def _read_tail(self, key: SegmentKey) -> bool:
-        """Reads the tail of the local replica; returns True if it has moved."""
+        """Rereads the local replica's tail, and returns whether it has moved."""
         state = self._ports.server.tail(key)
         return state is not None and self._core.on_tail(key, state)
 
@@ -380,10 +380,11 @@ class Follower:
                 self._release_only_copy(transport, segment.writer, state)
 
     def _release_only_copy(self, transport: Transport, writer: Writer, state: SegmentState) -> None:
-        """Makes the synced records of a segment's only replica readable.
+        """Advances the committed tail of a single-replica segment to cover its synced records.
 
-        As long as the writer is running, syncing a record commits it (I-7). Writers up to release
-        0.5.0 report the commit only with the next batch, which never comes in an idle log.
+        As long as the writer is running, syncing a record commits it (I-7). But in release 0.5.0
+        and earlier, writers report the commit only with the next batch, so an idle log's last
+        records would stay unreadable.
         """
         peer = transport.session(writer.node)
         if peer is not None and peer.writer == writer and state.kgt < state.durable_tail:

@@ -51,7 +51,7 @@ AckReceiver = Callable[[StoreAck | StoreRefused], None]
 
 
 class LogServer:
-    """Runs ``ReplicaCore`` against the disk, holding back each response until its sync (I-3)."""
+    """Persists the changes that ``ReplicaCore`` makes, and responds only after syncing (I-3)."""
 
     def __init__(self, replicas: ReplicaCore, writer: WalWriter) -> None:
         self.replicas = replicas  # exposed for reading only
@@ -63,7 +63,7 @@ class LogServer:
 
     @property
     def member(self) -> Member:
-        """The node and disk of these replicas."""
+        """The node and disk that identify this log server in a nodeset."""
         return self.replicas.member
 
     @property
@@ -123,7 +123,7 @@ class LogServer:
     # --- For recoverers and operators -----------------------------------------------------------
 
     def answer(self, request: Message, respond: Callable[[Any], None]) -> None:
-        """Handles a state, writer confirmation, seal or repair request."""
+        """Handles a request to report segment states, confirm a writer, or seal or repair."""
         match request:
             case GetSegmentStates(refs):
                 states = tuple(map(self.replicas.state_for, refs))
@@ -199,7 +199,7 @@ class LogServer:
             self.trim(ref.key, min(up_to, state.local_tail))
 
     def on_chain(self, partition: int, meta: PartitionMeta, version: int) -> None:
-        """Closes and drops segments to match this version of the chain."""
+        """Closes and drops local segments to match the segment chain in ``meta``."""
         for segment in meta.chain:
             if segment.tail_lsn is not None:
                 tail = segment.tail_lsn - segment.base_lsn
@@ -211,10 +211,10 @@ class LogServer:
     # --- For readers ----------------------------------------------------------------------------
 
     def tail(self, key: SegmentKey) -> TailState | None:
-        """Returns how far the local replica can be read, or None if there is none.
+        """Returns a segment's readable tail, or None if this node has no replica of it.
 
-        This excludes committed records that are still being synced here. Otherwise, a follower
-        would fetch them from another node rather than wait for the local sync.
+        The tail excludes committed records that are still being synced locally. Otherwise, a
+        follower would fetch them from another node rather than wait for the sync.
         """
         segment = self.replicas.segment(key)
         if segment is None:
@@ -266,9 +266,9 @@ class LogServer:
         return Records(min(held.first_offset or upper, upper), ())
 
     def _readable(self, segment: Segment) -> int:
-        """Returns the exclusive end of the readable records.
+        """Returns the offset just past the last readable record.
 
-        Records can be looked up only after their sync. Reading them earlier would look like a hole.
+        Records can't be looked up until they are synced, so an earlier read would see a hole.
         """
         if segment.durable_tail < segment.local_tail:
             return min(segment.kgt, segment.durable_tail)

@@ -1,4 +1,4 @@
-"""The metadata key and decoding of a partition's register."""
+"""Helpers for locating and decoding a partition's metadata register."""
 
 import msgspec
 
@@ -13,7 +13,7 @@ def partition_key(partition: int) -> str:
 
 
 def decode_meta(register: Versioned | None) -> PartitionMeta:
-    """Returns the register's value, or an empty one if there is none."""
+    """Decodes a partition's register. A missing register decodes as an empty ``PartitionMeta``."""
     if register is None:
         return segment_chain.empty()
     return msgspec.msgpack.decode(register.value, type=PartitionMeta)

@@ -69,7 +69,7 @@ class ReplayIndex:
         self._frames: dict[SegmentKey, list[tuple[int, int]]] = {}
 
     def visit(self, file_seq: int, position: int, header: FrameHeader, body: bytes) -> None:
-        """Handles the next frame of the log."""
+        """Restores replica state from a frame, and indexes frames with unapplied records."""
         if header.type in (FrameType.STORE, FrameType.REPAIR):
             segment = (header.partition, header.segment)
             if not self._is_dead(segment, header.first_offset + header.record_count):
@@ -79,7 +79,7 @@ class ReplayIndex:
     def records(
         self, wal: Wal, partition: int, meta: PartitionMeta, after: int
     ) -> Iterator[Record]:
-        """Yields the records of closed segments above ``after``, in order and without gaps.
+        """Yields the records after LSN ``after`` from closed segments, in order and without gaps.
 
         Raises:
             LogDamaged: a record between ``after`` and the tail is missing (I-12).

@@ -73,7 +73,7 @@ class WrittenSegment(Protocol):
 
 
 class _Outgoing(msgspec.Struct):
-    """Stores for one node, grouped by message."""
+    """The ``Store`` requests queued for one node, split into size-limited messages."""
 
     messages: list[list[Store]] = []
     size: int = 0
@@ -114,7 +114,7 @@ class ReplicationSender:
         transport.on_session(self._on_session)
 
     def attach(self, log: WrittenSegment) -> None:
-        """Starts sending for ``log``."""
+        """Starts replicating a segment, beginning with a Hello to each connected replica."""
         self._written[log.params.key] = log
         for member in log.params.nodeset:
             if self.transport.session(member.node) is not None:
@@ -122,7 +122,7 @@ class ReplicationSender:
         self.tick_soon()
 
     def detach(self, log: WrittenSegment) -> None:
-        """Stops sending for ``log``."""
+        """Stops replicating a segment, and drops its unsent committed tail updates."""
         key = log.params.key
         self._unreleased.pop(key, None)
         self._unreleased_deferred.pop(key, None)
@@ -130,7 +130,7 @@ class ReplicationSender:
             del self._written[key]
 
     def put(self, node: NodeId, store: Store) -> None:
-        """Queues a store for the next ``flush``."""
+        """Queues ``store`` to be sent to ``node`` on the next ``flush``."""
         if (outgoing := self._outgoing.get(node)) is None:
             outgoing = self._outgoing[node] = _Outgoing()
         outgoing.add(store)
@@ -155,15 +155,18 @@ class ReplicationSender:
     def committed(self, log: WrittenSegment) -> None:
         """Schedules a message that tells the replicas of ``log`` about its new committed tail.
 
-        Batches of records also carry the tail, so a replica that is sent one in the meantime gets
-        no separate message.
+        Record batches also carry the tail, so the message is skipped for any replica that is sent a
+        batch first.
         """
         self._unreleased[log.params.key] = self._unreleased_deferred[log.params.key] = log
         if self._release_timer is None and not self._is_closed:
             self._release_timer = self._loop.call_later(RELEASE_DELAY_MS / 1000, self.release)
 
     def release(self, *, to_deferred: bool = False) -> None:
-        """Sends the committed tails, skipping deferred replicas unless ``to_deferred`` is set."""
+        """Sends new committed tails to the replicas.
+
+        Deferred replicas are skipped unless ``to_deferred`` is true.
+        """
         if self._release_timer is not None:
             self._release_timer.cancel()
             self._release_timer = None
@@ -182,13 +185,13 @@ class ReplicationSender:
             self.transport.send(node, Releases(tuple(releases)))
 
     def broadcast(self, nodeset: tuple[Member, ...], message: Message) -> None:
-        """Sends a message once to all other nodes of a nodeset. Unreachable nodes miss it."""
+        """Sends a message to every other node in ``nodeset``, without retrying on failure."""
         for member in nodeset:
             if member.node != self.transport.me.node:
                 self.transport.send(member.node, message)
 
     def tick_soon(self) -> None:
-        """Switches to the fast tick interval, because there are records in flight."""
+        """Switches to the fast tick interval. Call this when records are in flight."""
         if self._tick_timer is not None and self._is_tick_slow:
             self._tick_timer.cancel()
             self._tick_timer = None
@@ -248,10 +251,10 @@ class ReplicationSender:
                 log.on_reply(peer.node, reply)
 
     def _tick(self) -> None:
-        """Runs the periodic work of the segments that are waiting for acknowledgements.
+        """Calls ``on_tick`` on each segment that is waiting for acknowledgements.
 
-        Every ``REPLICATION_ROUND_MS``, this covers all segments, and also sends the deferred
-        replicas their records and committed tails.
+        Once every ``REPLICATION_ROUND_MS``, it ticks all segments instead, and sends records and
+        committed tails to the deferred replicas.
         """
         now = self._loop.time()
         is_round = self._is_tick_slow or now >= self._round_at

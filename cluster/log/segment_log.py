@@ -87,7 +87,7 @@ class LogBatcher:
         writer.before_flush(self._collect)
 
     def add(self, store_batch: Callable[[], None]) -> None:
-        """Calls ``store_batch`` before the next group is written."""
+        """Schedules a group commit, and calls ``store_batch`` just before it is written."""
         self._dirty.append(store_batch)
         self._writer.request_flush()
         if self.sender is not None:
@@ -107,7 +107,7 @@ class LogBatcher:
 
 
 class SegmentLog(Generic[C]):
-    """The open segment of a partition that this process leads.
+    """Appends records to the open segment of a partition that this process leads.
 
     The ``followers`` callback returns the nodes that read committed records from their own
     replicas.
@@ -163,12 +163,12 @@ class SegmentLog(Generic[C]):
 
     @property
     def tail_lsn(self) -> int:
-        """The LSN of the next record."""
+        """The LSN that the next appended record will get."""
         return self.params.base_lsn + self._core.next_offset
 
     @property
     def committed_lsn(self) -> int:
-        """The exclusive end of the committed records."""
+        """The LSN just past the last committed record."""
         return self.params.base_lsn + self._core.committed
 
     def append(
@@ -301,7 +301,7 @@ class SegmentLog(Generic[C]):
 
     @property
     def has_unacked(self) -> bool:
-        """True if a replica lacks records, or has not acknowledged them."""
+        """True if any record has yet to be sent to, or acknowledged by, a replica."""
         return self._is_dirty or self._core.retained_bytes > 0
 
     def begin_hello(self, node: NodeId) -> int | None:
@@ -338,7 +338,7 @@ class SegmentLog(Generic[C]):
         self._send(to_deferred=is_round)
 
     def release(self, *, to_deferred: bool) -> tuple[Release, list[NodeId]] | None:
-        """Tells the local replica the committed tail, and prepares that update for the others.
+        """Updates the local replica's committed tail, and builds the update for remote ones.
 
         Returns the ``Release`` message and the remote nodes to send it to, or None if no replica
         needs it. Deferred replicas are skipped unless ``to_deferred`` is set.
@@ -462,7 +462,7 @@ class SegmentLog(Generic[C]):
             self._drained.set()
 
     def _release_locally(self) -> None:
-        """Tells the local replica the committed tail, for a segment that has no other replicas.
+        """Updates the committed tail of a segment whose only replica is local.
 
         Followers on other nodes read from this replica, and it serves only the records that it
         knows to be committed.
@@ -475,7 +475,7 @@ class SegmentLog(Generic[C]):
 
 
 def _ignore(problem: ReplicaProblem) -> None:
-    """Default for ``on_problem``: does nothing."""
+    """A no-op that serves as the default ``on_problem`` callback."""
 
 
 def _no_time() -> float:

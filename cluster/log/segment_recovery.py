@@ -197,7 +197,7 @@ async def read_sealed(
 
 
 async def first_of(stream: AsyncGenerator[T, None]) -> T | None:
-    """Returns the first item of a stream and closes it."""
+    """Returns a stream's first item, or None if it is empty, and closes the stream."""
     async with aclosing(stream):
         async for item in stream:
             return item

@@ -135,7 +135,7 @@ async def take_over(
 
 
 def check_history(partition: int, meta: PartitionMeta, applied_lsn: int, epoch: int) -> None:
-    """Raises ``HistoryForsaken`` if an unsafe close discarded a record that the tables applied."""
+    """Raises ``HistoryForsaken`` if an unsafe close discarded a record already applied here."""
     if (close := segment_chain.close_that_cut_off(meta, applied_lsn, epoch)) is not None:
         raise HistoryForsaken(
             f"partition {partition} has applied record {applied_lsn} here; {close.by} closed its "
@@ -201,10 +201,10 @@ class _ChainRegister:
         return self.meta.claim
 
     async def complete_chain(self, own_claim: Claim) -> PartitionMeta:
-        """Adds the segments that are missing from a register restored from an outdated copy.
+        """Adds missing segments to a chain that was restored from outdated metadata.
 
         The segments are found on the disks that the register lists as witnesses. This waits until
-        every witness has responded or is marked lost. If any are lost, the recovery that follows
+        every witness has responded or is marked lost. If any are lost, the subsequent recovery
         blocks until an operator permits an unsafe close.
         """
         plan = self._plan
@@ -317,7 +317,10 @@ class _ChainRegister:
                 self._plan.sender.broadcast(segment.nodeset, closing)
 
     async def _check_claim(self, own_claim: Claim) -> RecoveryOverrides:
-        """Returns the current overrides, or raises ``MetadataConflict`` after a later claim."""
+        """Rereads the register, and returns the current recovery overrides.
+
+        Raises ``MetadataConflict`` if ``own_claim`` has been superseded.
+        """
         register = await self._metadata.get(self._key)
         self._remember(register, decode_meta(register))
         if self.meta.claim != own_claim:

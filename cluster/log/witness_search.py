@@ -1,6 +1,6 @@
-"""Finds log segments that are missing from metadata restored from an outdated copy.
+"""Rediscovers log segments after the metadata has been restored from an outdated copy.
 
-The segments are looked up on the surviving disks, which are called *witnesses*. See
+The missing segments are looked up on the surviving disks, which are called *witnesses*. See
 ``protocol/stale_chain.py``.
 """
 
@@ -34,7 +34,10 @@ class WitnessSearch:
     async def list_segments(
         self, partition: int, witnesses: list[Member]
     ) -> tuple[list[WitnessedSegment], tuple[Member, ...]]:
-        """Returns the partition's segments on the witnesses, and the unavailable witnesses."""
+        """Asks each witness which of the partition's segments it holds.
+
+        Returns the segments that were found, and the witnesses that were unavailable.
+        """
         request = GetSegmentStates(())
         requests = (
             query_replica(self._server, self._transport, each, request) for each in witnesses
@@ -47,7 +50,9 @@ class WitnessSearch:
         return collect_sightings(partition, states), silent
 
     async def find_base_lsn(self, sighting: WitnessedSegment) -> int | None:
-        """Returns the first LSN of a segment, or None if no witness still has one of its records.
+        """Returns a segment's first LSN, or None if no witness still has any of its records.
+
+        Each replica is sealed before it is read.
 
         Raises:
             PerdureError: a witness doesn't respond, or can't read its log.

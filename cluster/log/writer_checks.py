@@ -23,7 +23,7 @@ OnChecked = Callable[[bool], None]
 
 
 class _Check:
-    """A pending check of one segment. The ``probe`` callback checks the local replica."""
+    """A pending leadership check for one segment. ``probe`` checks the local replica."""
 
     __slots__ = ("_callbacks", "_confirmations", "is_decided", "params", "probe")
 
@@ -49,7 +49,7 @@ class _Check:
 
 
 class WriterChecks:
-    """Batches the writer checks of all segments on this node."""
+    """Batches leadership checks across all the segments that this node writes."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
@@ -59,7 +59,10 @@ class WriterChecks:
         self._waiting: dict[NodeId, list[_Check]] = {}
 
     def add(self, params: SegmentParams, probe: Callable[[], bool], on_checked: OnChecked) -> None:
-        """Calls ``on_checked`` with whether a write quorum still accepts the segment's writer."""
+        """Schedules a check that a write quorum still accepts the segment's writer.
+
+        The result is passed to ``on_checked``.
+        """
         check = self._next.get(params.ref)
         if check is None:
             if not self._next:

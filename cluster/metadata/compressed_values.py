@@ -23,7 +23,7 @@ def compress(value: bytes) -> bytes:
 
 
 def decompress(value: bytes) -> bytes:
-    """The inverse of ``compress``."""
+    """Reverses ``compress``. Uncompressed values are returned unchanged."""
     if value.startswith(_COMPRESSED):
         import lzma
 

@@ -225,10 +225,10 @@ class EtcdMetadata:
         return response
 
     async def _request(self, method: str, request: Any, kind: Any, *, may_repeat: bool) -> Any:
-        """Tries the endpoints in turn, and returns None on timeout.
+        """Sends a request to each endpoint in turn, and returns the first response.
 
-        Unless ``may_repeat`` is set, it also returns None after any attempt with an unknown
-        outcome.
+        Returns None on timeout. Unless ``may_repeat`` is set, it also returns None as soon as an
+        attempt has an unknown outcome.
         """
         deadline = self._clock.monotonic() + METADATA_CALL_MS / 1000
         while self._clock.monotonic() < deadline:
@@ -304,7 +304,7 @@ class EtcdMetadata:
         )
 
     def _on_failure(self, failure: Exception) -> None:
-        """Prepares to retry a failed call, or raises ``MetadataUnavailable`` if that is futile.
+        """Prepares to retry a failed call, or raises ``MetadataUnavailable`` if it can't succeed.
 
         The credentials are reread from their files first. If they have changed, the client
         reconnects with them, and any failure counts as retryable.
@@ -375,7 +375,7 @@ class EtcdMetadata:
 
 
 class _LoginFailed(Exception):
-    """Authentication failed, so the actual request was never sent."""
+    """Raised when authentication fails, which means that the actual request was never sent."""
 
 
 _WATCH_ENDED = (
@@ -424,7 +424,7 @@ def _is_stale(failure: grpc.RpcError) -> bool:
 
 
 def _was_not_sent(failure: Exception) -> bool:
-    """Returns True if the request can't have reached a server."""
+    """Returns whether the failure proves that the request never reached a server."""
     if isinstance(failure, _LoginFailed):
         return True
     if not isinstance(failure, grpc.aio.AioRpcError):

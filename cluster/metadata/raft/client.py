@@ -78,7 +78,10 @@ _HEDGE_SHARE = 0.5  # the fraction of the timeout after which the next member is
 
 
 class MemberUnreachable(Exception):
-    """The member can't be reached, or its response was lost. It may have handled the request."""
+    """Raised when a member is unreachable or its response is lost.
+
+    The member may still have handled the request.
+    """
 
 
 class MemberConnection(Protocol):
@@ -97,7 +100,7 @@ IsNear = Callable[[MemberConnection], bool]
 
 
 class RaftMetadata:
-    """Implements ``Registers`` over connections to the members."""
+    """Implements ``Registers`` by sending hedged requests to the Raft members."""
 
     def __init__(self, members: Sequence[MemberConnection], clock: Clock, entropy: Entropy) -> None:
         self._connections = list(members)
@@ -230,7 +233,7 @@ class RaftMetadata:
         """Returns the encoded final state of a stopped quorum.
 
         Raises:
-            MetadataUnavailable: none of its members responds, or it hasn't been stopped.
+            MetadataUnavailable: no member responds, or the quorum hasn't been stopped.
         """
         response = await self._request(Export(quorum))
         if isinstance(response, Exported):

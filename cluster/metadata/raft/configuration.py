@@ -41,7 +41,7 @@ class Quorum(msgspec.Struct, frozen=True):
     fenced: tuple[str, ...] = ()
 
     def member_number(self, name: str) -> int | None:
-        """Returns the member number of a node, or None if it is not a member."""
+        """Returns the named node's 1-based member number, or None if it isn't a member."""
         names = list(self.members)
         return names.index(name) + 1 if name in names else None
 
@@ -61,12 +61,12 @@ class Quorums(msgspec.Struct, frozen=True):
 
     @property
     def number(self) -> int:
-        """Number of the current quorum."""
+        """The current quorum's sequence number."""
         return self.current.number if self.current is not None else FIRST
 
     @property
     def restored_at_ms(self) -> int:
-        """Time of the current quorum's last restore, or 0."""
+        """When the registers were last restored from a copy, or 0 if they never were."""
         return self.current.restored_at_ms if self.current is not None else 0
 
     @property
@@ -112,7 +112,10 @@ def begin_move(known: Quorums | None, target: Quorum) -> Quorums | None:
 
 
 def finish_move(known: Quorums | None, number: int) -> Quorums | None:
-    """Makes the next quorum the current one. Returns None if there is nothing to change."""
+    """Returns the register value that completes the move to quorum ``number``.
+
+    Returns None if that move isn't in progress.
+    """
     if known is None or known.following is None or known.following.number != number:
         return None
     return Quorums(known.following, None)
@@ -124,11 +127,11 @@ def finish_move(known: Quorums | None, number: int) -> Quorums | None:
 def make_restored_quorum(
     target: Quorum, seen: Iterable[Quorums], now_ms: int, nodes: Collection[str] = ()
 ) -> Quorum:
-    """Returns ``target``, prepared as a quorum that starts from a copy of the registers.
+    """Returns a copy of ``target`` to use as the new quorum after a restore.
 
-    Its number is higher than all quorum numbers in ``seen``, and leaves a gap in case there were
-    later quorums. Nodes that were fenced before stay fenced, unless they are in ``nodes``, the
-    cluster's members according to the copy.
+    Its number is higher than any in ``seen``, with a gap in case later quorums existed. Previously
+    fenced nodes stay fenced unless they are in ``nodes``, which lists the cluster's members
+    according to the restored registers.
     """
     numbers, restored, fenced = [FIRST], [0], set(target.fenced)
     for known in seen:

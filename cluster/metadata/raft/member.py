@@ -158,7 +158,7 @@ class RaftMember:
         self._call_finished()
 
     def disconnect(self, peer: int) -> None:
-        """Called when the link to a peer has failed. Frames may have been lost."""
+        """Resets the connection to a peer after a link failure, which may have lost frames."""
         if peer in self._connections:
             self._connections[peer].reset()
 
@@ -201,7 +201,10 @@ class RaftMember:
         )
 
     def leads_alone(self) -> bool:
-        """Returns whether this member leads a quorum of one, and so can idle between commands."""
+        """Returns whether this member is the leader of a single-member quorum.
+
+        Such a member can stay idle between commands.
+        """
         return not self._connections and bool(self._core._isLeader())
 
     # --- RaftState, for the message filter --------------------------------------------------------
@@ -367,7 +370,7 @@ class MemberPorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _LibraryRandom:
-    """Replaces the library's ``random`` module."""
+    """A stand-in for the ``random`` module that makes pysyncobj draw from our ``Entropy``."""
 
     def __init__(self, entropy: Entropy) -> None:
         self._entropy = entropy

@@ -57,7 +57,7 @@ class GetStatus(msgspec.Struct, frozen=True, tag=5, array_like=True):
 
 
 class StopQuorum(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """Stops a quorum, if the register ``key`` still has this version."""
+    """Stops a quorum permanently, provided that the register ``key`` is still at ``version``."""
 
     client: int
     number: int
@@ -77,7 +77,7 @@ MemberRequest = Read | Write | ImportRegisters | Watch | GetStatus | StopQuorum 
 
 
 class Registers(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """Registers as rows of key, version and value."""
+    """The response to ``Read``, with a ``(key, version, value)`` row for each register."""
 
     applied_count: int
     registers: list[tuple[str, int, bytes]]
@@ -91,7 +91,7 @@ class Done(msgspec.Struct, frozen=True, tag=2, array_like=True):
 
 
 class Changes(msgspec.Struct, frozen=True, tag=3, array_like=True):
-    """Keys that may have changed, and the position for the next ``Watch``."""
+    """The response to ``Watch``: keys that may have changed, and the position to resume from."""
 
     # Identifies the member's process. Positions from different processes aren't comparable.
     boot: int
@@ -100,7 +100,7 @@ class Changes(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class StatusResponse(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """The member's view of the quorum."""
+    """The response to ``GetStatus``: the member's view of the quorum."""
 
     applied_count: int
     node: int
@@ -114,18 +114,18 @@ class StatusResponse(msgspec.Struct, frozen=True, tag=4, array_like=True):
 
 
 class Unavailable(msgspec.Struct, frozen=True, tag=5, array_like=True):
-    """No quorum answered in time. A write may still be executed."""
+    """Reports that no majority responded in time. A write may still take effect."""
 
 
 class Redirect(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """The quorum has stopped, and didn't execute the request."""
+    """Reports that the request wasn't executed because this quorum has been stopped."""
 
     # The encoded ``quorum`` register, which lists the successor.
     register: bytes
 
 
 class Exported(msgspec.Struct, frozen=True, tag=7, array_like=True):
-    """The encoded final state of a stopped quorum."""
+    """The response to ``Export``: the encoded final state of a stopped quorum."""
 
     content: bytes
 
@@ -161,10 +161,10 @@ def encode(message: MemberRequest | MemberResponse) -> bytes:
 
 
 def decode_request(content: bytes) -> MemberRequest:
-    """Decodes a request; raises MsgspecError if it is invalid."""
+    """Decodes a request. Raises ``MsgspecError`` if it is invalid."""
     return _request_decoder.decode(content)
 
 
 def decode_response(content: bytes) -> MemberResponse:
-    """Decodes a response; raises MsgspecError if it is invalid."""
+    """Decodes a response. Raises ``MsgspecError`` if it is invalid."""
     return _response_decoder.decode(content)

@@ -49,7 +49,7 @@ async def serve_node(
 
 
 class MemberPipe:
-    """The node's end of the pipes."""
+    """The RPC client that a node uses to talk to its metadata member process."""
 
     def __init__(self) -> None:
         self._requests: Output | None = None

@@ -93,7 +93,9 @@ def decode_settings(line: bytes) -> MemberSettings:
 async def run(
     settings: MemberSettings, requests: asyncio.StreamReader, responses: Output
 ) -> BaseException | None:
-    """Serves requests until end of input. Returns the failure that stopped it early, if any.
+    """Runs the member, serving requests until the node closes the pipe.
+
+    Returns the exception that stopped the member early, or None after a clean stop.
 
     Raises:
         PerdureError: the member can't start.

@@ -115,7 +115,7 @@ class MemberService:
     # --- Other members ----------------------------------------------------------------------------
 
     def receive(self, peer: int, frame: bytes, is_accepted: Callable[[], bool]) -> None:
-        """Passes a frame to the member, if its sender is accepted."""
+        """Passes a peer's frame to the member, or drops it if ``is_accepted`` returns False."""
         self._run_guarded(lambda: self._member.receive(peer, frame) if is_accepted() else None)
         self._schedule_tick()
 
@@ -229,7 +229,10 @@ class MemberService:
     # --- Commands ---------------------------------------------------------------------------------
 
     async def _commit(self, command: Command) -> Applied:
-        """Proposes a command until its outcome is known. The state machine ignores duplicates."""
+        """Proposes a command, retrying until its outcome is known.
+
+        Retries are safe because the state machine ignores duplicates.
+        """
         self._commits += 1
         try:
             return await self._propose(command)

@@ -1,8 +1,9 @@
-"""Provisioning and identity files of a metadata member, and the metadata backup format.
+"""Creates and reads a metadata member's on-disk files, and defines the backup format.
 
 Each member's storage is created exactly once, with a random id that all members know. A member that
 loses its storage has forgotten its votes, so it never recreates the storage automatically. Instead,
-the whole quorum is replaced, and the new members start from its final state in the ``base`` file.
+the whole quorum is replaced. The new members start from the old quorum's final state, which is
+stored in the ``base`` file.
 
 A backup is a single file with a one-line text header, a CRC (u32) of the body, and a MessagePack
 body that holds the cluster's fingerprint and all registers.
@@ -34,7 +35,7 @@ class _Backup(msgspec.Struct, frozen=True, array_like=True):
 
 
 def draw_storages(nodes: Iterable[int], entropy: Entropy) -> dict[int, str]:
-    """Returns new random storage ids for the members. Call it once per quorum."""
+    """Generates a random storage id for each member. Call this only once per quorum."""
     return {node: f"{entropy.bits(128):032x}" for node in sorted(nodes)}
 
 
@@ -133,10 +134,10 @@ def encode_backup(cluster: str, registers: dict[str, Versioned]) -> bytes:
 
 
 def decode_backup(content: bytes) -> tuple[str, dict[str, Versioned]]:
-    """Returns the cluster's fingerprint and the registers of a backup.
+    """Decodes a backup into the cluster's fingerprint and its registers.
 
     Raises:
-        DataDirectoryDamaged: this is not a backup, or it is damaged.
+        DataDirectoryDamaged: ``content`` isn't a backup, or is corrupt.
     """
     head, crc, body = content.partition(b"\n")[0], content[26:30], content[30:]
     if head + b"\n" != _BACKUP_HEAD or int.from_bytes(crc, "little") != zlib.crc32(body):
