@@ -40,7 +40,7 @@ _SECRET = _WORDS.unpack(
 
 
 class KeyMaker:
-    """Generates a client's keys, following the hints in the server's responses."""
+    """Generates a client's idempotency keys, using the hints in the server's responses."""
 
     def __init__(self, random_bits: Callable[[int], int]) -> None:
         self._random_bits = random_bits
@@ -110,7 +110,7 @@ def bucket_of(key: str) -> int:
 
 
 def encode_buckets(buckets: Iterable[int]) -> bytes:
-    """Returns the value of ``BUCKETS_HEADER``."""
+    """Encodes bucket numbers as a hexadecimal bitmap for ``BUCKETS_HEADER``."""
     return b"%x" % sum(1 << bucket for bucket in buckets)
 
 

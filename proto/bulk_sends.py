@@ -1,4 +1,4 @@
-"""The format of a bulk send, which calls a handler once for each input in a single request."""
+"""The wire format of a bulk send: a single request that calls a handler once per input."""
 
 import msgspec
 

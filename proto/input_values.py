@@ -72,7 +72,7 @@ def find_in_input(body: bytes, pointer: str) -> str | None:
 
 
 def find_default(body: bytes, pointer: str, defaults: Defaults) -> str | None:
-    """Returns the default value for a JSON Pointer if the input omits the argument it refers to.
+    """Returns the default for a JSON Pointer if the corresponding argument was omitted.
 
     Returns None if the argument is present or has no default.
     """
@@ -111,7 +111,7 @@ def make_header(body: bytes, pointers: Iterable[str], defaults: Defaults = ()) -
 
 
 def find_in_header(headers: Mapping[str, str], pointer: str) -> str | None:
-    """Returns the value that the caller has sent for a pointer, or None."""
+    """Looks up a JSON Pointer in the caller's input values header. Returns None if it is absent."""
     header = headers.get(HEADER)
     try:
         return None if header is None else _VALUES.decode(header).get(pointer)

@@ -1,4 +1,4 @@
-"""Generic edits for the cluster rules that are keyed by name: hooks and webhooks."""
+"""Helpers for editing hooks and webhooks, which the ruleset stores by name."""
 
 import re
 from collections.abc import Mapping
@@ -47,7 +47,10 @@ def without_entry(entries: Mapping[str, E], name: str, what: str) -> dict[str, E
 
 
 def find_entry(entries: Mapping[str, E], name: str, what: str) -> E:
-    """Returns the named entry, or raises ``NotFound`` with ``what`` as the kind of entry."""
+    """Returns the named entry, or raises ``NotFound``.
+
+    ``what`` names the kind of entry in the error message.
+    """
     entry = entries.get(name)
     if entry is None:
         raise NotFound(f"there is no {what} {name!r}")

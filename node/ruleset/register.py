@@ -34,7 +34,7 @@ SIGNING_KEY_BITS = 256
 
 
 class Ruleset(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """The value of the ``book`` register."""
+    """A versioned set of cluster rules, as stored in the ``book`` register."""
 
     # Incremented by every change. A partition adopts only versions newer than its own.
     version: int = 0

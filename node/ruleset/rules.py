@@ -1,4 +1,4 @@
-"""Edits to the rules that set concurrency and rate limits for pools.
+"""Validates and edits the rules that set concurrency and rate limits for pools.
 
 A pattern that starts with ``@`` applies to a shared pool. Any other pattern applies to scopes and
 limit keys, so ``*`` never matches a shared pool.
@@ -53,7 +53,7 @@ def parse_pattern(text: str) -> str:
 
 
 def version_of_rule(pattern: str, rule: Rule) -> int:
-    """Returns the lowest apply version that supports every feature that a rule uses."""
+    """Returns the minimum apply version required by the rule's features."""
     is_plain = (rule.rate, rule.queue, rule.weight, rule.idle_ms) == (None, None, 1, None)
     return FLOW_CONTROL if is_plain and not pattern.startswith("@") else SHARED_POOLS
 
@@ -108,7 +108,7 @@ def _check_version(pattern: str, known: Rule | None, expected: int | None) -> No
 
 
 def _check_values(pattern: str, rule: Rule) -> None:
-    """Checks that a rule's limits are within range."""
+    """Raises ``Unprocessable`` if any of the rule's limits is out of range."""
     if rule.rate is not None:
         starts, period_ms = rule.rate
         longest = POOL_RATE_PERIOD_MS_MAX

@@ -80,7 +80,7 @@ class Runtime(ABC):
 
     @abstractmethod
     def statistics(self) -> "RuntimeStatistics":
-        """Returns statistics of the log and the partitions. The runtime must be open."""
+        """Returns log and partition statistics. The runtime must be open."""
 
     @property
     @abstractmethod
@@ -105,7 +105,7 @@ class Runtime(ABC):
 
     @property
     def is_disk_full(self) -> bool:
-        """True if new work is rejected because no more than the disk reserve is free."""
+        """True if new work is rejected because the disk is down to its reserve or unwritable."""
         return self.disk_space.is_short or self.is_unwritable
 
     @property
@@ -121,7 +121,7 @@ class Runtime(ABC):
         self._factory.on_catalogue_change()
 
     def on_workers_changed(self, host: str, count: int) -> None:
-        """Records how many workers of a program version are connected."""
+        """Records the number of connected workers for a program version, and notifies invokers."""
         self._factory.on_workers_changed(host, count)
         for local in self.partitions:
             local.leader.invoker.on_catalogue_change()
@@ -130,15 +130,15 @@ class Runtime(ABC):
     def _route_message(
         self, source: PartitionId, target: int, sequence: int, message: Outgoing
     ) -> int:
-        """Delivers a message from a partition's outbox to the target's leader."""
+        """Delivers an outbox message to the leader of the ``target`` partition."""
 
     @abstractmethod
     def _route_applied(self, target: PartitionId, source: int, sequence: int) -> None:
-        """Acknowledges to the source's leader that the target has applied a message."""
+        """Tells the ``source`` partition's leader that ``target`` has applied a message."""
 
     @abstractmethod
     def _route_dropped(self, source: PartitionId, target: int, sequence: int) -> None:
-        """Tells the target's leader to skip messages that the source no longer has."""
+        """Tells the ``target`` partition's leader to skip messages dropped by ``source``."""
 
     @abstractmethod
     def _on_durable(self, partition: PartitionId, lsn: int) -> None:
@@ -148,7 +148,7 @@ class Runtime(ABC):
         return max((local.processor.store.apply_version for local in self.partitions), default=1)
 
     def _statistics(self, wal: Wal) -> "RuntimeStatistics":
-        """Collects the statistics that both runtimes have."""
+        """Collects the statistics common to the single-node and cluster runtimes."""
         return RuntimeStatistics(
             wal.statistics(),
             self.writer.statistics(),
@@ -165,7 +165,7 @@ class Runtime(ABC):
 
 
 class BootStatistics(msgspec.Struct, frozen=True):
-    """What recovery did when the log was opened."""
+    """Statistics about log recovery at startup."""
 
     frames_scanned: int
     records_replayed: int
@@ -205,7 +205,6 @@ class RuntimeStatistics(msgspec.Struct, frozen=True):
 
 
 def partition_statistics(local: LocalPartition) -> PartitionStatistics:
-    """Returns the statistics of a partition on this node."""
     processor = local.processor
     return PartitionStatistics(
         processor.partition, processor.statistics(), local.leader.statistics()

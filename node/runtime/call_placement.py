@@ -28,7 +28,7 @@ _SLOT_SHARE = 16
 
 
 class CallPlacement:
-    """One node's placement policy.
+    """Chooses a partition for each keyless call that this node receives from a client.
 
     Args:
         leads: Returns whether this node leads a partition.

@@ -15,7 +15,7 @@ _CROWD_SHARE = 4  # A partition is crowded once this fraction (1/n) of its slots
 
 
 class ChildPlacement:
-    """One partition's placement policy.
+    """Chooses a partition for each keyless call made by one partition's handlers.
 
     ``load`` returns the number of running or queued invocations, and the total ever started.
     """

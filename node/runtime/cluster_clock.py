@@ -1,4 +1,4 @@
-"""The wall clock for a cluster node's partitions and ingress, which tolerates clock skew."""
+"""A skew-tolerant wall clock for a cluster node's partitions and ingress."""
 
 from perdure.core.clock import Clock
 

@@ -198,7 +198,7 @@ class ClusterRuntime(Runtime):
             ) from damage
 
     def _open_partition(self, partition: PartitionId) -> None:
-        """Opens a partition's tables. Damaged ones are treated like missing ones."""
+        """Opens a partition's tables. Damaged tables are set aside and treated as missing."""
         try:
             store = self._factory.open_store(partition)
         except StoreUnreadable as error:
@@ -325,7 +325,10 @@ class ClusterRuntime(Runtime):
         return msgspec.structs.replace(shared, is_single_node=False, trims=trims)
 
     def leader_of(self, partition: PartitionId) -> NodeId | None:
-        """Returns a partition's live leader according to its register and announcements, if any."""
+        """Returns the partition's leader, or None if no live leader is known.
+
+        The leader is taken from the partition's register, unless an announcement is more recent.
+        """
         meta = self.plane.membership.partitions.get(partition)
         opened = segment_chain.open_segment(meta) if meta is not None else None
         reported = self._reported_leaders.get(partition)
@@ -345,10 +348,10 @@ class ClusterRuntime(Runtime):
         return self.plane.detector.state(NodeId(node)) is NodeState.DEAD
 
     def older_nodes(self, version: int) -> list[str]:
-        """Returns the names of the members that don't support an apply version.
+        """Returns the names of the members that don't support the given apply version.
 
-        A node that has just started has no reports yet, and never gets one from a node that is
-        down. Until a member reports, the release recorded in its register is used.
+        Until a member has sent a report, the release recorded in its register is used. Reports are
+        missing just after this node starts, and never arrive from members that are down.
         """
         nodes, report_of = self.plane.membership.nodes, self.plane.detector.report_of
 
@@ -360,7 +363,7 @@ class ClusterRuntime(Runtime):
         return [nodes[n].name for n in self.plane.membership.members() if latest(n) < version]
 
     def blocked_takeovers(self) -> dict[int, Wait]:
-        """Returns what each blocked takeover waits for, by partition."""
+        """Maps each partition with a blocked takeover to the reason for the wait."""
         return {
             partition: replica.takeover_wait
             for partition, replica in self._replicas.items()
@@ -383,13 +386,13 @@ class ClusterRuntime(Runtime):
         self.gateway.placement.measure(at_s, cpu_s, self.plane.others_busy_percent())
 
     def _raise_apply_version(self) -> None:
-        """Raises the apply version of locally led partitions to the highest that all support."""
+        """Upgrades locally led partitions to the highest apply version that all nodes support."""
         version = self.plane.common_apply_version()
         for local in self.partitions:
             local.leader.raise_apply_version(version)
 
     def _on_chain(self, partition: int, meta: PartitionMeta) -> None:
-        """Drops segments that a partition's chain no longer lists."""
+        """Drops log segments that are no longer in the partition's segment chain."""
         version = self.plane.membership.partition_version(partition)
         self.log_server.on_chain(partition, meta, version)
 
@@ -432,7 +435,7 @@ class ClusterRuntime(Runtime):
         return not is_idle or self.identity.node_id in meta.replicas.all_nodes
 
     async def discard_tables(self, partition: int) -> None:
-        """Deletes the tables that this node has kept from its time as a replica.
+        """Deletes the local tables of a partition that this node no longer replicates.
 
         Raises:
             PartitionUnavailable: The tables can't be written.
@@ -542,7 +545,7 @@ class ClusterRuntime(Runtime):
 
 
 class _PartitionDisks:
-    """Works out what lost disks mean for a partition's log, from this node's cluster view."""
+    """Assesses how lost disks affect a partition's log, using this node's view of the cluster."""
 
     def __init__(self, plane: ControlPlane) -> None:
         self._plane = plane

@@ -39,7 +39,7 @@ class CompactionSchedule:
         self._compacted_bytes = 0
 
     def observe(self, usage: Usage, now_ms: float) -> None:
-        """Records the current size. Call it regularly."""
+        """Records the tables' current disk usage. This must be called regularly."""
         if usage.commits != self._usage.commits:
             self._written_ms = now_ms
         self._usage = usage

@@ -28,14 +28,14 @@ T = TypeVar("T")
 
 
 class CompactionPorts(msgspec.Struct, frozen=True):
-    """The open tables by partition, and the thread that copies them."""
+    """The compactor's dependencies: each partition's open tables, and a thread for copying."""
 
     tables: Mapping[PartitionId, CompactableStore]
     thread: Executor
 
 
 class CompactionProgress(msgspec.Struct, frozen=True):
-    """How much of its partition's live data the running compaction has copied."""
+    """The progress of the running compaction, in bytes of live data copied."""
 
     partition: int
     copied_bytes: int
@@ -140,7 +140,10 @@ class Compactor:
         )
 
     def close(self) -> None:
-        """Cancels a running copy and starts no further step. Closing the store deletes the copy."""
+        """Stops compacting and cancels any copy in progress.
+
+        The partial copy is deleted when the store is closed.
+        """
         self._is_closed = True
         if self._run is not None and self._run.compaction is not None:
             self._run.compaction.cancel("the node is stopping")

@@ -21,7 +21,10 @@ CRASH_FILE = "CRASH"
 
 
 async def check_after_crash(folder: Path, partition_count: int) -> None:
-    """Checks the table files if the previous process crashed. Call this before opening them."""
+    """Quarantines any damaged table files if the previous process crashed.
+
+    Call this before opening the tables.
+    """
     path = folder / CRASH_FILE
     if not path.exists() or not (trace := path.read_text(errors="replace")):
         return
@@ -36,7 +39,10 @@ async def check_after_crash(folder: Path, partition_count: int) -> None:
 
 
 def record_crashes(folder: Path) -> Callable[[], None]:
-    """Clears the last crash trace and enables recording. Returns a function that disables it."""
+    """Truncates the crash file and directs ``faulthandler`` output to it.
+
+    Returns a function that disables ``faulthandler`` and closes the file.
+    """
     try:
         descriptor = os.open(folder / CRASH_FILE, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     except OSError:  # a node must be able to start with a full disk

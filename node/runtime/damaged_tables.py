@@ -12,12 +12,12 @@ log = logger("partition")
 
 
 def damaged_file(partition: int | str) -> str:
-    """Returns where a partition's damaged file is kept, relative to the data directory."""
+    """Returns the path of a partition's quarantined file, relative to the data directory."""
     return f"{PARTITIONS_FOLDER}/{partition}/data.mdb.damaged"
 
 
 class DamagedTables:
-    """The table files that this node has set aside, in this process or in an earlier one."""
+    """Tracks this node's quarantined table files, including those from before a restart."""
 
     def __init__(self, disk: Disk, partition_count: int) -> None:
         self._disk = disk
@@ -28,7 +28,7 @@ class DamagedTables:
         return frozenset(each for each in self._known if self._disk.exists(damaged_file(each)))
 
     def set_aside(self, partition: int, reason: str) -> None:
-        """Renames a partition's file, which must be closed."""
+        """Quarantines a partition's table file by renaming it. The file must be closed."""
         folder, file = f"{PARTITIONS_FOLDER}/{partition}", damaged_file(partition)
         self._disk.rename(f"{folder}/data.mdb", file)
         self._disk.sync_folder(folder)

@@ -112,11 +112,7 @@ class DiskSpace:
             log.info("disk.reserve.restored", free_bytes=self._free_bytes)
 
     def check_reserve(self) -> None:
-        """Checks that there is space for new work.
-
-        Raises:
-            DiskFull: Only the reserve is left.
-        """
+        """Raises ``DiskFull`` if free space is down to the disk reserve."""
         if self.is_short:
             raise DiskFull(
                 f"the disk is nearly full ({self._free_bytes // MIB} MiB free, "
@@ -135,7 +131,7 @@ class DiskSpace:
         )
 
     def close(self) -> None:
-        """Stops checking and compacting. Call it before the tables are closed."""
+        """Stops monitoring and compaction. Call this before closing the tables."""
         self._timer.cancel()
         self.compactor.close()
         if self.ports.compaction is not None:
@@ -163,7 +159,10 @@ class DiskSpace:
 
 
 def is_new_work(command: Command) -> bool:
-    """Returns whether a command adds data that no accepted invocation needs in order to finish."""
+    """Returns whether a command counts as new work, which may not use the disk reserve.
+
+    New work adds data that isn't needed to finish the invocations already accepted.
+    """
     match command:
         case (
             Invoke()

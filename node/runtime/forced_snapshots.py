@@ -52,7 +52,7 @@ class ForcedSnapshots:
             await plane.transport.request(node, ReplaceSnapshots(), SNAPSHOT_STORE_MS / 1000)
 
     async def aclose(self) -> None:
-        """Cancels the current round."""
+        """Cancels the snapshot replacement in progress, if any."""
         self._replies.close()
         if self._round is not None and not self._round.done():
             with suppress(PerdureError):

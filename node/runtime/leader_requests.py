@@ -28,7 +28,10 @@ _REPEATABLE = (Invoke, ClaimKey, SignalOnce)
 
 
 def invocation_of(command: Invoke, outcome: Outcome) -> InvocationId:
-    """Returns the id of the invocation that handles a call, which may be one that it joined."""
+    """Returns the id of the invocation that handles a call.
+
+    This differs from ``command.id`` if the call joined another invocation.
+    """
     joined = outcome.invocation if isinstance(outcome, Accepted | Existing) else None
     return command.id if joined is None else joined
 
@@ -61,7 +64,7 @@ def propose_once(
     on_lost: OnLost,
     is_awaited: bool = False,
 ) -> None:
-    """Proposes a command, and reports ``OutcomeUnknown`` only if it may be in the log.
+    """Proposes a command, reporting ``OutcomeUnknown`` only if the command may be in the log.
 
     After any other error, it is safe to retry on the next leader.
 
@@ -97,7 +100,8 @@ def not_found(invocation: InvocationId) -> NotFound:
 def is_repeatable(command: Command) -> bool:
     """Returns whether a command is idempotent.
 
-    Numbered signals are, because duplicates are ignored. Named signals are delivered every time.
+    Numbered signals are idempotent, because duplicates are ignored. Named signals are delivered
+    every time.
     """
     return isinstance(command, _REPEATABLE) or (
         isinstance(command, Signal) and command.index is not None
@@ -105,7 +109,7 @@ def is_repeatable(command: Command) -> bool:
 
 
 def make_repeatable(command: Command) -> Command:
-    """Raises a call's retention to the minimum needed for safe retries.
+    """Returns the command with its retention extended, if necessary, to make retries safe.
 
     If the result were deleted immediately, a retried command would run the invocation again.
     """

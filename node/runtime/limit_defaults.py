@@ -1,4 +1,4 @@
-"""Syncs the concurrency and rate limits that handlers declare into the cluster rules."""
+"""Keeps the cluster rules in sync with the concurrency and rate limits declared by handlers."""
 
 import asyncio
 
@@ -16,7 +16,7 @@ log = logger("pools")
 
 
 class LimitDefaults:
-    """Copies the limits that handlers declare into the cluster rules after each registration.
+    """Copies handlers' declared limits into the cluster rules after each registration.
 
     It also updates the rules whenever it finds them outdated, for example after an interrupted
     registration.

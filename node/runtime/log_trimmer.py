@@ -65,7 +65,7 @@ class TrimmerPorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LogTrimmer:
-    """Trims the logs of the partitions that one node leads."""
+    """A background task that trims the logs of locally led partitions."""
 
     def __init__(self, ports: TrimmerPorts) -> None:
         self._ports = ports
@@ -95,7 +95,7 @@ class LogTrimmer:
             recycle()
 
     def statistics(self) -> tuple[TrimStatistics, ...]:
-        """Returns statistics of the partitions that this node leads."""
+        """Returns trimming statistics for each partition that this node leads."""
         return tuple(
             TrimStatistics(
                 partition,

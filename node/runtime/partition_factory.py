@@ -107,11 +107,11 @@ class PartitionFactory:
         self.sources.on_catalogue_change()
 
     def on_workers_changed(self, host: str, count: int) -> None:
-        """Records how many workers of a program version are connected."""
+        """Updates the limiters with the number of connected workers for a program version."""
         self._limiters.set_workers(host, count)
 
     def announcement(self, epoch: int) -> Announce:
-        """Returns the first record for a segment that this process opened."""
+        """Returns the record that announces this process as the leader of a new log segment."""
         identity = self._identity
         return Announce(
             epoch,
@@ -169,7 +169,10 @@ class PartitionFactory:
 
 
 def _respond_to_callers(leader: Leader, invocation: InvocationId) -> None:
-    """Fails the callers that are waiting for an invocation paused until its code is fixed."""
+    """Sends an explanatory error to every caller waiting for a stuck invocation.
+
+    Such an invocation stays paused until its code is fixed.
+    """
     from perdure.node.partition.stuck_invocations import explain
 
     for waiter in tuple(leader.waiters.pop(invocation, {}).values()):

@@ -264,7 +264,7 @@ class PartitionReplica:
         self._notify(self._ports.observer().on_gap)
 
     async def discard_tables(self) -> None:
-        """Deletes the tables of a node that is no longer a replica."""
+        """Deletes the partition's local tables once this node is no longer a replica."""
         self.digest = (0, 0)
         await self._download.discard()
 
@@ -322,7 +322,7 @@ class PartitionReplica:
             self._report_broken(f"following the log failed: {failure!r}")
 
     def _check_tables(self, table_meta: Meta) -> None:
-        """Checks that this replica can continue from downloaded tables.
+        """Validates downloaded tables against this release and the partition's log history.
 
         Raises:
             HistoryForsaken: The tables include records that an unsafe close discarded.

@@ -1,4 +1,4 @@
-"""The RPC server for other nodes' requests to the partitions that this node leads."""
+"""The RPC server through which other nodes reach locally led partitions."""
 
 import asyncio
 from collections.abc import Callable
@@ -53,7 +53,7 @@ _Ticket = tuple[Writer, int]
 
 
 class PartitionRpc:
-    """Serves the messages of ``node/partition/rpc_messages.py``."""
+    """Handles the requests defined in ``node/partition/rpc_messages.py``."""
 
     def __init__(self, partitions: list[LocalPartition], transport: Transport) -> None:
         self._partitions = {local.processor.partition: local for local in partitions}

@@ -32,7 +32,10 @@ class ReadRegistry(Request[RegistryRead], frozen=True, tag=0x0421):
 
 
 class RegistryAnnouncements:
-    """Sends and serves ``ReadRegistry``. ``alive`` returns the cluster's live nodes."""
+    """The RPC client and server for ``ReadRegistry``.
+
+    ``alive`` returns the cluster's live nodes.
+    """
 
     def __init__(
         self,

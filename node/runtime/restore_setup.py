@@ -19,10 +19,10 @@ log = logger("cluster")
 
 
 def check_first_start(config: Config) -> None:
-    """Checks that starting without data doesn't abandon a backup.
+    """Prevents a node from starting empty when there is a backup to restore.
 
     Raises:
-        DataDirectoryEmpty: The destination holds a snapshot set.
+        DataDirectoryEmpty: The snapshot destination already contains a snapshot set.
     """
     destination = open_store(config.snapshots)
     newest = survey(destination).newest if destination is not None else None
@@ -41,7 +41,7 @@ def check_first_start(config: Config) -> None:
 
 
 def plan_restore(config: Config) -> tuple[Backup, Takeover]:
-    """Finds the set to restore from ``cluster.restore-from``, and plans the takeover.
+    """Finds the snapshot set at ``cluster.restore-from``, and plans the destination's takeover.
 
     Raises:
         NewerSnapshotsExist: The node's destination holds a newer set.

@@ -408,7 +408,7 @@ class RoutedGateway:
     def _wait_for_push(
         self, id: InvocationId, partition: PartitionId, waiter: Waiter, node: NodeId, ticket: int
     ) -> Cancel:
-        """Waits for the result that a leader will push, and asks for it if it doesn't come soon."""
+        """Waits for the leader to push a result, falling back to a request after a timeout."""
         cancel_request: Cancel | None = None
 
         def stop() -> bool:

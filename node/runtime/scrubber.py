@@ -110,7 +110,7 @@ class Scrubber:
             await self._forced.aclose()
 
     async def adopt(self, lsns: _Lsns, delay_ms: int) -> None:
-        """Schedules a scrub for partitions of which this node isn't a replica.
+        """Schedules a scrub for partitions that this node doesn't replicate.
 
         The node's log may still hold their records, and it may have tables left from its time as a
         replica. ``lsns`` maps each partition to the LSN of its ``ScheduleScrub`` record.
@@ -191,7 +191,7 @@ class Scrubber:
         return {each: lsn for each, lsn in lsns if lsn > done.get(each, 0)}
 
     async def _run(self, scrub_target: ScrubTarget) -> None:
-        """Scrubs a target until it has no more due scrubs."""
+        """Runs scrubs on the given target until no more are due."""
         scrub = {"tables": self._tables, "log": self._log, "snapshots": self._old_snapshots}[
             scrub_target
         ]

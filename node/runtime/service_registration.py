@@ -19,7 +19,7 @@ from perdure.node.webhooks.hooks import forward_events, forward_outdated, handle
 
 
 def check_discovered(discovered: Discovered) -> None:
-    """Validates the options that services declare in addition to their handlers.
+    """Validates the options declared by discovered services.
 
     Raises:
         PerdureError: A declaration is invalid, such as a schedule, batching rule or shared pool.
@@ -71,7 +71,10 @@ class HookRepair:
         self._is_repairing = False
 
     def start(self) -> None:
-        """Starts watching. Call this after loading the rules and before loading the registry."""
+        """Subscribes to changes to the registry and the rules.
+
+        Call this after loading the rules and before loading the registry.
+        """
         self._registry.on_change(self._repair_if_outdated)
         self._rules.on_change(self._repair_if_outdated)
 

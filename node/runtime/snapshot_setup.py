@@ -166,8 +166,7 @@ async def _take_over_destination(
 ) -> bool:
     """Starts a new generation at the snapshot destination, on the first startup after a restore.
 
-    A restored node that is read-only leaves the destination unchanged. Returns True in that case,
-    and False in all others.
+    Returns True only if this step was skipped because the restored node is read-only.
     """
     url = config.snapshots.destination
     stored = await metadata.get(TAKEOVER_KEY) if url is not None else None
@@ -232,7 +231,7 @@ class NodeSnapshots:
             self._writer = self._make_writer(self._store, destination.key_id)
 
     def add_snapshot_ports(self, ports: "ClusterPorts") -> "ClusterPorts":
-        """Adds the ports for snapshot-based log trimming and for seeding new replicas."""
+        """Returns a copy of ``ports`` set up to trim logs and seed new replicas using snapshots."""
         return replace(
             ports,
             trim_policy=trim_policy(self._config),

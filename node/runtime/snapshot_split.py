@@ -77,7 +77,7 @@ def split_set(
     entropy: Entropy,
     progress: Progress,
 ) -> SnapshotSet:
-    """Stores a copy of a set with more partitions, and returns it.
+    """Splits a snapshot set into more partitions, and stores and returns the new set.
 
     The new set is published atomically, so it is safe to call this again after an interruption.
 
@@ -153,7 +153,7 @@ def _check_space(target: SplitTarget, manifests: list[Manifest]) -> None:
 
 
 class _Job:
-    """The steps of one split, which keep their working files in ``folder``."""
+    """Performs a single split, keeping its temporary files in ``folder``."""
 
     def __init__(
         self,

@@ -45,7 +45,10 @@ class SplitSteps(Protocol):
     """A split's operations on local files and the snapshot destination. All are idempotent."""
 
     async def split(self, final: SnapshotSet, partitions: int, progress: Progress) -> SnapshotSet:
-        """Stores a set with more partitions, in a generation that hasn't started yet."""
+        """Splits the ``final`` snapshot set into the given number of partitions.
+
+        The new set is stored in a generation that hasn't started yet.
+        """
         ...
 
     async def stage(self, id: str, document: SnapshotSet, progress: Progress) -> None:
@@ -57,7 +60,7 @@ class SplitSteps(Protocol):
         ...
 
     async def start_generation(self, document: SnapshotSet) -> None:
-        """Makes the set's generation the newest one."""
+        """Starts the snapshot set's generation, making it the newest at the destination."""
         ...
 
     def settle(self, committed_id: str) -> None:
@@ -66,7 +69,7 @@ class SplitSteps(Protocol):
 
 
 async def read_split(registers: Registers) -> SplitState | None:
-    """Returns the latest split, if there has been one."""
+    """Returns the state of the latest split, or None if there has never been one."""
     stored = await registers.get(SPLIT_KEY)
     return msgspec.msgpack.decode(stored.value, type=SplitState) if stored is not None else None
 
@@ -106,7 +109,7 @@ class SplitParticipant:
             await asyncio.sleep(_POLL_S)
 
     async def run(self, take_set: TakeSet | None) -> None:
-        """Watches the register, and returns when the node has to restart."""
+        """Watches the ``split`` register, and returns when the node has to restart."""
         changed = asyncio.Event()
         unwatch = self._registers.watch(SPLIT_KEY, lambda _: changed.set())
         try:
@@ -230,10 +233,9 @@ class SplitParticipant:
     async def _edit(
         self, state: SplitState, change: Callable[[SplitState], SplitState | None]
     ) -> bool:
-        """Applies ``change`` to the ``split`` register, unless the split has moved on.
+        """Applies ``change`` to the ``split`` register if its ID and phase still match ``state``.
 
-        The register must have the same split ID and phase as ``state``. Returns whether it still
-        has them afterwards.
+        Returns whether they also match after the edit.
         """
         stage = stage_of(state)
         edited = await edit_register(

@@ -17,7 +17,7 @@ COORDINATOR_STARTS_MAX = 3
 
 
 class Phase(Enum):
-    """The phases of a split. It can be cancelled in the first two."""
+    """The phases of a split. Cancellation is possible only in ``PAUSING`` and ``SWITCHING``."""
 
     PAUSING = "pausing"  # nodes run read-only, while the coordinator splits a final set
     SWITCHING = "switching"  # nodes wait in their startup, with their old data intact
@@ -31,15 +31,15 @@ Stage = tuple[str, Phase]
 
 
 class SplitState(msgspec.Struct, frozen=True, kw_only=True):
-    """The latest split.
+    """The state of the latest split, as stored in the ``split`` register.
 
     Attributes:
-        timeout_ms: The split is cancelled if this register doesn't change for that long.
+        timeout_ms: How long the register may stay unchanged before the split is cancelled.
         ready: The nodes that have restarted in the current phase.
         progress: The current step, or the reason for the cancellation.
-        beat: Grows while a node is working, to show that it is alive.
-        document: The split set without its registers, once it is stored.
-        committed_id: The latest split that was committed, which may be an earlier one.
+        beat: A heartbeat counter, incremented while a node is working.
+        document: The new snapshot set without its registers, once it has been stored.
+        committed_id: The ID of the last committed split, which may precede this one.
     """
 
     id: str
@@ -94,7 +94,7 @@ def mark_ready(state: SplitState, node: str) -> SplitState | None:
 
 
 def report(state: SplitState, progress: str) -> SplitState:
-    """Records that a node is still working."""
+    """Records a node's progress and increments the heartbeat counter."""
     return replace(state, progress=progress, beat=state.beat + 1)
 
 
@@ -108,12 +108,12 @@ def switch(state: SplitState, document: SnapshotSet) -> SplitState:
 
 
 def commit(state: SplitState) -> SplitState:
-    """Makes the split irreversible."""
+    """Enters the committed phase, after which the split can't be cancelled."""
     return replace(state, phase=Phase.COMMITTED, progress="", committed_id=state.id)
 
 
 def finish(state: SplitState) -> SplitState:
-    """Lets the nodes start with the new partitions."""
+    """Marks the split as done, which lets the nodes start with the new partitions."""
     return replace(state, phase=Phase.DONE, ready=(), document=None)
 
 

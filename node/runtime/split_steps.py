@@ -1,4 +1,4 @@
-"""The I/O for an in-place split, on the data directory and the snapshot destination."""
+"""Performs the disk and object store I/O for an in-place split."""
 
 import shutil
 from collections.abc import Callable

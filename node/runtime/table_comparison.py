@@ -47,7 +47,7 @@ TABLES_COMPARISON_MS_MAX = 900_000
 
 
 class TableComparer:
-    """Compares this node's tables with the other replicas of each partition.
+    """Compares this node's tables with other replicas' tables, and repairs any divergence.
 
     ``interval_ms`` is the time between routine comparisons, or None to compare only on request.
     """
@@ -77,7 +77,7 @@ class TableComparer:
             local.processor.on_comparison = partial(self._start_digest, number)
 
     async def run(self) -> None:
-        """Checks all partitions of this node until cancelled."""
+        """Periodically checks each local replica for divergence, until cancelled."""
         while True:
             await asyncio.sleep(TABLES_CHECK_MS / 1000)
             for partition, replica in sorted(self._replicas.items()):

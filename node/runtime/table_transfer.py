@@ -51,7 +51,7 @@ def _accept_any(meta: Meta) -> None:
 
 
 class TableServer:
-    """Sends tables to other nodes on request."""
+    """Serves ``CopyTables`` requests by streaming a partition's tables to the requesting node."""
 
     def __init__(self, processors: list[Processor], transport: Transport) -> None:
         self._processors = {processor.partition: processor for processor in processors}
@@ -113,14 +113,17 @@ class TableDownload:
         self._lock = asyncio.Lock()  # a cancelled download may still run for a moment
 
     def require(self, first_lsn: int) -> None:
-        """Requires a download if the local tables don't reach ``first_lsn``, the log's start."""
+        """Marks a download as required if the tables need records before ``first_lsn``.
+
+        ``first_lsn`` is the oldest LSN still in the log.
+        """
         if self._processor.next_lsn < first_lsn:
             self._first_lsn = max(self._first_lsn or 0, first_lsn)
 
     def require_copy(self, sources: tuple[NodeId, ...], lsn: int) -> None:
-        """Requires a download of tables as of ``lsn`` or later, preferably from ``sources``.
+        """Marks a download as required. The new tables must have applied at least ``lsn``.
 
-        If none of those nodes responds, other sources are used.
+        The nodes in ``sources`` are preferred. If none of them responds, other sources are used.
         """
         self._first_lsn = max(self._first_lsn or 0, lsn + 1)
         self._preferred = sources
@@ -147,7 +150,7 @@ class TableDownload:
                     await asyncio.sleep(TABLES_RETRY_MS / 1000)
 
     async def discard(self) -> None:
-        """Deletes a former replica's tables. If it becomes a replica again, it starts empty.
+        """Deletes a former replica's tables, so that it starts empty if it rejoins.
 
         Raises:
             PartitionUnavailable: The tables can't be written.
@@ -161,7 +164,7 @@ class TableDownload:
             self._first_lsn = None  # the log may be enough, and there may be no other source
 
     async def start_over(self, empty_file: Callable[[], bool]) -> None:
-        """Continues with empty tables, after the processor has halted on damaged ones.
+        """Resets damaged tables to empty, and clears the processor's halted state.
 
         ``empty_file`` returns False while the damaged file is still in use.
         """
@@ -175,7 +178,7 @@ class TableDownload:
 
     @asynccontextmanager
     async def _quiet(self) -> AsyncGenerator[None]:
-        """Waits until nothing else writes to the tables, and holds back flushes."""
+        """Waits for pending writes to the tables, and suspends flushes until the block exits."""
         processor = self._processor
         async with self._lock:
             applied, idle = asyncio.Event(), asyncio.Event()
@@ -214,7 +217,7 @@ class TableDownload:
     async def _try_copy(
         self, copying: Coroutine[None, None, None], source: NodeId | str, *, is_logged: bool
     ) -> bool:
-        """Returns True if the tables were copied. A failure is logged if ``is_logged``."""
+        """Awaits a copy and returns whether it succeeded. Logs failures if ``is_logged``."""
         partition = self._processor.partition
         try:
             await copying

@@ -1,9 +1,9 @@
-"""Holds an upgrade, so that the previous release can still open the data.
+"""Puts an upgrade on hold, so that the previous release can still open the data.
 
-Everything irreversible waits for the apply version, which rises once all nodes announce a later
-one. During a hold, they keep announcing the previous release's version. The ``hold-upgrade``
-setting stores the hold in a register, and only ``finalize`` clears it, so a node that is restarted
-without the setting can't end it by accident.
+All irreversible changes are gated on the apply version, which increases only once every node
+announces a newer one. During a hold, nodes keep announcing the previous release's version. The
+``hold-upgrade`` setting stores the hold in a register, and only ``finalize`` clears it, so
+restarting a node without the setting can't end the hold by accident.
 """
 
 from collections.abc import Callable, Iterable
@@ -44,7 +44,7 @@ class UpgradeHold(WatchedRegister[_Hold]):
 
     @property
     def held_version(self) -> int:
-        """The apply version at which the upgrade is held, or 0 if it isn't.
+        """The apply version at which the upgrade is held, or 0 if there is no hold.
 
         A hold has no effect if the tables have already reached this release's version, because they
         can't return to an earlier one.
@@ -54,11 +54,11 @@ class UpgradeHold(WatchedRegister[_Hold]):
 
     @property
     def announced_version(self) -> int:
-        """The highest apply version that this node agrees to."""
+        """The apply version to announce: the held version if any, otherwise the latest."""
         return self.held_version or self._known
 
     def check(self, version: int, feature: str) -> None:
-        """Raises ``NotImplementedHere`` if the hold keeps a feature unavailable."""
+        """Raises ``NotImplementedHere`` if ``feature`` needs a version above the held one."""
         if 0 < self.held_version < version:
             raise NotImplementedHere(
                 f"{feature} are unavailable while the upgrade to release {VERSIONS[version]} is "

@@ -63,7 +63,7 @@ def check_declarations(discovered: Discovered) -> None:
 
 
 def without_declarations(discovered: Discovered) -> Discovered:
-    """Returns the services without their schedules."""
+    """Returns a copy of ``discovered`` with the schedule metadata removed from every handler."""
     replace = msgspec.structs.replace
     services: list[Service] = []
     for service in discovered.services:

@@ -37,7 +37,7 @@ def status_of(row: Schedule) -> Status:
 
 
 def next_time(row: Schedule) -> int:
-    """Returns a schedule's next planned time in Unix milliseconds, or 0 if it has none.
+    """Returns the next planned run time in Unix milliseconds, or 0 if no run is planned.
 
     The time is computed here if the partition's leader hasn't stored it yet.
     """

@@ -43,19 +43,19 @@ class Interval(msgspec.Struct, frozen=True):
     count: int | None
 
     def after(self, ms: int) -> int | None:
-        """Returns the first time after ``ms``."""
+        """Returns the first occurrence after ``ms``, or None if there is none."""
         number = self._first_after(ms)
         return self._time(number) if self.count is None or number < self.count else None
 
     def before(self, ms: int) -> int | None:
-        """Returns the last time before ``ms``."""
+        """Returns the last occurrence before ``ms``, or None if there is none."""
         number = self._first_after(ms - 1)
         if self.count is not None:
             number = min(number, self.count)
         return self._time(number - 1) if number > 0 else None
 
     def _first_after(self, ms: int) -> int:
-        """Returns the index of the first time after ``ms``, ignoring ``count``."""
+        """Returns the index of the first occurrence after ``ms``, ignoring ``count``."""
         length = _length(self.months, self.days, self.seconds)
         number = max((ms - self._time(0)) // (1000 * length), 0)  # an estimate, corrected below
         while self._time(number) <= ms:
@@ -119,7 +119,7 @@ def to_ms(moment: datetime) -> int:
 
 
 def _read_length(text: str, whole: str) -> tuple[int, int, int]:
-    """Returns the months, days and seconds of a duration."""
+    """Parses a duration into ``(months, days, seconds)``."""
     match = _DURATION.fullmatch(text.strip().upper())
     if match is not None and match["time"] != "T":
         part = {

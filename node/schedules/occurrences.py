@@ -42,11 +42,11 @@ class PlannedTimes(Protocol):
     """An ordered sequence of times that can be searched in both directions."""
 
     def after(self, ms: int) -> int | None:
-        """Returns the first time after ``ms``."""
+        """Returns the first occurrence after ``ms``, or None if there is none."""
         ...
 
     def before(self, ms: int) -> int | None:
-        """Returns the last time before ``ms``."""
+        """Returns the last occurrence before ``ms``, or None if there is none."""
         ...
 
 
@@ -239,7 +239,7 @@ def _read_omission(text: str, zone: tzinfo) -> Omission:
 
 
 def _cron_omission(text: str, zone: tzinfo) -> Omission:
-    """Returns an exclusion of the days, hours, minutes or seconds that a cron pattern matches."""
+    """Builds an exclusion for the days, hours, minutes or seconds matched by a cron pattern."""
     cron = _simulate(text, datetime(2000, 1, 1, tzinfo=UTC))
     seconds, minute, hour = ["*", *_expression(text).split()[:2]]
     if len(_expression(text).split()) == 6:

@@ -1,7 +1,7 @@
-"""Decides which of a schedule's times are due or missed, and when it runs next.
+"""Decides which of a schedule's runs are due or missed, and when the next run is.
 
-A time is missed if the node was down or overloaded for more than a few seconds past it. The
-schedule's catch-up policy determines whether it still runs.
+A run is missed if it is more than a few seconds overdue because the node was down or overloaded.
+The schedule's catch-up policy determines whether a missed run still starts.
 """
 
 import msgspec
@@ -30,7 +30,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 def decide(name: str, row: Schedule, now_ms: int) -> Decision:
-    """Plans a schedule as of ``now_ms``.
+    """Computes a schedule's due runs, missed runs and next run time as of ``now_ms``.
 
     Raises:
         ValueError: the next time can't be computed.
@@ -65,7 +65,7 @@ def decide(name: str, row: Schedule, now_ms: int) -> Decision:
 
 
 def needs_check(row: Schedule, now_ms: int) -> bool:
-    """Returns whether the stored next time has to be recomputed.
+    """Returns whether the schedule's next run time must be recomputed.
 
     This is the case if the clock was set back, or if the time zone database has changed.
     """

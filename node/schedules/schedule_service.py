@@ -59,7 +59,7 @@ Verb = Callable[[ScheduleChanges, Call], Awaitable[object]]
 
 
 class Plan(msgspec.Struct):
-    """A schedule's next planned time without jitter, or None if it has no future runs."""
+    """The result of ``put``: the next run time without jitter, or None if no run is planned."""
 
     next_at: str | None
 
@@ -134,7 +134,7 @@ class ScheduleService:
         await changes.propose(call.key, PauseSchedule(call.key, is_paused, reason))
 
     async def _trigger(self, changes: ScheduleChanges, call: Call) -> TriggeredRun:
-        """Starts a run now. Its ID is derived from the call's, so retries are idempotent."""
+        """Starts a run immediately. The run ID derives from the call ID, so retries are safe."""
         name, options = call.key, _decode(call, TriggerInput) if call.input else TriggerInput()
         row, store = changes.find(name), changes.gateway.store(key_partition_key(name))
         overlap = OVERLAPS[options.overlap] if options.overlap else row.definition.overlap

@@ -125,7 +125,7 @@ class Scheduler:
             self._counters.count(action.status)
 
     def on_catalogue_change(self) -> None:
-        """Reconciles the schedules with the deployed code."""
+        """Reconciles the stored schedules with those declared in the deployed code."""
         if self._from_code is not None and not self.is_stopped:
             self._compare_with_code(self._from_code)
 

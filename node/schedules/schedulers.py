@@ -1,4 +1,4 @@
-"""The schedulers of all partitions that this node leads."""
+"""Manages one scheduler for each partition that this node leads."""
 
 from collections.abc import Callable
 from functools import partial
@@ -36,7 +36,7 @@ class Schedulers:
         return scheduler
 
     def on_catalogue_change(self) -> None:
-        """Reconciles all schedules with the deployed code."""
+        """Reconciles each partition's schedules with those declared in the deployed code."""
         for scheduler in self._latest.values():
             scheduler.on_catalogue_change()
 

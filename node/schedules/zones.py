@@ -20,7 +20,7 @@ _WEEKDAYS = ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT")
 
 @lru_cache(maxsize=1024)
 def find_zone(name: str) -> tzinfo:
-    """Returns the time zone with a case-insensitive name such as ``Europe/Berlin``.
+    """Looks up a time zone by name, such as ``Europe/Berlin``, ignoring case.
 
     Raises:
         ValueError: there is no such zone.

@@ -1,4 +1,4 @@
-"""The coordinator of a cluster-wide snapshot, which drives all leaders through the barrier.
+"""Coordinates a cluster-wide snapshot by driving all leaders through the barrier protocol.
 
 ``cluster_barrier.py`` describes the steps, and explains why they produce a consistent cut.
 """

@@ -99,7 +99,10 @@ def delete_generation(destination: ObjectStore, folder: str) -> bool:
 
 
 def _snapshot_keys(store: ObjectStore, *prefixes: str) -> list[str]:
-    """Lists the set and snapshot objects that no manual pin needs, optionally by prefix."""
+    """Lists the object keys of sets and snapshots, excluding manually pinned ones.
+
+    If ``prefixes`` are given, only keys under those prefixes are listed.
+    """
     listed = (item.key for each in prefixes or (SETS_PREFIX, "p/") for item in store.list(each))
     keys = [key for key in listed if _SNAPSHOT_KEY.fullmatch(key)]
     pinned = read_pinned_keys(store)

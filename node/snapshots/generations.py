@@ -1,4 +1,4 @@
-"""Generations, which give each cluster that has used a destination a separate namespace.
+"""Generations: a separate namespace for each cluster that has used a snapshot destination.
 
 ```
 cluster.json, p/, sets/             generation 1 (``snapshot_format.py``)
@@ -76,7 +76,7 @@ def open_folder(destination: ObjectStore, folder: str) -> ObjectStore:
 def list_all_sets(
     destination: ObjectStore, generations: list[Generation]
 ) -> Iterator[tuple[Generation, SnapshotSet]]:
-    """Yields the sets of these generations, newest first. Older ones are read only on demand."""
+    """Lazily yields the snapshot sets in the given generations, newest first."""
     for generation in generations:
         store = open_folder(destination, generation.folder)
         for document in list_sets(store, generation.fingerprint):

@@ -25,7 +25,10 @@ INDEX = "the destination's index"
 
 
 def reencrypt_documents(store: ObjectStore) -> int:
-    """Re-encrypts the documents of all generations that use an older key. Returns their number."""
+    """Re-encrypts every document that uses an older key, across all generations.
+
+    Returns the number of documents that were re-encrypted.
+    """
     destination = store.destination if isinstance(store, OwnGeneration) else store
     if not isinstance(destination, SealedStore) or len(destination.key_ids) < 2:
         return 0

@@ -13,7 +13,7 @@ class CutDone(Message, frozen=True, tag=0x040D):
 
 
 class CutStep(Request[CutDone], frozen=True, tag=0x040E):
-    """Requests the next step of the cut ``token`` for partitions that the receiver leads."""
+    """Asks a leader to run one barrier step on ``partitions``. ``token`` identifies the cut."""
 
     token: int
     step: str
@@ -35,7 +35,7 @@ class StoreCut(Request[CutStored], frozen=True, tag=0x0410):
 
 
 class ReleaseCut(Message, frozen=True, tag=0x0411):
-    """Aborts a cut, so that the receiver resumes."""
+    """Tells a leader to abort a cut and resume its partitions."""
 
     token: int
 

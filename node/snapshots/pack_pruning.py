@@ -29,7 +29,7 @@ from perdure.storage.object_store import ObjectStore
 
 
 def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> list[str]:
-    """Returns the keys of packs that no snapshot uses, and that no later one can use.
+    """Returns the object keys of packs that no current or future snapshot can use.
 
     Raises:
         PerdureError: A manifest can't be read, so its packs are unknown.
@@ -64,7 +64,7 @@ def find_unused_packs(store: ObjectStore, partition: int, fingerprint: str) -> l
 
 @contextmanager
 def _keeping_older_if_refused(unused: set[str], lsn: int) -> Generator[None]:
-    """Lets pruning continue if the block is denied access to a snapshot's manifest.
+    """Suppresses ``ObjectStoreRefused`` from reading a manifest, so that pruning can continue.
 
     This happens if the manifest's encryption key is gone. The snapshot's packs are then unknown, so
     all packs up to its ``lsn`` are removed from ``unused``. Pruning can't wait for the snapshot to

@@ -36,7 +36,7 @@ class PinKeeper:
         self._considered: set[str] = set()  # sets that need no automatic pin from this process
 
     async def pin(self, name: str, *, dry_run: bool = False) -> Pin:
-        """Pins a set of any generation until it is unpinned.
+        """Pins the named snapshot set indefinitely. The set may be in any generation.
 
         Raises:
             PerdureError: There is no such set, or it can't be restored.
@@ -53,7 +53,7 @@ class PinKeeper:
         return pin
 
     async def unpin(self, name: str, *, dry_run: bool = False) -> SnapshotSet:
-        """Removes all pins of a set, and returns the set.
+        """Removes all pins from the named snapshot set, and returns the set.
 
         Raises:
             PerdureError: There is no such set, or the store can't be used.
@@ -94,7 +94,7 @@ class PinKeeper:
                 await self._remove(pin, "erasure")
 
     async def holding_erased(self, lsns: Mapping[int, int]) -> list[str]:
-        """Returns the manually pinned sets, of any generation, that hold erased data."""
+        """Returns the names of manually pinned sets that contain erased data, in any generation."""
 
         def read(store: ObjectStore) -> list[Pin]:
             own = pins.read_pins(store, self._fingerprint)
@@ -150,7 +150,7 @@ class PinKeeper:
         return self.known
 
     def _find(self, name: str, own: ObjectStore) -> tuple[ObjectStore, SnapshotSet]:
-        """Returns a set and the store of its generation. This call blocks."""
+        """Returns the named snapshot set and the store that contains it. This call blocks."""
         stores = [(own, self._fingerprint)]
         if isinstance(own, OwnGeneration):
             number = own.find().number

@@ -1,4 +1,4 @@
-"""Pins, which exempt snapshot sets from retention: what to pin, and how pins are stored.
+"""Policy and storage for pins, which protect snapshot sets from automatic deletion.
 
 Functions that take a store are blocking and idempotent. See "Pins" in DESIGN.md.
 """
@@ -117,7 +117,7 @@ def make_pin(store: ObjectStore, document: SnapshotSet, kind: PinKind, now_ms: i
 
 
 def save_pin(store: ObjectStore, pin: Pin) -> None:
-    """Saves a pin, unless the set already has one of this kind.
+    """Saves a pin, unless its snapshot set already has a pin of the same kind.
 
     Raises:
         SnapshotNotFound: The set was deleted first.
@@ -178,13 +178,13 @@ def remove_pin(store: ObjectStore, pin: Pin) -> None:
 def read_oldest_lsn(
     store: ObjectStore, partition: int, snapshot: Retained, fingerprint: str
 ) -> int:
-    """Returns the lowest LSN for which any object of a snapshot was uploaded."""
+    """Returns the LSN of the oldest object that a snapshot uses, including reused packs."""
     packs = read_manifest(store, partition, snapshot, fingerprint).packs
     return min([snapshot.lsn, *(lsn_of(pack_key(partition, pack.name)) for pack in packs)])
 
 
 def read_pinned_keys(store: ObjectStore) -> set[str]:
-    """Returns the keys of all objects that the manual pins of a generation need."""
+    """Returns the keys of all objects protected by a generation's manual pins."""
     keys, owner = set[str](), read_owner(store)
     for pin in read_pins(store, owner.fingerprint) if owner is not None else ():
         if pin.kind != "manual":

@@ -121,7 +121,10 @@ class Publication(msgspec.Struct, kw_only=True):
         return Read()
 
     def on_read(self, stored: tuple[Latest, str] | None) -> PublicationStep:
-        """Returns the next step, given the file's content and ETag, or None if it is missing."""
+        """Returns the next step after reading ``latest.json``.
+
+        ``stored`` holds the file's content and ETag, or is None if the file doesn't exist.
+        """
         latest, etag = stored if stored is not None else (None, None)
         known = latest.retained if latest is not None else ()
         if latest is not None and any(item.id == self.snapshot.id for item in known):
@@ -173,7 +176,7 @@ class Publication(msgspec.Struct, kw_only=True):
 
 
 def check_successor(before: Latest | None, after: Latest) -> None:
-    """Checks that ``latest.json`` may change from ``before`` to ``after`` (I-25)."""
+    """Asserts that ``after`` is a valid successor to ``before`` in ``latest.json`` (I-25)."""
     lsns = [item.lsn for item in after.retained]
     invariant(
         bool(lsns) and lsns == sorted(lsns, reverse=True),

@@ -112,7 +112,7 @@ class Upload(msgspec.Struct, frozen=True):
 
 
 class SnapshotRepository:
-    """The snapshots under one prefix, of which the newest ``retain`` per partition are kept."""
+    """Manages the snapshots under one key prefix, keeping the newest ``retain`` per partition."""
 
     def __init__(self, ports: RepositoryPorts, owner: SnapshotOwner, retain: int) -> None:
         self.owner = owner
@@ -247,7 +247,10 @@ class SnapshotRepository:
         return not await self._retry(has_older)
 
     async def delete_erased_generations(self, lsns: Mapping[int, int]) -> bool:
-        """Deletes older generations. Returns True once none holds data erased before ``lsns``."""
+        """Deletes older generations that may contain erased data. Returns True once none is left.
+
+        ``lsns`` maps each partition to the LSN before which data was erased.
+        """
         store = self._ports.store
         if not isinstance(store, OwnGeneration):
             return True
@@ -282,7 +285,7 @@ class SnapshotRepository:
             await self._retry(partial(store.delete, key))
 
     async def save_set(self, document: SnapshotSet) -> None:
-        """Saves a set, whose snapshots must already be published."""
+        """Saves a snapshot set's document. Its snapshots must already be published."""
         await self._retry(partial(put_set, self._ports.store, document))
 
     async def withdraw_if_overtaken(self, document: SnapshotSet) -> None:
@@ -310,7 +313,7 @@ class SnapshotRepository:
     # --- Steps ----------------------------------------------------------------------------------
 
     async def _upload_file(self, image: TableImage, id: str) -> Upload:
-        """Uploads the whole image in format 1, which nodes of release 0.5.0 can read."""
+        """Uploads the whole image in format 1, for compatibility with release 0.5.0."""
         chunks = await asyncio.gather(
             *(
                 self._put_chunk(image, id, number, byte_range)
@@ -322,7 +325,7 @@ class SnapshotRepository:
         return Upload(await self._retry(partial(put_manifest, self._ports.store, manifest)))
 
     async def _upload_rows(self, image: TableImage, id: str) -> Upload:
-        """Uploads the row chunks that the newest published snapshot lacks."""
+        """Uploads an image incrementally, reusing row chunks from the newest published snapshot."""
         ports, partition = self._ports, image.meta.partition
         base = await self._find_base(partition)
         reusable = await self._find_reusable(base) if base is not None else []
@@ -353,7 +356,7 @@ class SnapshotRepository:
         return Upload(snapshot, base.id if base and len(manifest.packs) > written else None)
 
     async def _find_base(self, partition: int) -> Manifest | None:
-        """Returns the manifest of the newest published snapshot, unless it can't be read."""
+        """Returns the newest published manifest, or None if it is missing or unreadable."""
         latest = await self.latest(partition)
         if latest is None or not latest.retained:
             return None
@@ -438,7 +441,7 @@ def _read_rows(image: TableImage, lower: bytes, packer: Packer) -> bytes | None:
 
 
 def _read_erased_lsn(image: TableImage) -> int:
-    """Returns the LSN of the last erasure whose data is due to be removed from files, or 0."""
+    """Returns the LSN of the latest erasure that is due for scrubbing, or 0 if there is none."""
     scrub_key = bytes([TableId.SCRUBS]) + SCRUB_KEY
     with closing(image.rows(scrub_key)) as rows:
         key, value = next(rows, (b"", b""))

@@ -62,7 +62,7 @@ _LOCK = "LOCK"
 
 
 class Target(msgspec.Struct, frozen=True, kw_only=True):
-    """The data directory to create."""
+    """Describes the data directory that a restore will create."""
 
     # This must be empty or not exist yet.
     folder: Path
@@ -123,7 +123,7 @@ def check_members(document: SnapshotSet) -> None:
 def verify_set(
     store: ObjectStore, document: SnapshotSet, progress: Callable[[SetMember], None]
 ) -> None:
-    """Downloads a whole set and checks it.
+    """Downloads an entire snapshot set and verifies its checksums.
 
     Raises:
         SnapshotDamaged, SnapshotForeign: The set can't be restored.

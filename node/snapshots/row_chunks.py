@@ -149,7 +149,7 @@ class Packer:
         return msgspec.msgpack.encode(pending)
 
     def on_stored(self, name: str, stored: Chunk) -> None:
-        """Records where the pack that ``read`` returned was stored."""
+        """Records the name and stored object of the pack last returned by ``read``."""
         self._written.append(self._pending_usage.as_pack(name, stored))
         self._pending_usage = _Usage()
 
@@ -171,7 +171,7 @@ class Packer:
 
 
 def unpack_rows(pack: Pack, content: bytes) -> list[Row]:
-    """Returns the rows that a snapshot uses from the content of a pack.
+    """Decodes a pack, and returns the rows from the chunks that the snapshot references.
 
     Raises:
         SnapshotDamaged: The pack can't be decoded, or lacks a chunk.

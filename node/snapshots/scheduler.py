@@ -163,7 +163,7 @@ class SnapshotScheduler:
             await asyncio.sleep(pause_ms / 1000)
 
     async def create(self) -> SnapshotSet:
-        """Takes a set now. The work continues even if the caller is cancelled.
+        """Takes a snapshot set immediately. The work is shielded from the caller's cancellation.
 
         Raises:
             PerdureError: The set couldn't be taken.
@@ -175,11 +175,11 @@ class SnapshotScheduler:
 
     @property
     def retain(self) -> int:
-        """The number of sets that are kept."""
+        """The number of snapshot sets to retain."""
         return self._repository.retain
 
     async def delete_before(self, lsns: Mapping[int, int]) -> bool:
-        """Deletes superseded snapshots that contain erased data. Returns True once it is all gone.
+        """Deletes superseded snapshots with erased data. Returns True once no such data is left.
 
         ``lsns`` maps each partition to the LSN before which data was erased.
 
@@ -259,7 +259,7 @@ class SnapshotScheduler:
         return self._fault or (self._last_failure if self._tested_at is None else None)
 
     async def aclose(self) -> None:
-        """Cancels requested snapshots. Unpublished uploads are deleted later."""
+        """Cancels snapshots started by ``create``. Unpublished uploads are deleted later."""
         await cancel_and_wait(*self._requests)
 
     # --- Scheduling -----------------------------------------------------------------------------
@@ -421,7 +421,7 @@ class SnapshotScheduler:
         return document
 
     async def _take_local(self) -> tuple[list[SetMember], dict[str, Versioned]]:
-        """Does the work of ``SnapshotCoordinator.take`` on a single node."""
+        """The single-node equivalent of ``SnapshotCoordinator.take``."""
         held = await take_cut(self._ports.processors(), self._writer.ports.hold)
         try:
             registers = await self._ports.read_registers()
@@ -438,7 +438,7 @@ class SnapshotScheduler:
         return await self._writer.store(held, images, retained), registers
 
     async def _check_retained(self, members: Sequence[SetMember]) -> None:
-        """Checks that the snapshots of a new set are still published.
+        """Raises ``SnapshotsUnavailable`` if any snapshot in a new set is no longer published.
 
         A snapshot that is superseded after this check is safe: it is deleted only after a grace
         period, and only if no saved set references it.

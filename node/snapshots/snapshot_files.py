@@ -78,7 +78,7 @@ class SnapshotOwner(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def claim_prefix(store: ObjectStore, owner: SnapshotOwner) -> None:
-    """Reserves the prefix for this cluster, unless it is reserved already.
+    """Marks the store's key prefix as owned by this cluster. This is idempotent.
 
     Raises:
         SnapshotForeign: The prefix belongs to another cluster.
@@ -174,7 +174,7 @@ def put_manifest(store: ObjectStore, manifest: Manifest) -> Retained:
 
 
 def retained_of(manifest: Manifest, content: bytes) -> Retained:
-    """Returns the entry for a snapshot in ``latest.json``."""
+    """Builds a snapshot's ``latest.json`` entry from its manifest."""
     return Retained(
         id=manifest.id,
         lsn=manifest.lsn,
@@ -203,7 +203,10 @@ def delete_snapshot(store: ObjectStore, partition: int, lsn: int, id: str) -> No
 
 
 def delete_upload(store: ObjectStore, partition: int, lsn: int, id: str) -> None:
-    """Deletes a snapshot that was never published and never will be, with the packs it uploaded."""
+    """Deletes an abandoned upload, including its packs.
+
+    The snapshot must be one that was never published and never will be.
+    """
     delete_snapshot(store, partition, lsn, id)
     for item in list(store.list(packs_prefix(partition))):
         if parse_pack_key(item.key) == (lsn, id):
@@ -243,7 +246,7 @@ def read_latest(store: ObjectStore, partition: int, fingerprint: str) -> Latest 
 def read_manifest(
     store: ObjectStore, partition: int, retained: Retained, fingerprint: str
 ) -> Manifest:
-    """Returns the manifest of a snapshot.
+    """Reads and verifies a snapshot's manifest.
 
     Raises:
         SnapshotDamaged, SnapshotForeign: The manifest is missing, invalid, or belongs to another
@@ -266,7 +269,7 @@ def read_manifest(
 
 
 def get_chunk(store: ObjectStore, manifest: Manifest, number: int) -> bytes:
-    """Returns the uncompressed bytes of one chunk.
+    """Downloads, verifies and decompresses one chunk of a snapshot.
 
     Raises:
         SnapshotDamaged: The chunk is missing or has changed.
@@ -298,7 +301,7 @@ def _get_data(store: ObjectStore, key: str, chunk: Chunk) -> bytes:
 
 
 def get_image(store: ObjectStore, manifest: Manifest) -> Iterator[ImagePart]:
-    """Yields the chunks of a snapshot in order, or the rows of each pack. Each part is checked."""
+    """Downloads and verifies a snapshot, yielding its file chunks in order or each pack's rows."""
     for number in range(len(manifest.chunks)):
         yield get_chunk(store, manifest, number)
     for pack in manifest.packs:
@@ -326,7 +329,7 @@ def install_snapshot(
 def read_usable_manifest(
     store: ObjectStore, partition: int, retained: Retained, fingerprint: str
 ) -> Manifest:
-    """Returns the manifest of a snapshot whose tables this release can read.
+    """Like ``read_manifest``, but also checks that this release supports the table format.
 
     Raises:
         SnapshotDamaged, SnapshotForeign: The manifest or the tables can't be used.
@@ -361,7 +364,7 @@ def check_tables(manifest: Manifest, meta: Meta) -> None:
 
 
 def read_set(store: ObjectStore, name: str, fingerprint: str) -> SnapshotSet | None:
-    """Returns the snapshot set with this name, or None.
+    """Returns the named snapshot set, or None if it doesn't exist.
 
     Raises:
         SnapshotDamaged, SnapshotForeign: The set can't be read.
@@ -395,11 +398,11 @@ def list_sets(store: ObjectStore, fingerprint: str) -> Iterator[SnapshotSet]:
 
 
 def list_snapshot_objects(store: ObjectStore, partition: int) -> list[ListedObject]:
-    """Returns all objects of a partition's snapshots, including those of failed uploads."""
+    """Lists a partition's snapshot objects, including leftovers from failed uploads."""
     return list(store.list(snapshots_prefix(partition)))
 
 
 def has_objects_before(store: ObjectStore, partition: int, lsn: int) -> bool:
-    """Returns True if any snapshot or pack of a partition was uploaded for an earlier LSN."""
+    """Returns whether the partition has any snapshot object or pack older than ``lsn``."""
     prefixes = (snapshots_prefix(partition), packs_prefix(partition))
     return any(lsn_of(item.key) < lsn for each in prefixes for item in store.list(each))

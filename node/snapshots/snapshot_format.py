@@ -161,7 +161,10 @@ class SnapshotSet(Document, frozen=True, kw_only=True):
 
 
 class Pin(SnapshotSet, frozen=True, kw_only=True):
-    """A copy of a set's document that retains the set until ``expires_ms``, or indefinitely."""
+    """A copy of a snapshot set's document, which protects the set from deletion.
+
+    The pin lasts until ``expires_ms``, or indefinitely if that is None.
+    """
 
     kind: PinKind
     expires_ms: int | None
@@ -226,12 +229,12 @@ def latest_key(partition: int) -> str:
 
 
 def snapshots_prefix(partition: int) -> str:
-    """Returns the prefix of all objects of a partition's snapshots."""
+    """Returns the key prefix under which a partition's snapshots are stored."""
     return f"p/{partition}/s/"
 
 
 def snapshot_prefix(partition: int, lsn: int, id: str) -> str:
-    """Returns the prefix of all objects of one snapshot."""
+    """Returns the key prefix for a single snapshot's manifest and chunks."""
     return f"{snapshots_prefix(partition)}{lsn:020d}-{id}/"
 
 
@@ -250,7 +253,7 @@ def packs_prefix(partition: int) -> str:
 
 
 def pack_name(lsn: int, id: str, number: int) -> str:
-    """Returns the name of a pack that this snapshot uploads. ``number`` begins at 0."""
+    """Returns the name of a pack uploaded by the given snapshot. ``number`` starts at 0."""
     return f"{lsn:020d}-{id}.{number:05d}"
 
 
@@ -267,7 +270,7 @@ def pin_key(name: str, kind: PinKind) -> str:
 
 
 def parse_set_key(key: str) -> str | None:
-    """Returns the name of the set that a set's or a pin's key refers to, or None."""
+    """Extracts the set name from the object key of a set or pin. Returns None for other keys."""
     if key.startswith(PINS_PREFIX):
         return key.removeprefix(PINS_PREFIX).partition(".")[0]
     if key.startswith(SETS_PREFIX):

@@ -1,4 +1,4 @@
-"""Tests an object store's conditional writes, which publishing a snapshot relies on.
+"""Tests an object store's support for the conditional writes used to publish snapshots.
 
 Some stores ignore conditions, and some enforce them only when writes don't race. Others allow just
 one write per second to each object, so the test retries after a delay. It judges each write by
@@ -96,7 +96,7 @@ class StoreSelfTest:
         )
 
     async def _is_overwritten(self, condition: Condition, before: StoredObject) -> bool:
-        """Writes under a condition that isn't met. Returns True if the object has changed."""
+        """Attempts a conditional write that should fail. Returns True if the object changed."""
         for _ in range(_ROUNDS_MAX):
             outcome = await self._put(condition)
             stored = await self._repeat(partial(self._store.get, self._key))

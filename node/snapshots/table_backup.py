@@ -36,11 +36,11 @@ class TableImage(Protocol):
     def size(self) -> int: ...
 
     def read(self, size: int, offset: int) -> bytes:
-        """Returns ``size`` bytes, or fewer at the end."""
+        """Reads ``size`` bytes at ``offset``, or fewer at the end of the image."""
         ...
 
     def rows(self, lower: bytes) -> Generator[Row]:
-        """Yields the rows from ``lower`` on. Close the generator before the next call."""
+        """Yields rows starting at the key ``lower``. Close the generator before calling again."""
         ...
 
     def discard(self) -> None:
@@ -49,7 +49,7 @@ class TableImage(Protocol):
 
 
 class TableBackup(Protocol):
-    """One committed state of a partition's tables."""
+    """A committed state of a partition's tables, pinned until it is copied or released."""
 
     @property
     def size(self) -> int:
@@ -57,7 +57,7 @@ class TableBackup(Protocol):
         ...
 
     def copy(self) -> TableImage:
-        """Copies the state to an image and releases it. Call this once, from any thread.
+        """Copies the state to an image, then releases the state. Call it once, from any thread.
 
         Raises:
             SnapshotDamaged: The copy doesn't contain valid tables.
@@ -71,7 +71,7 @@ class TableBackup(Protocol):
 
 
 class FolderImage:
-    """An LMDB file in its own folder."""
+    """A ``TableImage`` backed by an LMDB file in a dedicated folder."""
 
     def __init__(self, folder: Path, meta: Meta) -> None:
         self.meta = meta

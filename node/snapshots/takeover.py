@@ -1,4 +1,4 @@
-"""The takeover of a snapshot destination by a restored cluster.
+"""Lets a restored cluster take over a snapshot destination.
 
 A restore doesn't write to the destination. It only records the *head* of each destination that the
 new cluster may take over. The first writable startup then begins a new generation there, provided

@@ -1,4 +1,4 @@
-"""The snapshot writer, which copies and publishes the partitions that this node leads.
+"""The snapshot writer, which copies, uploads and publishes locally led partitions' tables.
 
 Tables are copied in the background, one partition at a time, and then uploaded and published.
 Unchanged partitions are skipped, and superseded snapshots are deleted after a grace period.
@@ -52,7 +52,7 @@ def pinned_by(sets: Sequence[SnapshotSet]) -> frozenset[str]:
 
 
 class SnapshotWriter:
-    """Writes one node's snapshots."""
+    """Uploads and publishes this node's snapshots, and deletes superseded ones."""
 
     def __init__(self, ports: SnapshotWriterPorts) -> None:
         self.ports = ports
@@ -88,11 +88,11 @@ class SnapshotWriter:
         return fresh
 
     def _check_ours(self, processor: Processor, latest: Latest) -> None:
-        """Checks that a single node isn't behind its own snapshots.
+        """Raises ``SnapshotForeign`` if a single node's tables are older than its last snapshot.
 
-        That would mean that its data directory was replaced with an older copy. The error is
-        permanent, because once the node reached the same LSN again, the old snapshots would be
-        mistaken for its current state.
+        This means that the data directory was replaced with an older copy. The error is permanent,
+        because once the node reached the same LSN again, the old snapshots would be mistaken for
+        its current state.
         """
         if latest.newest_lsn > processor.store.applied_lsn:
             self._rejection = SnapshotForeign(
@@ -156,7 +156,7 @@ class SnapshotWriter:
         return members
 
     async def delete_evicted(self) -> None:
-        """Deletes replaced snapshots after a grace period, and the packs that only they used."""
+        """Deletes superseded snapshots after a grace period, then prunes unused packs."""
         # Failures are retried on the next call. After a restart, ``collect`` deletes the rest.
         with suppress(ObjectStoreUnavailable):
             await self._delete_snapshots()
@@ -186,7 +186,7 @@ class SnapshotWriter:
             self._unpruned.remove(partition)
 
     def _check_free_space(self, waiting: Sequence[HeldPartition]) -> None:
-        """Checks that copies of the tables will fit on the disk without using its reserved space.
+        """Raises ``SnapshotsUnavailable`` if copying the tables would use the disk reserve.
 
         If the copies used the reserve, the node would reject new work until they were uploaded.
         """
@@ -215,7 +215,10 @@ class SnapshotWriter:
     async def _store_one(
         self, item: HeldPartition, image: TableImage | None, pinned: frozenset[str]
     ) -> Retained:
-        """Returns the partition's snapshot: a new one, or the last one if nothing has changed."""
+        """Uploads and publishes an image, and returns the resulting snapshot.
+
+        If ``image`` is None, the partition is unchanged and its previous snapshot is returned.
+        """
         if image is None:
             return self.latest[item.partition].retained[0]
         try:
@@ -252,7 +255,7 @@ def _epoch_of(processor: Processor) -> int:
 
 
 def discard_images(images: dict[int, TableImage]) -> None:
-    """Deletes copies that are no longer needed, and empties ``images``."""
+    """Deletes the local table copies in ``images``, leaving the dictionary empty."""
     while images:
         images.popitem()[1].discard()
 

@@ -56,7 +56,7 @@ def find_callee(catalogue: Catalogue, service: str, handler: str) -> Callee | No
 
 
 class RecordCalls:
-    """Builds the calls for the records of one source partition."""
+    """Builds ``Invoke`` commands from a source partition's records."""
 
     def __init__(
         self,

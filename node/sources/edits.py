@@ -1,4 +1,4 @@
-"""Edits to the connections and subscriptions in the cluster rules.
+"""Adds, changes and removes the connections and subscriptions in the cluster rules.
 
 Each edit returns a new ruleset. Pausing, resuming or seeking gives a subscription a new version,
 which its readers notice, so a request never has to locate them.
@@ -174,7 +174,10 @@ def _with_connection(ruleset: Ruleset, address: str, connection: Connection) -> 
 
 
 def _check_rows(ruleset: Ruleset, id: str, subscription: Subscription) -> None:
-    """Rejects overlapping outbox subscriptions, which would call the handler twice per row."""
+    """Raises ``Conflict`` if another subscription sends the same outbox rows to the same handler.
+
+    The handler would otherwise be called twice for each row.
+    """
     other = find_other_reader(ruleset, id, subscription)
     if other is not None:
         source = ruleset.subscriptions[other].source

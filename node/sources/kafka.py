@@ -161,7 +161,10 @@ class KafkaClient:
         return self.position(await self._offset_at(source_partition, int(to)))
 
     async def _offset_at(self, source_partition: str, time_ms: int) -> int:
-        """Returns the offset of the first record at or after ``time_ms``, or the end offset."""
+        """Returns the offset of the first record at or after ``time_ms``.
+
+        If there is no such record, returns the partition's end offset.
+        """
         # Query the end first, so that a record arriving between the two queries isn't skipped.
         _, end = await self._ends(source_partition)
         query = self._partition(source_partition, time_ms)
@@ -464,11 +467,11 @@ class KafkaPartition:
         self._arrived.set()
 
     def on_applied(self, position: bytes) -> None:
-        """Records the offset that can be committed."""
+        """Records the applied offset, to be committed to the consumer group later."""
         self._applied = decode_position(position)[1]
 
     def take_applied(self) -> int | None:
-        """Returns the offset to commit, if it has changed."""
+        """Returns and clears the offset to commit, or returns None if there is no new offset."""
         applied, self._applied = self._applied, None
         return applied
 
@@ -480,11 +483,7 @@ class KafkaPartition:
 
 
 def check_installed() -> None:
-    """Checks that this node can read from Kafka.
-
-    Raises:
-        SourceUnavailable: the library is missing.
-    """
+    """Raises ``SourceUnavailable`` if the confluent-kafka package isn't installed."""
     if find_spec("confluent_kafka") is None:
         raise SourceUnavailable(
             "reading from Kafka requires the confluent-kafka package on each node: pip install "
@@ -500,7 +499,7 @@ def _text(error: Exception) -> str:
 
 
 def _header_text(content: object) -> str | None:
-    """Returns the value of a header, or None if it isn't text."""
+    """Decodes a header value as UTF-8. Returns None if it isn't valid text."""
     if isinstance(content, str):
         return content
     try:
@@ -525,7 +524,7 @@ def encode_position(topic_id: str, offset: int) -> bytes:
 
 
 def decode_position(position: bytes) -> tuple[str, int]:
-    """Returns the topic's id, and the offset of the next record."""
+    """Decodes a position into the topic ID and the next record's offset."""
     topic_id, _, offset = position.decode().rpartition("/")
     return topic_id, int(offset)
 

@@ -167,7 +167,7 @@ class PartitionConsumer:
             await self._take(batch, callee)
 
     async def _begin(self, row: SourcePartition) -> bytes:
-        """Resolves and stores the position for a new subscription or a seek."""
+        """Resolves and stores the starting position, for a new subscription or after a seek."""
         subscription = self._subscription
         if subscription.seek_version:
             position = await self._client.find_position(self._source_partition, subscription.seek)
@@ -210,7 +210,7 @@ class PartitionConsumer:
             await self._capacity_freed.wait()
 
     async def _take(self, batch: SourceBatch, callee: Callee) -> None:
-        """Proposes the calls of a batch."""
+        """Converts a batch of records to calls, and proposes them to the log."""
         calls: list[Invoke] = []
         parked: list[ParkedRecord] = []
         now_ms, era = self._ports.clock.now_ms(), self._row().era

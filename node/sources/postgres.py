@@ -55,7 +55,10 @@ _TIME = (
 
 
 class RowId(NamedTuple):
-    """A row's identity. It includes the time, because IDs repeat if the table is recreated."""
+    """Identifies an outbox row by its ID and creation time.
+
+    The ID alone isn't enough, because IDs repeat if the table is recreated.
+    """
 
     id: int
     created_us: int
@@ -84,7 +87,7 @@ def check_installed() -> None:
 
 
 def encode_position(rows: Iterable[RowId]) -> bytes:
-    """Encodes the delivered rows that may still exist as a position."""
+    """Builds a position from the rows that have been delivered but may not be deleted yet."""
     return b",".join(b"%d@%d" % row for row in rows) or _NOTHING
 
 
@@ -134,7 +137,7 @@ class PostgresClient:
         return outbox
 
     async def close(self) -> None:
-        """Waits until the connections of all outboxes are closed."""
+        """Waits for the outbox readers' database connections to finish closing."""
         await asyncio.gather(*self._closing)
 
 
@@ -352,6 +355,6 @@ def _headers(text: str | bytes | None) -> tuple[tuple[str, str], ...]:
 
 
 def _text(error: "Error") -> str:
-    """Returns the message of an error, without the statement that the server quotes."""
+    """Returns a database error's message on one line, without the quoted SQL statement."""
     text = error.diag.message_primary or str(error)
     return " ".join(text.split()) or type(error).__name__

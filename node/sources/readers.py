@@ -91,7 +91,7 @@ class SourceReaders:
         return SourceLeaderTask(self, ports)
 
     def begin(self, partition: int, term: "SourceLeaderTask") -> None:
-        """Starts reading the source partitions that are assigned to ``partition``."""
+        """Starts reading the source partitions assigned to a partition that this node now leads."""
         self._terms[partition] = term
         self.update_soon()
 
@@ -176,7 +176,7 @@ class SourceLeaderTask:
         self._readers.end(self._partition)
 
     def act(self, action: Action) -> None:
-        """Reacts to completed invocations and changed subscriptions."""
+        """Wakes a consumer when invocations complete, and updates readers after a rule change."""
         if isinstance(action, SourcePartitionChanged):
             self._readers.notify_capacity(action.key)
         elif isinstance(action, SubscriptionsChanged):
@@ -205,7 +205,7 @@ class SubscriptionReader:
         self._task.cancel()
 
     def assign(self, terms: "dict[int, SourceLeaderTask]") -> None:
-        """Starts any missing consumers for the partitions that this node leads."""
+        """Starts a consumer for each locally assigned source partition that lacks one."""
         self._terms = terms
         led = self._find_led()
         if led:
@@ -228,7 +228,7 @@ class SubscriptionReader:
                 self._running[source_partition] = home, reading, task
 
     def end(self, partition: int) -> None:
-        """Stops reading for a partition that this node no longer leads."""
+        """Cancels the consumers of a partition that this node no longer leads."""
         for source_partition, (home, _, task) in list(self._running.items()):
             if home == partition:
                 task.cancel()

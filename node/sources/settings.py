@@ -42,7 +42,7 @@ class OwnOptions(msgspec.Struct, frozen=True):
 
     @staticmethod
     def read(options: Mapping[str, str]) -> "OwnOptions":
-        """Parses options that ``check_options`` has already validated."""
+        """Parses the options, which must already have been validated by ``check_options``."""
         pending_max = int(options.get(PENDING_MAX, SOURCE_PENDING_MAX))
         return OwnOptions(pending_max, options.get(ON_POISON, "park") == "park")
 

@@ -1,4 +1,4 @@
-"""Turns the stream frames that an attempt sends over its own connection into appends.
+"""Converts stream frames received on an attempt's connection into appends.
 
 A writer's first frame takes the same path as a write request, which finds or creates the stream and
 registers the writer. Later frames become compact extensions that refer to that writer.
@@ -32,7 +32,7 @@ class StreamAppends(Protocol):
     def write_first(
         self, request: Write, attempt: int, respond: Callable[[StreamResponse | PerdureError], None]
     ) -> None:
-        """Appends to a stream that may not exist yet."""
+        """Appends a writer's first messages, creating the stream if necessary."""
         ...
 
     def append(self, addition: Addition, on_done: OnAppended) -> None:
@@ -45,7 +45,7 @@ class StreamAppends(Protocol):
 
 
 class AttemptWriters:
-    """Tracks the stream writers that one attempt has opened, and appends their messages."""
+    """Tracks the stream writers opened by an attempt, and appends their messages."""
 
     def __init__(self, appends: StreamAppends, invocation: InvocationId, attempt: int) -> None:
         self._appends = appends
@@ -85,7 +85,7 @@ class AttemptWriters:
     def _introduce(
         self, state: "_WriterState", publication: Publication, count: int, on_stored: OnStored
     ) -> None:
-        """Appends a writer's first messages in this attempt."""
+        """Registers a writer with its stream, and appends its first messages in this attempt."""
         writer = state.writer
 
         def on_response(response: StreamResponse | PerdureError) -> None:
@@ -134,7 +134,7 @@ class _WriterState:
         self.end(on_stored, is_stored)
 
     def end(self, on_stored: OnStored, is_stored: bool) -> None:
-        """Completes a publication, and notifies any waiters if it was the last one pending."""
+        """Reports a publication's result. Runs the ``when_stored`` callbacks after the last one."""
         self.waiting -= 1
         if not is_stored:
             self._is_rejected = True

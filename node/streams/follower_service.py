@@ -44,7 +44,7 @@ class _Entry(msgspec.Struct, omit_defaults=True):
 
 
 class FollowerService:
-    """Registers followers with the partitions that own their streams."""
+    """Registers each follower with the partitions that own the streams it follows."""
 
     def __init__(self, services: BuiltinServices) -> None:
         self._access: StreamAccess | None = None

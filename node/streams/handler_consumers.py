@@ -1,4 +1,4 @@
-"""Runs handlers as stream consumers, with one invocation per wake.
+"""Runs handlers as stream consumers, with one invocation per *wake* (a new-content notification).
 
 The node that calls the handler renews the lease until the invocation completes. If that node stops,
 the lease expires and another node redelivers the wake. The idempotency key is unchanged, so the
@@ -35,7 +35,7 @@ class HandlerNotice(msgspec.Struct):
 
 
 def find_handler_problem(url: str, catalogue: Catalogue) -> str | None:
-    """Returns the reason why a ``service://`` URL is not a valid consumer, or None."""
+    """Validates a ``service://`` consumer URL. Returns an error message, or None if it is valid."""
     try:
         service, _, handler = parse_handler_path(url.removeprefix(HANDLER_PREFIX), catalogue)
     except (BadRequest, NotFound) as error:

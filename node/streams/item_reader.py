@@ -95,7 +95,7 @@ def _scan(
 
 
 def _cut(payload: bytes, is_json: bool, skip: int, keep: int) -> bytes:
-    """Returns the slice ``[skip:keep]`` of a payload, counting JSON messages or else bytes."""
+    """Returns ``payload[skip:keep]``, indexed by message for JSON and by byte otherwise."""
     if not is_json:
         return payload[skip:keep]
     return b",".join(map(bytes, _MESSAGES(b"[" + payload + b"]")[skip:keep]))

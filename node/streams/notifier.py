@@ -30,7 +30,7 @@ class WebhookGuard(msgspec.Struct, frozen=True):
     allows_loopback: bool = False
 
     def find_problem(self, url: str) -> str | None:
-        """Returns the reason why a URL is not allowed, or None if it is."""
+        """Checks a URL against the allowlist. Returns an error message, or None if it passes."""
         if url.startswith(HANDLER_PREFIX):
             return (
                 "only operators can subscribe handlers: use `perdure streams subscriptions create`"

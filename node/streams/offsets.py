@@ -1,6 +1,6 @@
-"""The string form of stream offsets in the Durable Streams protocol.
+"""Formats and parses stream offsets for the Durable Streams protocol.
 
-Both fields are zero-padded, so offsets within one stream sort lexicographically.
+An offset consists of two zero-padded numbers, so a stream's offsets sort lexicographically.
 """
 
 import re

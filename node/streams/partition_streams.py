@@ -118,7 +118,7 @@ class PartitionStreams:
         self.followers.start()
 
     def stop(self, error: PerdureError) -> None:
-        """Ends the term, failing waiting requests so that they can retry on the next leader."""
+        """Ends the leadership term. Pending requests fail, to be retried on the next leader."""
         self._lifetimes.stop()
         self._readers.stop(error)
         forks, self._forks = self._forks, {}
@@ -365,7 +365,10 @@ class PartitionStreams:
         self._publish(append, confirm if request.closes else respond)
 
     def _attempt(self, name: str, token: str) -> AttemptStream | None:
-        """Returns the running attempt of the stream's owner, provided that the token matches."""
+        """Returns the running attempt of the invocation that owns the stream ``name``.
+
+        Returns None if no attempt is running, or if ``token`` doesn't match.
+        """
         owner = split_stream_name(name)
         session = self._leader.invoker.session_of(owner[0]) if owner is not None else None
         attempt = session.attempt if session is not None else None

@@ -1,4 +1,4 @@
-"""Stream requests to a partition's leader, and its responses.
+"""The request and response types for stream operations on a partition's leader.
 
 They are passed as objects to a local leader, and encoded as arrays for a remote one. To stay
 compatible with other releases, add new fields only at the end.

@@ -76,7 +76,7 @@ RequestFromNode = Callable[[NodeId, PartitionId, Request], Awaitable[StreamRespo
 
 
 class StreamStatistics(msgspec.Struct, frozen=True):
-    """Statistics since startup for the streams whose partitions this node leads."""
+    """Stream statistics since startup, for the partitions that this node leads."""
 
     appended: int
     appended_bytes: int
@@ -90,7 +90,7 @@ class StreamStatistics(msgspec.Struct, frozen=True):
 
 
 class StreamAccess:
-    """The entry point through which a node accesses the streams of any partition.
+    """A node's entry point for reading and writing streams in any partition.
 
     ``call_leader`` and ``query_node`` are None if this node leads every partition. ``notify`` is
     called with the key of a subscription whose streams have changed.
@@ -152,7 +152,7 @@ class StreamAccess:
         return (await self._query_leader(PartitionId(request.partition), request)).growth()
 
     def followers(self, partition: int) -> StreamFollowers:
-        """Returns the followers of a partition on this node."""
+        """Returns the tracker for the subscriptions that follow a local partition's streams."""
         return self._local[partition][1].followers
 
     def partition(self, name: str) -> PartitionId:
@@ -296,7 +296,7 @@ class StreamAccess:
         )
 
     async def _join(self, request: Read, response: StreamResponse) -> StreamResponse:
-        """Reads a fork's inherited content from its source streams, and then its own content."""
+        """Completes a read of a fork by joining its inherited content with its own content."""
         partition = partition_of(stream_partition_key(request.name), self._count)
         begin, rewound, capacity = response.begin, response.rewound, request.bytes_max
         texts: list[bytes] = []

@@ -51,7 +51,7 @@ _FEEDS_PER_TERM = 1 << 16
 
 
 def followers_key(partition: int, partition_count: int) -> str:
-    """Returns the key of the object that stores a partition's followers."""
+    """Returns the key of the virtual object that stores a partition's followers."""
     number = 0
     while partition_of(key_partition_key(str(number)), partition_count) != partition:
         number += 1
@@ -82,7 +82,7 @@ class StreamFollowers:
         self._known: dict[bytes, tuple[_Follower, ...]] = {}
 
     def start(self) -> None:
-        """Starts a term and notifies every follower, since changes may have been missed."""
+        """Starts a leadership term, and notifies every follower in case changes were missed."""
         self._feed = self._store.applied_epoch * _FEEDS_PER_TERM
         self._numbers.clear()
         self._known.clear()

@@ -10,7 +10,7 @@ class StreamAnswered(Message, frozen=True, tag=0x0430):
 
 
 class AskStream(Request[StreamAnswered], frozen=True, tag=0x0431):
-    """Sends an encoded request for a stream to the leader of its partition."""
+    """An RPC request that carries an encoded stream request to the partition's leader."""
 
     partition: int
     request: bytes

@@ -375,7 +375,7 @@ class StreamReaders:
         return StreamResponse(StreamResult.DONE, JSON, is_closed=True, is_end=True, outcome=outcome)
 
     def _find(self, key: bytes) -> Stream | None:
-        """Returns a stream, unless it belongs to an earlier invocation with this id."""
+        """Looks up a stream, ignoring one left over from an earlier invocation with the same id."""
         stream = self._lifetimes.find(key)
         if stream is None or not stream.outcome:
             return stream

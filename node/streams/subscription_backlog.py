@@ -1,4 +1,4 @@
-"""Consumer lag metrics for the subscriptions whose partitions this node leads.
+"""Consumer lag metrics for the subscriptions in locally led partitions.
 
 Every change to a subscription updates its entry. Entries are held only in memory: a new leader
 rebuilds them by prompting all of its subscriptions to poll (see ``stream_followers``).
@@ -33,7 +33,7 @@ class BacklogStatistics(msgspec.Struct, frozen=True):
 
 
 class SubscriptionBacklogs:
-    """The subscriptions with a backlog, by partition and key."""
+    """Tracks each subscription's backlog in memory, by partition and subscription key."""
 
     def __init__(self) -> None:
         self._found: dict[PartitionId, dict[str, Backlog]] = {}

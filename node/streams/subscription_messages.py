@@ -32,7 +32,7 @@ class Paths(msgspec.Struct):
 
 
 class Claim(msgspec.Struct):
-    """A consumer's request for the lease."""
+    """A consumer's request to acquire a subscription's lease."""
 
     worker: str
 
@@ -55,7 +55,7 @@ class Retry(msgspec.Struct):
 
 
 class Report(msgspec.Struct):
-    """The outcome of a delivery."""
+    """The outcome of delivering a wake to a consumer, or a heartbeat while the consumer runs."""
 
     wake_id: str
     problem: str = ""
@@ -67,7 +67,7 @@ class Report(msgspec.Struct):
 
 
 class Problem(msgspec.Struct, omit_defaults=True):
-    """An error in the protocol's format."""
+    """An error body, as defined by the Durable Streams protocol."""
 
     code: str
     message: str
@@ -76,7 +76,7 @@ class Problem(msgspec.Struct, omit_defaults=True):
 
 
 def reject(status: int, code: str, message: str) -> HttpResponse:
-    """Returns an error response in the protocol's format."""
+    """Returns an error response in the Durable Streams format."""
     return json_response(status, {"error": Problem(code, message)})
 
 

@@ -18,7 +18,7 @@ def subscription_key(name: str) -> str:
 
 
 def subscription_name(key: str) -> str:
-    """Converts an object key to the name that operators see."""
+    """Converts an object key to a display name."""
     root, _, id = key.rpartition(_SUBSCRIPTIONS)
     return root + id
 

@@ -129,7 +129,7 @@ class SubscriptionService:
 
     @property
     def guard(self) -> WebhookGuard:
-        """The servers that subscriptions may call."""
+        """The allowlist of servers that subscription webhooks may call."""
         return self._opened().guard
 
     def notify(self, key: str) -> None:
@@ -354,7 +354,7 @@ class SubscriptionService:
         return self._reply(call.key, state, None)
 
     async def _deliver(self, call: Call) -> bytes:
-        """Makes one delivery attempt. Any resulting state change is left to ``report``."""
+        """Tries once to deliver a wake. The ``report`` handler makes any resulting state change."""
         ports = self._opened()
         state = SubscriptionState.read(call.state)
         delivery = msgspec.json.decode(call.input, type=Delivery)

@@ -54,7 +54,7 @@ class SubscriptionSpec(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=
 
 
 class Wake(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One notification of a consumer, and its lease."""
+    """A notification sent to a consumer, and the lease that the consumer holds while it works."""
 
     id: str
     # When the lease expires, or 0 if no consumer has claimed it yet.
@@ -227,7 +227,7 @@ class SubscriptionState:
         return stream.name[len(self.subscription.spec.root) :]
 
     def links(self, *, is_behind: bool = False) -> list[StreamLink]:
-        """Returns all followed streams, or with ``is_behind``, only those with pending content."""
+        """Returns the followed streams. If ``is_behind`` is set, omits fully processed ones."""
         return [
             StreamLink(
                 path,
@@ -247,7 +247,7 @@ class SubscriptionState:
 
     @property
     def has_pending(self) -> bool:
-        """True if a stream has grown beyond its cursor."""
+        """True if any followed stream has unacknowledged content."""
         return any(each.is_behind for each in self.cursors.values())
 
     # --- Wakes ----------------------------------------------------------------------------------
@@ -257,7 +257,10 @@ class SubscriptionState:
         return path in self.cursors and offset > self.cursors[path].end
 
     def acknowledge(self, offsets: Mapping[str, str]) -> str | None:
-        """Advances the cursors. If an offset is invalid, changes nothing and returns its path."""
+        """Advances the cursors to the given offsets, and returns None on success.
+
+        If any offset is invalid, nothing changes and that stream's path is returned.
+        """
         for path, offset in offsets.items():
             if path not in self.cursors or offset > self.cursors[path].end:
                 return path
@@ -336,7 +339,7 @@ class SubscriptionState:
         )
 
     def next_poll(self) -> int:
-        """Returns the time for which the caller must schedule a poll, and records it.
+        """Records and returns the time of the next poll, which the caller must schedule.
 
         Returns 0 if no poll is needed, or if one is already scheduled by that time.
         """
@@ -348,7 +351,7 @@ class SubscriptionState:
         return due_ms
 
     def on_poll(self, planned_ms: int) -> None:
-        """Clears the scheduled poll time if this is the poll that was scheduled."""
+        """Clears the scheduled poll time if it equals ``planned_ms``."""
         if planned_ms == self.subscription.look_at_ms:
             self.subscription = replace(self.subscription, look_at_ms=0)
 

@@ -1,1 +1,1 @@
-"""Traces of requests, invocations and attempts, as OpenTelemetry spans."""
+"""OpenTelemetry tracing for requests, invocations and attempts."""

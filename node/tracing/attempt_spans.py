@@ -109,7 +109,7 @@ class AttemptTrace:
                     self._add_event(type_name(effect.type_code))
 
     def end(self, outcome: str, error: str | None) -> None:
-        """Ends the span; ``error`` is the reason if the attempt failed."""
+        """Ends and emits the attempt's span. ``error`` is the failure message, if any."""
         for step in self._steps.values():
             if error is not None:
                 self._end_step(step, UNFINISHED)

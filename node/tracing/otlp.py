@@ -29,7 +29,7 @@ _CLOSE_MS = 3 * TRACE_EXPORT_MS  # only reached if a request overruns its own ti
 
 
 class Exporter(Protocol):
-    """A connection to the collector (otlp_http.py, otlp_grpc.py)."""
+    """A connection to the collector, implemented in ``otlp_http.py`` and ``otlp_grpc.py``."""
 
     def export(self, request: bytes) -> bool:
         """Sends an encoded batch, and returns whether the collector accepted it."""
@@ -128,7 +128,7 @@ class StoppableExporter:
         )
 
     def begin_shutdown(self) -> None:
-        """Sets the deadline for the remaining spans."""
+        """Sets the deadline for exporting the spans that are still queued."""
         self._has_failed = False
         self._shutdown_deadline = self._clock.monotonic() + TRACE_EXPORT_MS / 1000
 

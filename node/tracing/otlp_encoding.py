@@ -20,7 +20,7 @@ _ATTRIBUTES_CACHED = 2_048
 
 
 def encode_request(resource: Mapping[str, Value], spans: Iterable[Span]) -> bytes:
-    """Returns the request that exports spans of one resource."""
+    """Encodes the spans and their resource attributes as an OTLP export request."""
     scope = _field(b"\x0a", _field(b"\x0a", _SCOPE_NAME))
     scope_spans = b"".join([scope, *map(_encode_span, spans)])
     described = _field(b"\x0a", _encode_attributes(b"\x0a", resource))

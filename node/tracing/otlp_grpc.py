@@ -16,7 +16,7 @@ _METHOD = "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
 
 
 class GrpcExporter:
-    """Sends each batch with one call, on the export thread."""
+    """Sends each batch of spans to the collector in one gRPC call. Runs on the export thread."""
 
     def __init__(self, address: CollectorAddress, headers: Sequence[tuple[str, str]]) -> None:
         self._headers = tuple(headers)

@@ -28,7 +28,7 @@ _DELAYS_S = (0.0, 0.05, 1.0)
 
 
 class HttpExporter:
-    """Sends each batch with one request, on the export thread."""
+    """Sends each batch of spans to the collector in one HTTP POST. Runs on the export thread."""
 
     def __init__(self, url: str, headers: Sequence[tuple[str, str]]) -> None:
         self._url = url

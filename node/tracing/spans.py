@@ -47,7 +47,7 @@ class Context(msgspec.Struct, frozen=True, gc=False):
 
 
 class SpanEvent(msgspec.Struct, frozen=True, gc=False):
-    """An event within a span; its time is in nanoseconds since the epoch."""
+    """An event within a span. ``at_ns`` is a Unix timestamp in nanoseconds."""
 
     name: str
     at_ns: int
@@ -83,7 +83,7 @@ def parse_traceparent(text: str, state: str = "") -> Context | None:
 
 
 def is_in_sample(trace_id: int, ratio: float) -> bool:
-    """Decides whether to record a new trace. It depends only on the id, so all nodes agree."""
+    """Returns whether to sample a new trace. The result is deterministic, so all nodes agree."""
     return trace_id % 2**64 < ratio * 2**64
 
 
@@ -93,7 +93,7 @@ def trace_of(invocation: InvocationId) -> int:
 
 
 def invocation_span(invocation: InvocationId) -> int:
-    """Returns the id of an invocation's span."""
+    """Derives an invocation's span ID from its invocation ID."""
     return _derive(invocation, b"invocation", 8)
 
 

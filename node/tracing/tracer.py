@@ -44,7 +44,7 @@ _CLOCK_DRIFT_NS_MAX = 50_000_000
 
 
 class Tracer:
-    """A node's tracer. It must be used only from the event loop."""
+    """Builds and emits a node's spans. It must be used only from the event loop."""
 
     def __init__(
         self, emit: Callable[[Span], None], clock: Clock, entropy: Entropy, ratio: float = 1.0

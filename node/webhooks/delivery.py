@@ -168,7 +168,7 @@ class WebhookDelivery:
         raise OSError(response.problem)
 
     async def send_once(self, name: str, hook: Hook, event: bytes) -> str:
-        """Posts an event without retrying, and returns an error message or an empty string."""
+        """Posts an event without retrying. Returns an error message, or "" on success."""
         try:
             return (await self._send(name, hook, event)).problem
         except ValueError as error:  # a secret is unreadable or malformed

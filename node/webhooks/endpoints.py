@@ -1,4 +1,4 @@
-"""A node's outgoing and incoming webhooks, as the admin API and the metrics use them.
+"""Exposes a node's outgoing and incoming webhooks to the admin API and metrics.
 
 Incoming webhooks are implemented in ``node/ingress``, which depends on this package. The receiver
 is therefore described here by a protocol.
@@ -34,7 +34,7 @@ class Receiver(Protocol):
 
 
 class NodeWebhooks(msgspec.Struct, frozen=True):
-    """The sender of a node's outgoing webhooks, and the receiver of its incoming ones."""
+    """A node's webhook sender and receiver."""
 
     delivery: WebhookDelivery
     receiver: Receiver

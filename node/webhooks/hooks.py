@@ -144,7 +144,7 @@ def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalo
 
 
 def handlers_with_call_options(services: Iterable[Service]) -> set[str]:
-    """Returns the handlers whose declared call options require their events to be forwarded."""
+    """Returns the handlers that declare call options, and so need hook events to be forwarded."""
     return declaring(services, *_CALL_METADATA)
 
 

@@ -46,7 +46,7 @@ class Encoding(StrEnum):
 
 
 class Verification(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A sender's signature scheme. The other fields apply only to plain HMAC."""
+    """Settings for verifying signatures. Fields other than ``scheme`` apply only to plain HMAC."""
 
     scheme: Scheme
     # The name of the signature header. Its value may have a prefix such as ``sha256=``.
@@ -220,7 +220,7 @@ def _without(digest: Digest, header: str) -> str:
 
 
 def _check_age(timestamp: str, now_ms: int) -> None:
-    """Checks that the signed timestamp is recent, to prevent replay attacks."""
+    """Raises ``WrongSignature`` unless the signed timestamp is recent, to prevent replays."""
     if not (timestamp.isascii() and timestamp.isdigit() and len(timestamp) < 16):
         raise WrongSignature("the signed timestamp is missing or is not a number of seconds")
     age_ms = now_ms - int(timestamp) * 1000
@@ -245,7 +245,7 @@ def _hmac(key: bytes, content: bytes, digest: str) -> bytes:
 
 
 def _is_signed(public_key: str, signatures: list[str], content: bytes) -> bool:
-    """Returns whether one of the Ed25519 signatures is valid."""
+    """Returns whether any of the given Ed25519 signatures is valid for ``content``."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 

@@ -8,7 +8,7 @@ Counts = Counter[tuple[str, str]]
 
 
 class WebhookStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """Counts since the node started."""
+    """Counts of hook events, deliveries and incoming webhook requests since startup."""
 
     # Emitted events, by hook and event type.
     events: Counts

@@ -134,7 +134,7 @@ class ConnectedWorkers:
         return any(each.has_capacity() for each in self._connections.get(id, ()))
 
     def taking_work(self, deployment: str, host: str = "") -> list[str]:
-        """Returns a deployment's workers that accept new attempts, optionally on one host.
+        """Returns the ids of a deployment's available workers, optionally filtered by host.
 
         Only the best available group is returned. Responsive workers come before those that miss
         pings, and within each group, fallback workers come last.
@@ -146,11 +146,11 @@ class ConnectedWorkers:
         return ranked[min(ranked)] if ranked else []
 
     def deployments_on(self, host: str) -> set[str]:
-        """Returns the deployments with available workers on a host. An empty name matches any."""
+        """Returns the deployments with available workers on ``host`` (any host if empty)."""
         return {each.deployment for each in self._on_host(host).values() if self._takes_work(each)}
 
     def is_any_full(self, host: str) -> bool:
-        """Returns whether a worker on the host is unavailable only for lack of free streams."""
+        """Returns whether any worker on the host is unavailable only due to its stream limit."""
         return any(
             not connection.is_retired() and not connection.is_draining
             for id, worker in self._on_host(host).items()
@@ -192,7 +192,7 @@ class ConnectedWorkers:
         return id in self._silent
 
     def on_heartbeat(self, deployment: str, id: str) -> None:
-        """Notes that a worker is alive, although its event loop is blocked."""
+        """Records a heartbeat, which shows that a worker is alive despite a blocked event loop."""
         worker = self._connected_workers.get(id)
         if worker is not None and worker.deployment == deployment:
             self._liveness.on_heartbeat(id)

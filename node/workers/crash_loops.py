@@ -18,7 +18,7 @@ CrashSite = tuple[str, str]
 
 
 class Streak(NamedTuple):
-    """Crashes of a worker and its replacements, each soon after the previous one."""
+    """A series of crashes in quick succession by a worker and its replacements."""
 
     worker: str
     cause: str

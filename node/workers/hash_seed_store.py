@@ -1,4 +1,4 @@
-"""Stores the hash seed of supervised workers in a register, which is written once."""
+"""Stores the hash seed for supervised workers in a write-once register."""
 
 import msgspec
 
@@ -16,7 +16,7 @@ class _StoredSeed(msgspec.Struct, frozen=True):
 
 
 class HashSeedStore:
-    """Creates the cluster's seed on first use, and caches it."""
+    """Creates the cluster's hash seed on first use, and caches it."""
 
     def __init__(self, metadata: MetadataStore, entropy: Entropy) -> None:
         self._metadata = metadata
@@ -43,7 +43,7 @@ class HashSeedStore:
 
 
 def generate_seed(entropy: Entropy) -> HashSeed:
-    """Returns a random seed."""
+    """Returns a random hash seed between 1 and ``HASH_SEED_MAX``."""
     return HashSeed(1 + entropy.bits(64) % HASH_SEED_MAX)
 
 

@@ -1,4 +1,4 @@
-"""Detects dead workers end to end, whatever proxies lie in between.
+"""End-to-end detection of dead workers, which also works through proxies.
 
 A worker answers pings while its event loop is running, and sends heartbeats while the loop is
 blocked (``sdk/serving/heartbeat.py``). A connection with neither is dead.
@@ -16,10 +16,10 @@ WORKER_SILENCE_MS = CONNECTED_RETURN_MS + 6_000
 
 
 class Liveness:
-    """Watches the connections of workers that send heartbeats.
+    """Monitors workers that send heartbeats, and drops any connection that goes silent.
 
     Args:
-        are_heartbeats_forwarded: Returns False while some node of the cluster would discard them.
+        are_heartbeats_forwarded: Returns False while any node would discard heartbeats.
         on_silent: Called with a worker's ID after one of its connections was dropped.
     """
 
@@ -45,7 +45,7 @@ class Liveness:
 
 
 class _WatchedConnection:
-    """A connection as ``watch_silence`` sees it: a heartbeat counts as received data."""
+    """Adapts a connection for ``watch_silence``, counting heartbeats as received data."""
 
     def __init__(
         self, connection: ClientConnection, are_heartbeats_forwarded: Callable[[], bool]

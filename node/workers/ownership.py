@@ -76,12 +76,12 @@ class Claimant:
 
 
 def is_other_project(deployment: Deployment, project: str) -> bool:
-    """Returns whether a deployment and a worker both specify a project, and the two differ."""
+    """Returns whether ``project`` and the deployment's project are both set but differ."""
     return bool(project) and deployment.metadata.get(PROJECT, project) != project
 
 
 def describe_owner(service: str, deployment: Deployment) -> str:
-    """Returns the message for a worker whose credentials don't own a service."""
+    """Returns the error message for a worker that tries to run another owner's service."""
     return (
         f"{service} belongs to {deployment.metadata[OWNER]}: use those credentials, revoke them, "
         f"or use credentials that are limited to the program's services (--services {service})"

@@ -61,9 +61,10 @@ class Announced(msgspec.Struct, frozen=True):
 
 
 def uri_of(announcement: Announcement, *variant: str) -> str:
-    """Returns a version's address. Each gets its own host, since connections are pooled by host.
+    """Returns the synthetic address of a program version.
 
-    ``variant`` distinguishes deployments with the same name and version.
+    Each version gets its own host name, because connections are pooled by host. ``variant``
+    distinguishes deployments with the same name and version.
 
     Raises:
         BadRequest: The name or version is invalid.
@@ -88,7 +89,10 @@ def id_of(uri: str) -> str:
 def find_owners(
     registry: Registry, announcement: Announcement, claimant: Claimant, names: set[str]
 ) -> dict[str, str]:
-    """Maps each of the named services that has a different owner to its deployment's id."""
+    """Finds the services in ``names`` that belong to another program, project or owner.
+
+    Returns a mapping from service name to the owning deployment's id.
+    """
     if announcement.replaces:
         return {}
     project = "" if announcement.is_beside else announcement.project
@@ -178,7 +182,7 @@ def _latest(registry: Registry, names: set[str]) -> dict[str, Deployment]:
 def _identity(
     registry: Registry, announcement: Announcement, claimant: Claimant, own: set[str]
 ) -> dict[str, str]:
-    """Returns the owner and project of a new version, which it inherits from the previous one."""
+    """Returns a new version's owner and project, normally inherited from the previous version."""
     identity = {OWNER: claimant.name}
     previous = next(iter(_latest(registry, own).values()), None)
     if previous is not None and not announcement.replaces:

@@ -84,7 +84,7 @@ class OtherNodes:
         return self._headers(self._transport.me.node)
 
     def find(self, name: str) -> NodeId | None:
-        """Resolves the node id that a worker requested. None if it is unknown or is this node."""
+        """Resolves a node id requested by a worker. Returns None for this node or an unknown id."""
         matches = (node for node in self._workers() if str(node) == name)
         return next((node for node in matches if node != self._transport.me.node), None)
 

@@ -13,7 +13,9 @@ from perdure.node.workers.ownership import OWNER, PROJECT
 
 
 def follow_workers(registry: Registry, hosts: Container[str], *, may_fall_back: bool) -> Registry:
-    """Returns the registry with its latest revisions updated, or the same one if they are current.
+    """Updates each service's latest revision according to which versions have workers.
+
+    Returns the same registry object if nothing changed.
 
     Args:
         registry: The current registry.
@@ -50,7 +52,10 @@ def _follow(
 
 
 def _can_replace(version: Deployment, latest: Deployment, name: str) -> bool:
-    """Returns whether a version can become the latest without changing the owner or type."""
+    """Returns whether ``version`` can replace ``latest`` for the service ``name``.
+
+    Both must have the same service type, program, owner and project.
+    """
     return (
         name in version.services
         and version.services[name].type is latest.services[name].type

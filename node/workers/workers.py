@@ -63,7 +63,7 @@ RESERVE_TIMEOUT_MS = 2_000
 
 
 class Workers:
-    """Tracks workers for all partitions of a node. ``node`` is the id of that node."""
+    """Tracks worker availability for all partitions on this node, whose id is ``node``."""
 
     def __init__(
         self, client: HttpClient, catalogue: Callable[[], Catalogue], clock: Clock, node: int
@@ -355,7 +355,10 @@ class Workers:
     async def _stop_steps(
         self, worker: Worker, invocation: InvocationId, returns_by: float
     ) -> None:
-        """Returns once the steps have ended, or the worker is gone or frozen."""
+        """Asks a worker to stop an invocation's steps, and waits for them to end.
+
+        Gives up if the worker is gone or frozen, or after a timeout.
+        """
         deadline = self._clock.monotonic() + (STOP_GRACE_MS_MAX + CONNECTED_RETURN_MS) / 1000
         while self._clock.monotonic() < deadline:
             state = self.state_of(worker, CONNECTED_RETURN_MS)
