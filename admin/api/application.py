@@ -289,7 +289,7 @@ class AdminApplication:
         return AdminStatistics(len(self._tasks), dict(self._responses), written)
 
     def _admit(self, exchange: Exchange) -> None:
-        """Authenticates the caller, and checks that it has the route's permission.
+        """Authenticates the caller, and checks that it has the permission required by the route.
 
         Raises:
             CredentialsMissing, CredentialsRefused, RightMissing: The request isn't authorized.
@@ -469,7 +469,7 @@ def _check_unread(match: Match[Endpoint], exchange: Exchange) -> list[str]:
 
 
 def _forward_request(exchange: Exchange) -> ForwardRequest:
-    """Converts a request to the form in which it can be forwarded to another node.
+    """Converts a request to a message that can be forwarded to another node.
 
     Most headers aren't forwarded, so the ``Range`` header becomes a query parameter.
     """

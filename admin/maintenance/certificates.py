@@ -38,7 +38,7 @@ class CertificateFile(msgspec.Struct, frozen=True):
 
 
 class CertificateExpiry(msgspec.Struct, frozen=True):
-    """The time at which a certificate file expires. ``left_ms`` is negative after that."""
+    """A certificate file's expiry time. ``left_ms`` is negative once it has expired."""
 
     setting: str
     path: str
@@ -116,7 +116,7 @@ class CertificateReader:
         )
 
     def faults(self) -> tuple[CertificateFault, ...]:
-        """Returns the certificates that can't be used with their keys."""
+        """Returns a fault for each certificate that can't be loaded with its private key."""
         faults = ((file.setting, self._find_fault(file)) for file in self._files)
         return tuple(
             CertificateFault(name, reason) for name, reason in faults if reason is not None
@@ -135,7 +135,7 @@ class CertificateReader:
 
 
 def _try_pair(certificate: Path, key: Path) -> str | None:
-    """Returns why a certificate can't be used with its key, or None."""
+    """Tries to load a certificate and its key. Returns the error message, or None on success."""
     try:
         load_pair(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), certificate, key)
     except InvalidConfiguration as error:

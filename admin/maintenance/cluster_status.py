@@ -179,7 +179,7 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
         return next((node for node in self.nodes if node.node == self.seen_by), None)
 
     def is_up(self, node: NodeStatus) -> bool:
-        """Returns whether a node is up. The reporting node always is, even when isolated."""
+        """Returns whether a node is up. The reporting node counts as up even when isolated."""
         return node.node == self.seen_by or not node.state.is_gone
 
     def name_of(self, node: NodeId) -> str:
@@ -190,7 +190,10 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
         return self.removed.get(node, f"node {node}")
 
     def with_names(self, message: str) -> str:
-        """Replaces "node 3" with that node's name. The log and the transport know only numbers."""
+        """Replaces references such as "node 3" in ``message`` with node names.
+
+        The log and the transport identify nodes only by number.
+        """
         return NODE_NUMBER.sub(lambda match: self.name_of(NodeId(int(match[1]))), message)
 
     def names_of(self, nodes: Iterable[NodeId]) -> tuple[str, ...]:
@@ -306,7 +309,7 @@ def single_node_status(
     addresses: Addresses,
     is_disk_unfit: bool,
 ) -> ClusterStatus:
-    """Returns the status of a single node, in the form of a cluster of one."""
+    """Returns a single node's status, represented as a one-node cluster."""
     me = NodeId(identity.node_id)
     value = NodeMeta(
         name=identity.node,

@@ -39,7 +39,7 @@ _WORKER_LABELS = {
 
 
 class Component(NamedTuple):
-    """A component's health check, and the text with which its failures are reported."""
+    """A component's health check, with the message and advice to show when it fails."""
 
     # Returns the items that are currently failing.
     find: Callable[[NodeComponents, RuntimeStatistics], Failing]

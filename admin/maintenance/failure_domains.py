@@ -1,4 +1,4 @@
-"""Failure domains: which zones and hosts are down, and what losing each of them would cause."""
+"""Failure domain analysis: which zones and hosts are down, and the impact of losing each one."""
 
 from collections.abc import Iterable, Iterator
 from enum import Enum
@@ -26,7 +26,7 @@ Level = Literal["zone", "host"]
 
 
 class Domain(msgspec.Struct, frozen=True):
-    """A zone, or a host with several nodes."""
+    """A failure domain: either a zone, or a host that runs several nodes."""
 
     level: Level
     name: str
@@ -79,12 +79,12 @@ def find_domains(status: ClusterStatus) -> list[Domain]:
 
 
 def count_domains(nodes: Iterable[NodeStatus], level: Level) -> int:
-    """Returns the number of zones or hosts that these nodes are in."""
+    """Returns the number of distinct zones or hosts among ``nodes``."""
     return len({n.value.zone if level == "zone" else n.value.host_name for n in nodes} - {""})
 
 
 def up_nodes(status: ClusterStatus) -> frozenset[NodeId]:
-    """Returns the nodes in use that this node can reach."""
+    """Returns the IDs of the nodes that are in use and reachable from this node."""
     return frozenset(node.node for node in nodes_in_use(status) if status.is_up(node))
 
 
@@ -135,7 +135,10 @@ def risks_of(status: ClusterStatus, domain: Domain, up: frozenset[NodeId]) -> Ri
 
 
 class _Loss(msgspec.Struct, frozen=True):
-    """The loss of the ``lost`` nodes and their disks, while the nodes in ``up`` are running."""
+    """A what-if scenario in which the ``lost`` nodes and their disks are gone.
+
+    ``up`` contains the nodes that are running before the loss.
+    """
 
     cluster: ClusterMeta
     nodes: Nodes
@@ -180,7 +183,7 @@ class _Loss(msgspec.Struct, frozen=True):
 
 
 def has_majority(status: ClusterStatus, up: frozenset[NodeId]) -> bool:
-    """True if these nodes include a majority of the voters, or the metadata is in etcd."""
+    """Returns whether ``up`` includes a majority of the metadata voters. Always true with etcd."""
     voters = {node.node for node in status.nodes if _is_voter(node)}
     return not voters or 2 * len(voters & up) > len(voters)
 

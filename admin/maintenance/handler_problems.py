@@ -21,7 +21,7 @@ _NO_HANDLER = "the connected workers have no such handler, so it may have been r
 
 
 class Incompatibility(msgspec.Struct, frozen=True):
-    """A group of invocations that are blocked by the same mismatch with all connected workers."""
+    """Invocations that no connected worker can run, because of the same code mismatch."""
 
     handler: str
     message: str
@@ -43,7 +43,7 @@ class MissingHost(msgspec.Struct, frozen=True):
 
 
 class HandlerFindings(msgspec.Struct, frozen=True):
-    """Findings about the programs whose workers connect to this node."""
+    """Worker availability and blocked invocations for the programs that connect to this node."""
 
     # The number of workers available for new calls, by service.
     processes: dict[str, int] = {}
@@ -52,7 +52,7 @@ class HandlerFindings(msgspec.Struct, frozen=True):
 
 
 def find_incompatibilities(sessions: Iterable[InvocationSession]) -> tuple[Incompatibility, ...]:
-    """Groups the invocations that are waiting for compatible code by handler and error."""
+    """Returns the invocations waiting for compatible code, grouped by handler and error."""
     groups: dict[tuple[str, str], list[InvocationSession]] = defaultdict(list)
     for session in sessions:
         if session.lacks_handler:
@@ -86,7 +86,7 @@ def find_missing_hosts(waits: Iterable[HostWait]) -> tuple[MissingHost, ...]:
 
 
 def handler_problems(findings: HandlerFindings, name: str) -> Iterator[Problem]:
-    """Yields the handler problems of the node called ``name``."""
+    """Converts findings to problems. ``name`` is the name of the reporting node."""
     absent = sorted(service for service, count in findings.processes.items() if not count)
     if absent:
         yield Problem(

@@ -1,4 +1,4 @@
-"""Log verification, which compares a log's replicas, and manual sealing of open segments.
+"""Verifies logs by comparing their replicas, and seals open segments on request.
 
 A verification reads a whole log, so verifications run in the background, one at a time. The status
 and metrics show the latest result for each partition. Operators can start a verification on demand,
@@ -55,7 +55,7 @@ class Verification(msgspec.Struct, frozen=True, kw_only=True):
         return is_completed and all(report.is_sound for report in self.reports)
 
     def count(self, kind: str) -> int:
-        """Counts the records of a kind: ``missing``, ``under_replicated`` or ``diverging``."""
+        """Counts affected records. ``kind`` is "missing", "under_replicated" or "diverging"."""
         return sum(
             finding.upper - finding.lower
             for report in self.reports
@@ -178,7 +178,7 @@ class LogMaintenance:
         return result
 
     async def run(self, interval_ms: int, led: Callable[[], Mapping[int, PartitionMeta]]) -> None:
-        """Periodically verifies the logs of the partitions that ``led`` returns.
+        """Periodically verifies the logs of the partitions returned by ``led``.
 
         Verification is postponed while a replica is unreachable, since its copies would appear to
         be missing. A log with a transient finding is verified again soon. Runs until cancelled.

@@ -120,7 +120,7 @@ class MetadataInspector:
         return _register(key, stored)
 
     async def backup(self) -> bytes:
-        """Returns the contents of a backup file with a consistent snapshot of the registers.
+        """Returns a consistent snapshot of the registers, encoded as a backup file.
 
         Raises:
             MetadataUnavailable: The metadata can't currently be read.

@@ -1,4 +1,4 @@
-"""Detects nodes that are down, unhealthy or leaving, which cause most other problems."""
+"""Detects nodes that are down, unhealthy or leaving. Most other problems stem from these."""
 
 from collections.abc import Iterator, Sequence
 
@@ -19,7 +19,7 @@ _MINUTE_MS = 60_000
 
 
 def node_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Yields the problems of the nodes themselves, without their consequences."""
+    """Yields node-level problems, excluding their consequences."""
     nodes = sorted(status.nodes, key=lambda node: node.value.name)
     lost = [node for node in nodes if _has_lost_disk(node)]
     dead = [node for node in nodes if node.state is NodeState.DEAD and node not in lost]

@@ -15,7 +15,7 @@ AUTO_VOTERS = (
 
 
 def missing_disks(status: ClusterStatus, part: PartitionStatus) -> tuple[Member, ...]:
-    """Returns the disks of a partition's open segment that are lost, or whose node is down."""
+    """Returns the open segment's members whose disk is lost or whose node is down."""
     opened = open_segment(part.meta)
     known = {node.node: node.value for node in status.nodes}
     usable = {
@@ -43,7 +43,7 @@ def is_log_unrecoverable(status: ClusterStatus, part: PartitionStatus) -> bool:
 
 
 def needs_recovery(status: ClusterStatus) -> bool:
-    """True if the missing nodes can't be replaced, because a majority is missing."""
+    """Returns whether a log or the metadata has lost its quorum, so nodes can't be replaced."""
     has_lost_log = any(is_log_unrecoverable(status, part) for part in status.partitions)
     return has_lost_log or not has_majority(status, up_nodes(status))
 
@@ -69,7 +69,7 @@ def unavailable_nodes(status: ClusterStatus) -> tuple[str, ...]:
 
 
 def can_replace_tables(status: ClusterStatus) -> bool:
-    """True if the running nodes can hold all copies of tables, in enough zones and hosts."""
+    """Returns whether enough nodes, zones and hosts are up to hold every table replica."""
     replica_count = status.cluster.partition_replicas
     working = [node for node in status.nodes if node.value.worker is WorkerState.ACTIVE]
     up = [node.value for node in working if status.is_up(node)]

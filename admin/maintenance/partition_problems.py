@@ -35,7 +35,7 @@ _WAITS = {
 
 
 def partition_problems(status: ClusterStatus) -> Iterator[Problem]:
-    """Finds partitions without a leader, and logs and tables with too few copies."""
+    """Yields problems for leaderless partitions, and for under-replicated logs and tables."""
     stuck = [part for part in status.partitions if is_log_unrecoverable(status, part)]
     if stuck:
         missing = tuple(disk for part in stuck for disk in missing_disks(status, part))
@@ -294,7 +294,7 @@ def _starting_nodes(status: ClusterStatus) -> tuple[str, ...]:
 
 
 def _is_blocked(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """True if too few nodes of the open segment are up to commit a record."""
+    """Returns whether too few of the open segment's nodes are up to form a write quorum."""
     opened = open_segment(part.meta)
     if opened is None or status.is_single_node:
         return False
@@ -314,7 +314,7 @@ def _is_under_replicated(status: ClusterStatus, part: PartitionStatus) -> bool:
 
 
 def _has_no_spare(status: ClusterStatus, part: PartitionStatus) -> bool:
-    """True if the open segment can't tolerate a failure, although spare nodes are available."""
+    """Returns whether the open segment can't tolerate a failure, even though spare nodes exist."""
     opened = open_segment(part.meta)
     storing = {node.node for node in status.nodes if node.value.may_store and status.is_up(node)}
     if opened is None or opened.replication == 1 or len(storing) <= opened.replication:

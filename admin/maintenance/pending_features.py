@@ -49,7 +49,7 @@ class HeldBack(msgspec.Struct, frozen=True):
 
 
 def features_after(version: int) -> list[str]:
-    """Returns the features of all later apply versions."""
+    """Returns the names of the features introduced after apply version ``version``."""
     return [name for later, names in FEATURES.items() if later > version for name in names]
 
 
@@ -99,8 +99,8 @@ def held_back_problems(
 ) -> Iterator[Problem]:
     """Reports the unavailable features, and the nodes that have to be upgraded.
 
-    ``starting`` contains the live nodes that already run this release. They don't cause a report,
-    because they will announce their supported version shortly.
+    ``starting`` contains the live nodes that already run this release. No problem is reported for
+    these nodes alone, because they will announce their supported version shortly.
     """
     for hold in held_back:
         if hold.is_held:

@@ -1,4 +1,4 @@
-"""Merges the problems that several nodes report, and groups consequences by cause.
+"""Merges problem reports from several nodes, and groups consequences under their causes.
 
 The result doesn't depend on the order in which the reports arrive, so every node returns the same
 list.
@@ -43,7 +43,7 @@ def merge_reports(reports: Mapping[str, Iterable[Problem]]) -> list[tuple[str, P
 
 
 def group_problems(detected: Iterable[Problem]) -> list[Problem]:
-    """Returns the causes, the most severe first, each with its consequences.
+    """Groups problems under their root causes, and returns the causes, most severe first.
 
     A consequence belongs to the most severe cause that explains it. A cause is as severe as its
     worst consequence.
@@ -79,7 +79,7 @@ def _explains(cause: Problem, problem: Problem) -> bool:
 
 
 def _in_order(listed: Iterable[Problem]) -> tuple[Problem, ...]:
-    """Returns each problem once, the most severe first."""
+    """Deduplicates problems by description, and sorts them most severe first."""
     unique: dict[str, Problem] = {}
     for problem in sorted(listed, key=lambda each: each.severity):
         unique.setdefault(problem.what, problem)

@@ -37,7 +37,7 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 def list_partitions(numbers: list[int]) -> str:
-    """Returns "partition 1" or "partitions 1, 2"."""
+    """Formats partition numbers as a phrase, such as "partition 1" or "partitions 1, 2"."""
     return f"partition{'s' * (len(numbers) > 1)} {list_names(str(number) for number in numbers)}"
 
 

@@ -46,7 +46,7 @@ class RecoveryPlan(msgspec.Struct, frozen=True):
 
 
 async def plan_recovery(plane: "ControlPlane", names: Sequence[str]) -> RecoveryPlan:
-    """Checks that the cluster can continue without the named nodes, without changing anything.
+    """Plans a recovery from the loss of the named nodes. Nothing is modified.
 
     Raises:
         MembershipRefused: A lost node responds, a survivor doesn't, or too much has been lost.
@@ -75,7 +75,7 @@ async def plan_recovery(plane: "ControlPlane", names: Sequence[str]) -> Recovery
 
 
 async def remove_lost(plane: "ControlPlane", lost: Nodes, now_ms: int) -> None:
-    """Removes nodes by force, and lets the remaining ones commit without them."""
+    """Forcibly removes the lost nodes, so that the survivors can commit without them."""
     membership = plane.membership
     for node in lost:
         await membership.edit_node(node, lambda known: zone_quorum.give_up(known, now_ms))
@@ -85,7 +85,7 @@ async def remove_lost(plane: "ControlPlane", lost: Nodes, now_ms: int) -> None:
 async def reopen_logs(
     plane: "ControlPlane", closer: UnsafeCloser, plan: RecoveryPlan, by: str
 ) -> str:
-    """Permits the unsafe closes that are possible now.
+    """Authorizes an unsafe close of each at-risk log that is ready to be closed.
 
     Returns what the recovery is waiting for, or an empty string once all partitions have a leader.
     """
@@ -104,7 +104,7 @@ async def reopen_logs(
 
 
 def replica_reports(plane: "ControlPlane", partition: int) -> dict[NodeId, ReplicaReport | None]:
-    """Returns each surviving replica's report on a partition, or None if it hasn't sent one."""
+    """Maps each surviving replica's node to its report, or to None if it hasn't reported."""
     nodes, detector = plane.membership.nodes, plane.detector
     return {
         node: detector.replica_report(writer, partition) if writer is not None else None
@@ -125,7 +125,7 @@ def _is_led(plane: "ControlPlane", partition: int) -> bool:
 async def _permit_close(
     plane: "ControlPlane", closer: UnsafeCloser, partition: int, meta: PartitionMeta, by: str
 ) -> str:
-    """Permits the unsafe close of a log. Returns "" on success, or the reason for waiting."""
+    """Authorizes an unsafe close. Returns "" on success, or the reason why it has to wait."""
     nodes, opened = plane.membership.nodes, open_segment(meta)
     lost = {each for each in meta.witnesses if is_permanently_lost(nodes, each)}
     is_complete = opened is not None and opened.replication == 1 and lost <= {*opened.nodeset}

@@ -111,7 +111,7 @@ def _stored_only_on(status: ClusterStatus, machine: Domain) -> list[int]:
 
 
 def _machines(status: ClusterStatus) -> list[Domain]:
-    """Returns the sets of running nodes that restart together: the engine processes of a host."""
+    """Groups the running nodes by host, because a host's engine processes restart together."""
     hosts: dict[str, set[NodeId]] = {}
     for node in status.nodes:
         if status.is_up(node):

@@ -29,7 +29,7 @@ from perdure.node.runtime.base import Runtime
 
 
 class MaintenanceService:
-    """Owns the metadata and log checks, which run once ``start`` has been called."""
+    """Runs background checks on the metadata and logs, and assembles the cluster status."""
 
     def __init__(self, node: NodeComponents, read_handlers: Callable[[], HandlerFindings]) -> None:
         runtime, transport = node.runtime, node.transport

@@ -34,7 +34,7 @@ _TIMEOUT_S = RECOVERY_REQUEST_MS / 1000
 
 
 class UnsafeCloser:
-    """Examines segments and allows their unsafe close. ``transport`` is None on a single node."""
+    """Assesses and authorizes unsafe segment closes. ``transport`` is None on a single node."""
 
     def __init__(self, server: LogServer, transport: Transport | None, clock: Clock) -> None:
         self._server = server

@@ -1,8 +1,8 @@
 """Polls the status of a node's workers, so that their problems can be reported.
 
 Status requests have no timeout, because the resulting stream resets would accumulate on a busy
-worker and cost it its connection. Instead, a request is cancelled when the worker misses pings.
-Leaving it open would prevent the node from disconnecting an idle, frozen worker.
+worker until its connection was closed. Instead, a request is cancelled when the worker misses
+pings. An open request would prevent the node from disconnecting an idle, frozen worker.
 """
 
 import asyncio

@@ -248,7 +248,7 @@ def _is_unavoidable(status: ClusterStatus, domain: Domain, risks: Risks) -> bool
 
 
 def _reduce_risks(status: ClusterStatus, domain: Domain, risks: Risks) -> str:
-    """Returns the next steps for a zone or host that is a single point of failure."""
+    """Returns advice for a zone or host that is a single point of failure."""
     nodes = nodes_in_use(status)
     count = count_domains(nodes, domain.level)
     down = [each for each in down_domains(status) if each.level == domain.level]
@@ -290,7 +290,7 @@ def _spread_copies(status: ClusterStatus, domain: Domain, risks: Risks) -> Itera
 
 
 def _has_better_voters(status: ClusterStatus) -> bool:
-    """True if other live nodes would spread the metadata voters over more failure domains."""
+    """Returns whether the metadata voters could be spread over more failure domains."""
     nodes = {node.node: node.value for node in status.nodes}
     spare = [node for node in up_nodes(status) if can_vote(nodes[node])]
     return spread_voters(nodes, _voters(status), spare) is not None

@@ -320,7 +320,7 @@ DOMAIN_DOWN, DOMAIN_RISK = metrics_of(DOMAINS)
 def collect_cluster(
     cluster: ClusterStatistics, trims: Sequence[TrimStatistics]
 ) -> Iterator[Sample]:
-    """Yields the samples that only a cluster node has, grouped by metric.
+    """Yields the samples for cluster-only metrics, grouped by metric.
 
     Args:
         cluster: The cluster as this node sees it.
@@ -336,7 +336,7 @@ def collect_cluster(
 
 
 def collect_domains(status: ClusterStatus) -> Iterator[Sample]:
-    """Yields the samples for zones and hosts, if the cluster has any."""
+    """Yields the samples for the cluster's failure domains (zones and hosts)."""
     return sample_rows(DOMAINS, status)
 
 

@@ -36,7 +36,7 @@ class _Families(Collector):
 
 
 def render(samples: Iterable[Sample], cluster_name: str, node_name: str) -> bytes:
-    """Returns the response body of a scrape."""
+    """Renders samples as Prometheus text, labelled with the cluster and node names."""
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Families(samples, (cluster_name, node_name)))
     return generate_latest(registry)

@@ -70,7 +70,7 @@ class MetricsEndpoint:
         self._statistics, self._gate = statistics, gate
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Responds to a complete request."""
+        """Dispatches a fully received request to ``/health``, ``/ready`` or ``/metrics``."""
         path = exchange.target.partition("?")[0]
         if path not in ("/health", "/ready", "/metrics"):
             self._reject(

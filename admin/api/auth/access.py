@@ -23,8 +23,8 @@ _ERRORS = (400, 409, 415, 422, 503)
 class Me(msgspec.Struct, kw_only=True):
     """The caller's name and permissions.
 
-    `rights` lists the permissions that it has for at least one service, and `grants` gives their
-    restrictions. `is_closed` is true if this port requires an API key.
+    `rights` lists the permissions that the caller has for at least one service, and `grants` shows
+    how they are restricted. `is_closed` is true if this port requires an API key.
     """
 
     name: str
@@ -34,7 +34,7 @@ class Me(msgspec.Struct, kw_only=True):
 
 
 class UnauthenticatedCaller(msgspec.Struct, kw_only=True):
-    """Unauthenticated requests from one address and `user-agent`."""
+    """A client that sent unauthenticated requests, identified by address and `user-agent`."""
 
     address: str
     program: str
@@ -63,9 +63,10 @@ class PortAuthStatus(msgspec.Struct, kw_only=True):
 
 
 class IssuerState(msgspec.Struct, kw_only=True):
-    """A trusted token issuer, as this node sees it.
+    """The state of a trusted token issuer on this node.
 
-    `keys` is the number of its public keys in use. `failure` explains why they can't be fetched.
+    `keys` is the number of public keys in use. If the keys can't be fetched, `failure` is the
+    reason.
     """
 
     name: str
@@ -130,7 +131,7 @@ async def get_doors(context: Context, request: Request) -> AuthStatus:
 
 @ROUTES.add("PATCH", _ACCESS_PATH, permission=Permission.OWN, body=AuthModeChange, errors=_ERRORS)
 async def change_doors(context: Context, request: Request) -> AuthStatus:
-    """Turn authentication on or off for ports, on all nodes.
+    """Enable or disable authentication on the ingress or admin port of every node.
 
     The admin port can require authentication only if an API key with the admin role exists.
     """

@@ -59,7 +59,7 @@ class KeyLimits(GrantedPermissions, kw_only=True):
 
 
 class Secret(msgspec.Struct, kw_only=True):
-    """One of an API key's secrets. `start` is its first few characters after `pdk_`.
+    """One of an API key's secrets. `start` is the first few characters after the `pdk_` prefix.
 
     `last_used_at` is accurate to a minute for the responding node, and to an hour for other nodes.
     """
@@ -90,13 +90,13 @@ class NewKey(KeySummary, kw_only=True):
 
 
 class Keys(msgspec.Struct):
-    """All API keys, by name."""
+    """All API keys, sorted by name."""
 
     keys: list[KeySummary]
 
 
 class KeyRequest(KeyLimits, kw_only=True):
-    """An API key to create.
+    """A request to create an API key.
 
     Without `expires_in_ms`, the key never expires, unless the configuration requires an expiry.
     """

@@ -32,7 +32,11 @@ _CHANGE_ERRORS = (400, 409, 415, 422, 503)
 
 
 class NewRule(GrantedPermissions, kw_only=True):
-    """Permissions for callers that have all the claims in `when`, such as `{"groups": "shop"}`."""
+    """A request to add a rule.
+
+    The rule grants its permissions to callers that have all the claims in `when`, such as
+    `{"groups": "shop"}`.
+    """
 
     when: dict[str, Any]
 
@@ -189,7 +193,7 @@ async def create_rule(context: Context, request: Request) -> IdentityRule:
     "DELETE", f"{_AT}/{{source}}/rules/{{rule}}", permission=Permission.OWN, errors=(404, 409, 503)
 )
 async def delete_rule(context: Context, request: Request) -> None:
-    """Remove a rule. Callers that no other rule covers are rejected."""
+    """Remove a rule. Callers are then rejected unless they match another rule."""
     name, id = request.parameters["source"], request.parameters["rule"]
     _check_changeable(context, name)
     await context.authenticators.store.change(lambda access: remove_rule(access, name, id))

@@ -124,7 +124,7 @@ async def get_session(context: Context, request: Request) -> Session:
 
 
 def _critical_problem(context: Context) -> Problem | None:
-    """Returns the worst problem if it is critical."""
+    """Returns the cluster's most severe problem, or None if no problem is critical."""
     for problem in problems(context.cluster.status())[:1]:
         if problem.severity is Severity.CRITICAL:
             return problem_json(problem)
@@ -171,7 +171,7 @@ def note_sign_in(context: Context, request: Request, who: str, status: int) -> N
 
 
 def note_rejection(context: Context, request: Request, error: PerdureError) -> None:
-    """Audits a failed sign-in if the cause was authentication or authorization."""
+    """Records a failed sign-in in the audit log, if authentication or authorization failed."""
     if context.audit is not None and isinstance(error, REJECTIONS):
         rejected = AuditedRequest(
             caller="", source=request.address, operation=REJECTED, subject=error.code
@@ -201,7 +201,7 @@ def _own_cookies(context: Context, request: Request) -> dict[str, str]:
 
 
 def _identify(context: Context, request: Request, key: str) -> str:
-    """Returns the name of an API key's caller. An invalid key is audited and rejected."""
+    """Authenticates an API key and returns the caller's name. Failures are audited."""
     try:
         return context.authenticators.admin.identify_key(key).name
     except CredentialsRefused as error:

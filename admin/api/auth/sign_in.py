@@ -74,7 +74,7 @@ class SignInAttempt(msgspec.Struct):
 
 
 class SignInAddress(msgspec.Struct):
-    """The address at which the user signs in."""
+    """The issuer's authorization URL, where the user signs in."""
 
     url: str
 

@@ -32,7 +32,7 @@ class RuleMatch(msgspec.Struct, kw_only=True):
 
 
 class TokenExplanation(msgspec.Struct, kw_only=True):
-    """How the node evaluates a token.
+    """The result of validating a token and matching it against the access rules.
 
     `issuer` is the configured name of its issuer, and `rules` lists that issuer's rules. `problem`
     explains why the token is rejected. `claims` is returned even for a rejected token.

@@ -31,9 +31,10 @@ State = Annotated[str, msgspec.Meta(extra_json_schema={"enum": [each.value for e
 class Node(msgspec.Struct, kw_only=True):
     """A cluster node.
 
-    `leads` and `holds` count the partitions that it leads and stores. `clock_error_ms` is how far
-    its clock is ahead of the other nodes' clocks. `silent_ms` is how long a dead node has not been
-    heard from. It is a lower bound unless `is_silence_exact` is true.
+    `leads` and `holds` count the partitions that the node leads and stores, respectively.
+    `clock_error_ms` is how far its clock is ahead of the other nodes' clocks. For a dead node,
+    `silent_ms` is the time since it was last heard from. This is a lower bound unless
+    `is_silence_exact` is true.
     """
 
     name: str
@@ -112,7 +113,7 @@ class Partitions(msgspec.Struct):
 
 
 class Consequence(msgspec.Struct):
-    """A problem that results from another one, and ends when that is fixed."""
+    """A secondary problem, which clears when its cause is fixed."""
 
     severity: Severities
     what: str
@@ -183,7 +184,7 @@ def cluster_json(status: ClusterStatus) -> Cluster:
 
 
 def problem_json(problem: problem_types.Problem, node: str | None = None) -> Problem:
-    """Converts a problem and its consequences. ``node`` is the node that detected it."""
+    """Converts a problem to its API representation. ``node`` is the node that detected it."""
     below = [Consequence(each.severity.name.lower(), each.what) for each in problem.consequences]
     return Problem(
         problem.severity.name.lower(),
@@ -197,7 +198,7 @@ def problem_json(problem: problem_types.Problem, node: str | None = None) -> Pro
 
 
 def node_json(node: NodeStatus, status: ClusterStatus) -> Node:
-    """Returns the summary of a node that is used in lists."""
+    """Returns a node's summary, as shown in node lists."""
     value, is_dead = node.value, node.state is NodeState.DEAD
     addresses = {
         "fabric": value.addresses.fabric,

@@ -12,7 +12,7 @@ ROUTES = Routes("node")
 
 
 class PartitionDisk(msgspec.Struct, kw_only=True):
-    """The size of a partition's tables and of the live data in them.
+    """The file size of a partition's tables, and how much of it is live data.
 
     `is_compacting` is true while a compaction is requested or running, and `copied_bytes` is how
     much live data it has copied. `failure` explains why the tables can't be compacted.

@@ -1,4 +1,4 @@
-"""Endpoints that apply the node operations to all of a machine's nodes together."""
+"""Endpoints for managing all nodes on a host at once."""
 
 from collections.abc import Callable
 
@@ -119,7 +119,7 @@ async def remove_host(context: Context, request: Request) -> HostRemoved:
 
 
 async def _refresh(context: Context, request: Request) -> list[NodeStatus]:
-    """Returns the nodes of the host, including any that have only just joined."""
+    """Refreshes the membership and returns the host's nodes, including any that just joined."""
     await plane_of(context).membership.refresh()
     return _find(context, request)
 

@@ -1,6 +1,6 @@
-"""Response bodies for partition logs: segments, verifications, seals and unsafe closes.
+"""Response bodies for the log endpoints.
 
-An LSN identifies a record, and is 0 if there is no such record.
+Records are identified by log sequence number (LSN). An LSN of 0 means that there is no such record.
 """
 
 import msgspec
@@ -101,10 +101,11 @@ class TablesDifference(msgspec.Struct):
 
 
 class LogVerification(msgspec.Struct, kw_only=True):
-    """The results so far of verifying a log's replicas and the tables built from it.
+    """The progress and results of verifying a log's replicas and the tables built from it.
 
-    `tables_failure` explains why the tables could not be compared. `is_passing` is true if the only
-    missing records are already in all tables, so that the next trim will resolve the problem.
+    `tables_failure` explains why the tables could not be compared. `is_passing` is true if the
+    problem is temporary: every missing record has already been applied to all tables, so the next
+    trim will resolve it.
     """
 
     partition: Count
@@ -120,7 +121,7 @@ class LogVerification(msgspec.Struct, kw_only=True):
 
 
 class LogSeal(msgspec.Struct, kw_only=True):
-    """The replicas that have sealed a segment, and those that didn't respond."""
+    """The result of sealing a segment: which replicas sealed it, and which didn't respond."""
 
     partition: Count
     segment: Count
@@ -130,7 +131,7 @@ class LogSeal(msgspec.Struct, kw_only=True):
 
 
 class RemainingReplica(msgspec.Struct):
-    """A surviving replica, with its last committed record and its last record."""
+    """A surviving replica, with the LSNs of its last committed and last stored records."""
 
     name: str
     committed_lsn: Count
@@ -138,16 +139,17 @@ class RemainingReplica(msgspec.Struct):
 
 
 class RemainingTables(msgspec.Struct):
-    """Tables of a live node, with the last record applied to them."""
+    """A live node's copy of the tables, with the LSN of the last applied record."""
 
     name: str
     applied_lsn: Count
 
 
 class LogUnsafeClose(msgspec.Struct, kw_only=True):
-    """What remains of an open segment after disk loss, and whether it can be closed.
+    """An assessment of whether an open segment can be closed unsafely after disk loss.
 
-    `refusal` explains why it can't be closed, and `done` describes how it was closed.
+    If the segment can't be closed, `refusal` is the reason. Once it has been closed, `done`
+    describes the outcome.
     """
 
     partition: Count
@@ -168,7 +170,7 @@ class LogUnsafeClose(msgspec.Struct, kw_only=True):
 
 
 def log_json(part: PartitionStatus, status: ClusterStatus) -> Log:
-    """Returns the summary of a log that is used in lists."""
+    """Returns a log's summary, as shown in log lists."""
     chain = part.meta.chain
     return Log(
         partition=part.partition,

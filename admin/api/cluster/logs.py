@@ -1,7 +1,7 @@
 """Endpoints for inspecting, verifying, sealing and closing partition logs.
 
-Ending a segment triggers a takeover, which opens the next segment. The only register update made
-here is the authorization for a takeover to proceed without lost replicas.
+Ending a segment triggers a takeover, which opens the next segment. These endpoints write to a
+register only to authorize a takeover without the lost replicas.
 """
 
 import asyncio
@@ -84,7 +84,7 @@ async def verify_log(context: Context, request: Request) -> LogVerification:
     errors=(404, 503),
 )
 async def get_log_verification(context: Context, request: Request) -> LogVerification:
-    """Get this node's latest verification, which may still be running."""
+    """Get the latest verification of a log started on this node. It may still be running."""
     seen = context.cluster.status()
     part = find_partition(seen, request)
     verification = _logs(context).verification(part.partition)
@@ -119,7 +119,7 @@ async def seal_log(context: Context, request: Request) -> LogSeal:
     errors=_CHANGED,
 )
 async def reconfigure_log(context: Context, request: Request) -> Response:
-    """Continue the log in a new segment on the most suitable nodes."""
+    """Start a new log segment on the most suitable nodes."""
     plane = plane_of(context)
     _, part = await _refreshed(context, request)
     opened = open_segment(part.meta)

@@ -21,7 +21,10 @@ class MetadataMemberStatus(msgspec.Struct):
 
 
 class Metadata(msgspec.Struct, kw_only=True):
-    """The status of the metadata and its members. `failure` explains why it is unreadable."""
+    """The status of the metadata store and its members.
+
+    If the metadata can't be read, `failure` is the reason.
+    """
 
     backend: Backend
     places: list[MetadataMemberStatus]
@@ -30,7 +33,7 @@ class Metadata(msgspec.Struct, kw_only=True):
 
 
 class Register(msgspec.Struct):
-    """A register with its version and its value."""
+    """A versioned key-value entry in the metadata store."""
 
     key: str
     version: Count

@@ -49,11 +49,11 @@ class ClusterHealth(msgspec.Struct):
     errors=(503,),
 )
 async def get_health(context: Context, request: Request) -> Response:
-    """Check the node's health. Returns 503 if a partition is halted, the disk is full, or the node
-    is stopping or has lost contact with its cluster.
+    """Check the node's health.
 
-    In a cluster, this covers all engine processes on the machine. For liveness probes, use the
-    node's own port instead.
+    Returns 503 if a partition is halted, the disk is full, or the node is stopping or has lost
+    contact with its cluster. In a cluster, the check covers all engine processes on the machine.
+    For liveness probes, use the node's own port instead.
     """
     check_health(context)
     if unhealthy := context.find_unhealthy_process():

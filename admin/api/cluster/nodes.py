@@ -64,9 +64,9 @@ class NodeRemoved(msgspec.Struct):
     "GET", _AT, permission=Permission.LOOK, is_filtered=True, routing=by_partition_parameter
 )
 async def get_cluster(context: Context, request: Request) -> Cluster:
-    """Get the cluster's status, with the problems of all nodes grouped by cause.
+    """Get the cluster's status, including problems reported by any node, grouped by cause.
 
-    With `partition`, return only the findings of that partition's leader, without grouping them.
+    With `partition`, return only the problems reported by that partition's leader, ungrouped.
     """
     is_limited = limited_viewer(request.caller) is not None
     if request.get(ONE_PARTITION) is not None:

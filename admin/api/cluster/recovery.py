@@ -22,7 +22,7 @@ _RETRY_S = 0.3
 
 
 class ClusterRecovery(msgspec.Struct):
-    """The nodes to remove, and the partitions that may lose records.
+    """A recovery plan: the nodes to remove, and the partitions that may lose records.
 
     `replication` is the current number of copies of each new record. `waiting_for` is empty once
     the recovery is complete.
@@ -36,13 +36,13 @@ class ClusterRecovery(msgspec.Struct):
 
 @ROUTES.add("GET", _AT, permission=Permission.OWN, query=(LOST,), errors=(400, 409, 503))
 async def examine_recovery(context: Context, request: Request) -> ClusterRecovery:
-    """Check whether the cluster can continue without some nodes, and what it may lose."""
+    """Check whether the cluster can recover without the given nodes, and what data may be lost."""
     return _recovery(context, await _plan(context, request))
 
 
 @ROUTES.add("PATCH", _AT, permission=Permission.OWN, query=(LOST, ACCEPT), errors=(400, 409, 503))
 async def recover_cluster(context: Context, request: Request) -> ClusterRecovery:
-    """Permanently remove lost nodes, and continue every log without them.
+    """Permanently remove lost nodes, and reopen every log on the remaining nodes.
 
     Repeat the request until `waiting_for` is empty. It needs a metadata quorum, which
     `perdure cluster recover` restores first if necessary.

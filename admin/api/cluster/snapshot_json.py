@@ -22,8 +22,8 @@ class PartitionSnapshot(msgspec.Struct):
 class SnapshotSet(msgspec.Struct):
     """A consistent set of snapshots, one for each partition.
 
-    `pin` is present if the set is pinned: `manual` until it is unpinned, or `upgrade` until
-    `pinned_until`.
+    `pin` is present if the set is pinned. A `manual` pin lasts until it is removed, and an
+    `upgrade` pin expires at `pinned_until`.
     """
 
     name: str

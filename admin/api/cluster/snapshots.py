@@ -78,7 +78,7 @@ async def create_snapshots(context: Context, request: Request) -> Response:
     "PUT", _PIN_AT, permission=Permission.RUN, query=(_DRY_RUN,), errors=(404, 409, 500, 503)
 )
 async def pin_snapshot_set(context: Context, request: Request) -> SnapshotSet:
-    """Keep a snapshot set until it is unpinned. Use `newest` as the name for the newest set."""
+    """Pin a snapshot set to protect it from deletion. The name `newest` selects the latest set."""
     pins = _scheduler(context).pins
     pin = await pins.pin(request.parameters["set"], dry_run=request.get(_DRY_RUN))
     return set_json(pin, [pin])

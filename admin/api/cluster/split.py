@@ -1,4 +1,4 @@
-"""Endpoints for splitting partitions, which increases their number in place."""
+"""Endpoints for increasing the partition count by splitting partitions in place."""
 
 import msgspec
 

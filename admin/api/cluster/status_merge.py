@@ -1,4 +1,4 @@
-"""Merges the nodes' findings, so that every node reports the same cluster status.
+"""Merges the problems detected by each node, so that all nodes report the same status.
 
 Most problems can be derived from the registers and gossip. The rest are visible to only one node,
 so the node that receives the request collects them before grouping problems by cause.
@@ -26,7 +26,7 @@ class _NodeSilence(msgspec.Struct):
 
 
 class NodeReport(msgspec.Struct):
-    """The parts of another node's `Cluster` response that are merged.
+    """The subset of another node's `Cluster` response that is needed for merging.
 
     Releases before 0.7.0 send only their problems.
     """
@@ -37,7 +37,7 @@ class NodeReport(msgspec.Struct):
 
 
 def own_report(status: ClusterStatus) -> Cluster:
-    """Returns this node's findings before grouping, for another node to merge."""
+    """Returns this node's view of the cluster, with ungrouped problems for a peer to merge."""
     name = status.name_of(status.seen_by)
     detected = sorted(detect_problems(status), key=lambda problem: problem.severity)
     listed = [problem_json(problem, name) for problem in detected]
@@ -51,7 +51,7 @@ def merged_status(
     *,
     is_limited: bool = False,
 ) -> Cluster:
-    """Returns the cluster status, including the other nodes' findings.
+    """Returns the cluster status, including the problems reported by other nodes.
 
     Args:
         unanswered: Nodes that appear to be up, but sent no report.

@@ -35,7 +35,7 @@ class Upgrade(msgspec.Struct):
 
 @ROUTES.add("GET", "/perdure/cluster/upgrade", permission=Permission.LOOK, is_filtered=True)
 async def get_upgrade(context: Context, request: Request) -> Upgrade:
-    """Get the state of the upgrade, and the features that wait for it to be finalized."""
+    """Get the upgrade's status, and the features that are disabled until it is finalized."""
     return _upgrade(context)
 
 

@@ -31,7 +31,10 @@ class ZoneQuorumChanged(msgspec.Struct):
 
 
 class ZoneContinued(msgspec.Struct):
-    """The surviving zone, the removed nodes, and the number of copies of each new record."""
+    """The result of continuing in a single zone.
+
+    `removed` lists the removed nodes, and `replication` is the number of copies of each new record.
+    """
 
     zone: str
     removed: list[str]
@@ -100,7 +103,7 @@ async def give_up_nodes(context: Context, lost: Nodes) -> None:
 
 
 async def _move_metadata(context: Context) -> None:
-    """Moves the metadata to three live nodes on different hosts or, failing that, to one."""
+    """Moves the metadata to three live nodes on different hosts, falling back to a single node."""
     running = [
         node
         for node in context.cluster.status().nodes

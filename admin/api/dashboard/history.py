@@ -1,6 +1,7 @@
 """Per-handler statistics on the invocations that finished in the last hour or day.
 
-Each node keeps its own history in memory, and the node that receives a request merges them.
+Each node keeps its own history in memory. The node that receives a request merges all the
+histories.
 """
 
 from collections.abc import Iterable, Sequence
@@ -80,9 +81,10 @@ class Sampled(TimeSpent, kw_only=True):
 
 
 class StepTotals(msgspec.Struct, kw_only=True):
-    """Totals for the steps with one name.
+    """Totals for all steps with the same name.
 
-    `duration_ms` is a sum. `slowest` is the invocation in which the step took longest.
+    `duration_ms` is their total duration. `slowest` is the ID of the invocation in which the step
+    took longest.
     """
 
     name: str
@@ -120,7 +122,7 @@ class HandlerTotals(msgspec.Struct, kw_only=True):
 
 
 class HistoryPoint(msgspec.Struct, kw_only=True):
-    """The invocations that finished in one time interval. `duration_ms` is a sum."""
+    """The number and total duration of invocations that finished in one time interval."""
 
     at: Time
     ended: Count = 0

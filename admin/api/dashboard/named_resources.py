@@ -91,7 +91,7 @@ def find_in_partition(
 
 
 def _best(names: Iterable[str], text: str) -> list[str]:
-    """Returns the best names that contain ``text``, ignoring case, with prefix matches first."""
+    """Returns the top case-insensitive substring matches for ``text``, prefix matches first."""
     small = text.lower()
     lowered = {name: name.lower() for name in names}
     fitting = (name for name, lower in lowered.items() if small in lower)

@@ -334,7 +334,7 @@ def _inspect(
 
 
 def _deployment_of(row: Invocation, session: SessionStatistics | None) -> str | None:
-    """Returns the deployment that an invocation needs, or that its last attempt ran on."""
+    """Returns the ID of the pinned deployment, falling back to the last attempt's deployment."""
     if isinstance(row, Scheduled | Inboxed):
         pin = row.spec.prefix.pin if row.spec.prefix is not None else None
     else:

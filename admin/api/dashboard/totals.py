@@ -27,7 +27,7 @@ _MESSAGE_CHARACTERS = 300
 
 
 class StatusTotal(msgspec.Struct, kw_only=True):
-    """The number of invocations with a status. `is_more` is true if the count was capped."""
+    """The invocation count for one status. `is_more` is true if the count was capped."""
 
     status: PublicStatus
     count: Count = 0
@@ -97,8 +97,9 @@ class Deadlock(msgspec.Struct, kw_only=True):
 class Totals(msgspec.Struct, kw_only=True):
     """Totals of in-flight invocations.
 
-    Everything except `statuses` is based on the newest `looked_at` invocations, and `is_complete`
-    is true if there are no others. `processes` refers to the connected workers.
+    Everything except `statuses` is based on a sample of the newest `looked_at` invocations.
+    `is_complete` is true if the sample includes every invocation. `processes` lists the connected
+    workers.
     """
 
     statuses: list[StatusTotal]
@@ -156,7 +157,10 @@ class TotalsAccumulator:
     def count(
         self, status: PublicStatus, created_at_ms: int, id: InvocationId, count: int = 1
     ) -> None:
-        """Adds ``count`` invocations to a status, given the oldest one's creation time and ID."""
+        """Increases the count for a status.
+
+        ``created_at_ms`` and ``id`` describe the oldest of the invocations being counted.
+        """
         self.statuses[status].count += count
         oldest = self._oldest.get(status)
         if oldest is None or created_at_ms < oldest[0]:

@@ -56,10 +56,11 @@ ROUTES = Routes("reading")
     errors=(400, 429),
 )
 async def watch(context: Context, request: Request) -> Response:
-    """Stream an event whenever a topic changes: `{"topic": "service", "name": …}`.
+    """Stream change notifications for the given topics as server-sent events.
 
-    `{"topic": "reset"}` means that anything may have changed. Changes in partitions led by other
-    nodes may not produce an event.
+    Each event identifies what changed, such as `{"topic": "service", "name": …}`. `{"topic":
+    "reset"}` means that anything may have changed. Changes in partitions led by other nodes may not
+    produce an event.
     """
     topics = [_parse_topic(text) for text in (request.get(TOPICS) or "").split(",") if text]
     if not 0 < len(topics) <= _TOPICS_MAX:

@@ -41,7 +41,7 @@ class SettingWarning(msgspec.Struct):
 
 
 class PartialState(msgspec.Struct, rename="pascal"):
-    """The only state keys that are sent at the start of an attempt."""
+    """A preload policy that sends only the listed state keys at the start of an attempt."""
 
     partial: list[str]
 
@@ -116,7 +116,7 @@ class Services(msgspec.Struct):
 
 
 class ServiceRevision(msgspec.Struct):
-    """The name and the revision of a service."""
+    """A service's name and revision number."""
 
     name: str
     revision: Count
@@ -178,7 +178,7 @@ class DeploymentTotal(msgspec.Struct, kw_only=True):
 
 
 def deployment_item(deployment: model.Deployment) -> Deployment:
-    """Returns the summary of a deployment that is used in lists."""
+    """Returns a deployment's summary, as shown in deployment lists."""
     services = [
         ServiceRevision(service.name, service.revision) for service in deployment.services.values()
     ]
@@ -193,7 +193,7 @@ def deployment_detail(deployment: model.Deployment, defaults: Defaults) -> Deplo
 
 
 def registration(deployment: model.Deployment, defaults: Defaults) -> Registered:
-    """Returns the response to a registration."""
+    """Builds the response body for a registration request."""
     return Registered(
         id=deployment.id,
         services=_services(deployment, defaults),

@@ -57,7 +57,7 @@ _UPDATE_ERRORS = (400, 404, 409, 415, 422, 500)
 
 
 class Registration(msgspec.Struct):
-    """An endpoint to discover: either an HTTP `uri` or an AWS Lambda `arn`."""
+    """A request to register a deployment, given an HTTP `uri` or an AWS Lambda `arn`."""
 
     uri: str | None = None
     arn: str | None = None
@@ -222,7 +222,7 @@ def may_see_deployment(caller: Caller, deployment: Deployment) -> bool:
 
 
 def check_services(caller: Caller, permission: Permission, services: Iterable[str]) -> None:
-    """Checks that a caller has a permission for every one of these services.
+    """Checks that the caller has ``permission`` for all the given services.
 
     Raises:
         RightMissing: The caller lacks the permission for at least one service.

@@ -1,8 +1,8 @@
 """Endpoints for removing deployments, and for checking whether they are still in use.
 
-An invocation is pinned to the deployment that recorded its first step until it completes. An
-unpinned invocation with a running attempt also counts as a use, because it may be about to record
-that step.
+Recording its first step pins an invocation to a deployment, and the pin lasts until the invocation
+completes. An unpinned invocation with a running attempt also keeps the deployment in use, because
+it may be about to record that step.
 """
 
 import asyncio
@@ -75,7 +75,7 @@ class FailedRemoval(msgspec.Struct, kw_only=True):
 
 
 class RemovalOutcome(msgspec.Struct):
-    """The outcome for each deployment."""
+    """The result of a batch removal: which deployments were removed, and which weren't."""
 
     succeeded: list[str]
     failed: list[FailedRemoval]
@@ -130,7 +130,7 @@ async def uses_of(context: Context, deployment_id: str, partition: int | None = 
 
 
 async def count_pinned(context: Context, partition: int) -> Counter[str | None]:
-    """Counts the unfinished invocations of a local partition by the deployment they need."""
+    """Counts a local partition's unfinished invocations, grouped by the deployment they use."""
     counts = Counter[str | None]()
     before = START_SORT_KEY
     while True:

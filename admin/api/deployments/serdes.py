@@ -29,14 +29,14 @@ ROUTES = Routes("services")
 
 
 async def encode_payload(context: Context, request: Request) -> Response:
-    """Convert JSON to the bytes that a service's SDK stores."""
+    """Encode JSON as a payload, using the service's SDK."""
     return await _convert(
         context, request, "encode", [(b"content-type", _JSON), (b"accept", b"*/*")]
     )
 
 
 async def decode_payload(context: Context, request: Request) -> Response:
-    """Convert the bytes that a service's SDK stores to JSON."""
+    """Decode a payload to JSON, using the service's SDK."""
     return await _convert(
         context, request, "decode", [(b"content-type", _BYTES), (b"accept", _JSON)]
     )

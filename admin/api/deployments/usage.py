@@ -1,6 +1,6 @@
-"""Counts the invocations and workers that use each deployment in a partition.
+"""Counts the invocations and workers that use each deployment, one partition at a time.
 
-The overview stops counting at a limit. This count is exact, because it decides whether an old
+Unlike the overview's capped counts, these counts are exact, because they determine whether an old
 version can be removed.
 """
 
@@ -17,7 +17,7 @@ DEPLOYMENTS_AT = "/perdure/deployments"
 
 
 class DeploymentUse(DeploymentTotal, kw_only=True):
-    """A deployment's in-flight invocations, and the services whose new calls it receives.
+    """A deployment's in-flight invocations, and the services that route new calls to it.
 
     If its workers connect to the server, `program` and `version` identify their code.
     """
@@ -38,7 +38,7 @@ class DeploymentUsage(msgspec.Struct, kw_only=True):
 
 
 async def count_uses(context: Context, partition: int) -> DeploymentUsage:
-    """Counts deployment usage by a local partition's invocations and this node's workers."""
+    """Returns per-deployment usage, covering one local partition and this node's workers."""
     uses = {
         id: DeploymentUse(id=id, unfinished=count, latest_of=[])
         for id, count in (await count_pinned(context, partition)).items()

@@ -1,4 +1,4 @@
-"""Garbage collection of unused program versions, which runs on the leader of partition 0."""
+"""Garbage collection of unused program versions. Only the leader of partition 0 runs it."""
 
 import asyncio
 from functools import partial

@@ -21,7 +21,7 @@ class WorkerHashSeed(msgspec.Struct):
 
 @ROUTES.add("GET", _PATH, permission=Permission.CONNECT, is_filtered=True, errors=(404,))
 async def get_hash_seed(context: Context, request: Request) -> WorkerHashSeed:
-    """Get the hash seed with which supervised workers start."""
+    """Get the hash seed used by supervised workers."""
     if (seed := await read_seed(context.metadata)) is None:
         raise NotFound("there is no hash seed, because no supervised worker has requested one")
     return WorkerHashSeed(seed)

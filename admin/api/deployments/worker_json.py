@@ -9,7 +9,7 @@ from perdure.node.workers.connections import WorkerInfo
 
 
 class ConnectedWorker(msgspec.Struct, kw_only=True):
-    """A connected worker, with its location and the time at which it connected."""
+    """A connected worker process. `since` is when it connected."""
 
     id: str
     deployment: str

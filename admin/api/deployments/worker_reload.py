@@ -29,7 +29,7 @@ ROUTES = Routes("deployments")
 
 
 class ReloadedWorkers(msgspec.Struct):
-    """Process IDs of the new workers, and of the old ones, which exit after their last step."""
+    """The process IDs of the new and old workers. Old workers exit after their last step."""
 
     started: list[Count]
     draining: list[Count]
@@ -70,5 +70,5 @@ async def _reload_sibling(socket: Path, timeout_s: int) -> ReloadedWorkers:
 
 
 def _url_of(socket: Path) -> str:
-    """Returns a socket's URL, following the symlink that is used when its path is too long."""
+    """Returns a Unix socket's URL, following the symlink used to work around path length limits."""
     return f"{UNIX}:{socket.readlink() if socket.is_symlink() else socket}"

@@ -24,7 +24,7 @@ ROUTES = Routes("reading")
 
 
 class OldestStep(msgspec.Struct, kw_only=True):
-    """The step that has been on a worker the longest."""
+    """The oldest unfinished step on a worker."""
 
     name: str
     invocation: str
@@ -32,7 +32,7 @@ class OldestStep(msgspec.Struct, kw_only=True):
 
 
 class ServiceLimit(msgspec.Struct, kw_only=True):
-    """A service with its own concurrency limit, and its running steps on one worker."""
+    """A service's concurrency limit and number of running steps on one worker."""
 
     name: str
     running_steps: Count

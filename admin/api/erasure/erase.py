@@ -41,7 +41,7 @@ ROUTES = Routes("invocations")
 
 
 class ErasureRequest(msgspec.Struct, kw_only=True):
-    """What to erase: all invocations with `label` (`name=value`), and all `objects`.
+    """A request to erase the given `objects` and all invocations with `label` (`name=value`).
 
     Set `compact` to remove the data from all files immediately, or `dry_run` to only report what
     matches.
@@ -80,9 +80,9 @@ class Erasure(msgspec.Struct, kw_only=True):
 class Redaction(msgspec.Struct):
     """Object keys and label values to remove from a node's audit log and jobs.
 
-    `lsns` gives the log position of the erasure in each partition, which a node can't otherwise
-    know unless it has a replica of that partition. The node removes the erased data from its files
-    within `delay_ms`.
+    `lsns` gives the erasure's log position in each partition, because a node knows this only for
+    the partitions that it replicates. The node removes the erased data from its files within
+    `delay_ms`.
     """
 
     values: list[str]
@@ -146,7 +146,7 @@ async def redact_node(context: Context, request: Request) -> Redacted:
 
 
 def _parse_selection(body: ErasureRequest) -> tuple[str, str] | None:
-    """Checks that a request selects something, and returns the name and value of its label."""
+    """Returns the request's label as ``(name, value)``, or None if it selects only objects."""
     if body.label is None:
         if not body.objects:
             raise BadRequest("select what to erase with `label` or `objects`")

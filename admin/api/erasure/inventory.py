@@ -1,4 +1,4 @@
-"""Lists everything that can hold users' data, and how an erasure reaches it.
+"""An inventory of the locations that can store user data, and how each one is erased.
 
 An erasure runs each search in ``TABLES`` on every partition, and reports each ``gap``. A new table
 needs an entry here.
@@ -15,7 +15,7 @@ class NoUserData(msgspec.Struct, frozen=True):
 
 
 class Erased(msgspec.Struct, frozen=True):
-    """A storage location whose user data is deleted without a search of its own.
+    """A storage location whose user data is erased without a dedicated search.
 
     ``how`` describes how the data is deleted, and ``gap`` describes any data that is left behind.
     """

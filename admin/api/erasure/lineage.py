@@ -1,4 +1,4 @@
-"""Works out which invocations descend from erased ones, from links that arrive in any order."""
+"""Tracks the descendants of erased invocations, using links that may arrive in any order."""
 
 from collections.abc import Iterable
 
@@ -34,12 +34,12 @@ class Lineage:
         self._found = list[str]()
 
     def begin_search(self) -> None:
-        """Forgets the links of the previous search."""
+        """Discards the links retained from the previous search."""
         self._waiting.clear()
         self._waiting_count, self.has_dropped_links = 0, False
 
     def add_erased(self, names: Iterable[str]) -> None:
-        """Adds ids of invocations or hashes of objects, and everything that descends from them."""
+        """Marks the given invocation IDs or object hashes as erased, along with all descendants."""
         pending = [*names]
         while pending:
             if (name := pending.pop()) not in self.erased:
@@ -66,7 +66,7 @@ class Lineage:
         self.add_erased(self._follow(link))
 
     def take_found(self) -> list[str]:
-        """Returns the descendants that were found since the last call."""
+        """Returns and clears the list of newly found descendants."""
         found, self._found = self._found, []
         return found
 

@@ -1,4 +1,4 @@
-"""The requests that an erasure sends to the leaders of partitions, and their responses."""
+"""Request and response bodies exchanged with partition leaders during an erasure."""
 
 import msgspec
 
@@ -6,7 +6,7 @@ from perdure.admin.api.http.json_types import Count
 
 
 class ErasedObject(msgspec.Struct, frozen=True, order=True):
-    """An object or workflow. `scope` is empty outside of scopes."""
+    """Identifies an object or workflow. `scope` is empty if it is unscoped."""
 
     service: str
     key: str
@@ -14,7 +14,7 @@ class ErasedObject(msgspec.Struct, frozen=True, order=True):
 
 
 class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An invocation that an erasure has reached through another invocation or a workflow.
+    """An invocation found indirectly, through an erased invocation or workflow.
 
     - `parent` is the erased invocation that caused this one.
     - `is_shared` is true if the invocation may have other callers.
@@ -33,11 +33,11 @@ class ErasedCall(msgspec.Struct, frozen=True, omit_defaults=True):
 class ErasureStep(msgspec.Struct, kw_only=True):
     """A request to carry out one page of an erasure in a partition.
 
-    If `table` is set, the step searches that table. Otherwise, it erases the invocations that
-    `calls`, `object` or `label` selects, in that order of precedence.
+    If `table` is set, the step searches that table. Otherwise, it erases the invocations selected
+    by `calls`, `object` or `label`, in that order of precedence.
 
-    `values` contains the label value and object keys that are being erased. `pools` lists the pools
-    that were named after those values.
+    `values` contains the label value and object keys being erased. `pools` lists the pools named
+    after those values.
     """
 
     partition: Count
@@ -101,7 +101,7 @@ class ErasedPage(msgspec.Struct, kw_only=True):
 
 
 def merge_page(total: ErasedPage, page: ErasedPage) -> None:
-    """Adds the parts of a page that the report and later steps need to ``total``."""
+    """Merges ``page`` into ``total``, keeping only what the report and later steps need."""
     total.callers |= page.callers
     total.objects |= page.objects
     total.object_calls |= page.object_calls

@@ -56,7 +56,10 @@ async def get_erasure_status(context: Context, request: Request) -> ErasureStatu
 
 
 async def read_status(context: Context, *, is_local: bool = False) -> ErasureStatus:
-    """Returns the status of all nodes, including those that are down, or only of this one."""
+    """Returns the erasure status of all nodes, including those that are down.
+
+    If ``is_local`` is true, only this node is included.
+    """
     nodes = [_read_local(context)] if is_local else await _read_nodes(context)
     pending: dict[str, Time | None] = {}
     for scrub_target in SCRUB_TARGETS:

@@ -73,7 +73,7 @@ def find_links(search: SearchContext) -> None:
 
 
 def find_pools(search: SearchContext) -> None:
-    """Erases the pools that are named after an erased value, or reports them if they are in use."""
+    """Queues the erasure of pools named after an erased value. Pools in use are only reported."""
     step = search.step
     names = {*map(as_name, step.values)}
     for key, row in _read_page(search, search.store.pools):
@@ -89,7 +89,7 @@ def find_pools(search: SearchContext) -> None:
 
 
 def find_rules(search: SearchContext) -> None:
-    """Reports the rules that mention an erased value."""
+    """Adds a warning for each rule that mentions an erased value."""
     # Every partition has a copy of all rules, so one partition is enough.
     if search.step.partition == 0:
         for key in search.store.ruleset.rows:
@@ -99,7 +99,7 @@ def find_rules(search: SearchContext) -> None:
 
 
 def find_schedules(search: SearchContext) -> None:
-    """Reports the schedules that mention an erased value."""
+    """Adds a warning for each schedule that mentions an erased value."""
     for key, schedule in _read_page(search, search.store.schedules):
         name, definition = key.rstrip(b"\0").decode(), schedule.definition
         texts = [name, definition.call, definition.input.decode(errors="replace")]
@@ -125,7 +125,7 @@ def find_streams(search: SearchContext) -> None:
 
 
 def find_parked_records(search: SearchContext) -> None:
-    """Reports the subscriptions that have parked records."""
+    """Adds a warning for each subscription with parked records, which aren't searched."""
     for key, source in _read_page(search, search.store.sources):
         if source.parked_count:
             name = split_source_partition_key(key)[0]
@@ -133,7 +133,7 @@ def find_parked_records(search: SearchContext) -> None:
 
 
 def mentions(text: str, values: set[str]) -> bool:
-    """Returns whether a text contains one of the values, other than as part of a longer word."""
+    """Returns whether ``text`` contains any of ``values`` as a whole word."""
     return any(
         value and value in text and re.search(rf"(?<![^\W_]){re.escape(value)}(?![^\W_])", text)
         for value in values
@@ -151,7 +151,7 @@ def partition_key_of_object(named: ErasedObject) -> int:
 
 
 def hash_object(named: ErasedObject) -> str:
-    """Returns the hash that stands for an object in ``ErasureLink.owners``."""
+    """Returns the hash that identifies an object in ``ErasureLink.owners``."""
     return _hash(partition_key_of_object(named), f"{named.service}/{named.key}")
 
 

@@ -61,7 +61,7 @@ _WRITERS = (HandlerKind.EXCLUSIVE, HandlerKind.WORKFLOW_SHARED)
 
 
 async def run_step(context: Context, step: ErasureStep) -> ErasedPage:
-    """Reads one page and, unless this is a dry run, erases what it has found."""
+    """Reads one page of rows and erases the matches, unless this is a dry run."""
     if step.partition >= context.gateway.partition_count:
         raise BadRequest(f"there is no partition {step.partition}")
     await context.gateway.confirm(PartitionId(step.partition))

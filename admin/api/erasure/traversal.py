@@ -76,7 +76,7 @@ class Traversal:
         return count
 
     async def erase(self) -> bool:
-        """Erases what ``preview`` has found. Returns False if new matches keep arriving."""
+        """Erases everything found by ``preview``. Returns False if new matches keep arriving."""
         # Calls may be in transit between partitions, so repeat until a round finds nothing.
         for number in range(ERASURE_ROUNDS_MAX):
             if number:
@@ -168,7 +168,7 @@ class Traversal:
         self._lineage.add_erased((*page.ids, *map(hash_object, page.workflows)))
 
     async def _look_up(self, ids: set[str]) -> tuple[set[str], set[str]]:
-        """Returns the invocations that exist, and those that certainly don't."""
+        """Splits ``ids`` into ``(existing, absent)``, omitting any in unreachable partitions."""
         existing, absent = set[str](), set[str]()
         for chunk in _chunks(sorted(ids), ERASURE_PAGE_ROWS):
             await asyncio.sleep(0)

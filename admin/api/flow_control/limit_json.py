@@ -55,7 +55,7 @@ class ListedRule(LimitRule, kw_only=True):
 
 
 class PoolMember(msgspec.Struct, kw_only=True):
-    """Handlers whose calls count towards a shared pool.
+    """A membership, which counts calls to the matching handlers towards a shared pool.
 
     `handlers` is a pattern such as `Agent/*`, and `pool` a template such as
     `@openai/{header:x-tenant}`. `urgency` is a priority from 0 (highest) to 7 that overrides the

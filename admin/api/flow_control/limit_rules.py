@@ -58,7 +58,7 @@ class RuleToPut(msgspec.Struct, kw_only=True):
 
 
 class StoredRule(msgspec.Struct, kw_only=True):
-    """A rule as it is stored."""
+    """A stored rule, with its version and modification time."""
 
     pattern: str
     limits: Limits
@@ -69,7 +69,7 @@ class StoredRule(msgspec.Struct, kw_only=True):
 
 
 class RuleToRemove(msgspec.Struct):
-    """A rule's pattern and its expected version."""
+    """A request to remove a rule, optionally only if its version is `expected_version`."""
 
     pattern: str
     expected_version: int | None = None

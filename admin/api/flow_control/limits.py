@@ -57,11 +57,12 @@ _ROWS_PER_ITERATION = 1_000
 
 
 class PoolUse(msgspec.Struct, kw_only=True):
-    """The usage, limit and queue length of a scope, a shared pool or a key within one.
+    """A pool's usage, limit and queue length.
 
-    `rule` is the pattern of the applicable rule. `waits_for` is the pool that has no capacity for
-    the queued invocations, which may be this pool. `next_at` is when its rate limit allows the next
-    start or, if `is_held` is true, when a hold requested with `RetryLater` ends.
+    A pool is a scope, a shared pool, or a key within either. `rule` is the pattern of the
+    applicable rule. `waits_for` is the pool that is blocking the queued invocations, which may be
+    this pool. `next_at` is when the rate limit allows the next start. If `is_held` is true, it is
+    instead the end of a hold requested with `RetryLater`.
     """
 
     pool: str
@@ -173,7 +174,7 @@ async def _read_uses(
 
 
 def _rank_of(pool: PoolUse) -> tuple[int, int, str]:
-    """Sort key: longest queue first."""
+    """Returns a sort key that puts the longest queue first."""
     return -pool.waiting, -pool.running, pool.pool
 
 

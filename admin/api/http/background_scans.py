@@ -50,7 +50,7 @@ class _Scan:
         self.requested_at = self.fresh_until = 0.0
 
     def start(self, progress: AsyncGenerator[Any, None]) -> asyncio.Task[None]:
-        """Returns the running scan, or starts one."""
+        """Returns the task that runs the scan, starting a new one if necessary."""
         if self.task is None or self.task.done():
             self.task = asyncio.create_task(self._run(progress), name="admin scan")
         return self.task
@@ -87,7 +87,7 @@ class BackgroundScans:
     async def read(
         self, key: Hashable, initial: T, progress: AsyncGenerator[T, None]
     ) -> ScanResult[T]:
-        """Returns the latest result for a key.
+        """Returns the latest result for a key, waiting briefly for a refresh if it is stale.
 
         Args:
             initial: The result before the scan has yielded one.

@@ -1,10 +1,10 @@
-"""Forwards a request of the admin API to the leader of its partition.
+"""Forwards admin API requests to partition leaders.
 
-An invocation, or the state of an object, belongs to one partition, and only that partition's leader
-has the latest data. Each route declares how to find the partition with ``routing=``, and the common
-rules are defined here. Before it responds, a leader confirms that it hasn't been replaced, because
-its tables would then be stale. Its response is returned unchanged. While the partition has no
-leader, the request is retried.
+Each invocation and object belongs to one partition, and only that partition's leader has the latest
+data. Each route declares how to find the partition with ``routing=``, and the common rules are
+defined here. A leader confirms its leadership before responding, because a deposed leader's tables
+would be stale. The leader's response is returned unchanged. While the partition has no leader, the
+request is retried.
 """
 
 import asyncio

@@ -59,7 +59,7 @@ FITTING: dict[Verb, tuple[str, ...]] = {
 
 
 class JobFailure(msgspec.Struct, kw_only=True):
-    """A reason why the operation was rejected, with an example invocation."""
+    """A group of invocations for which the operation was rejected for the same reason."""
 
     reason: str
     count: Count

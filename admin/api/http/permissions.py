@@ -18,7 +18,7 @@ _INVOCATION = "/invocations/{id}"
 
 
 def check_request(caller: Caller, match: Match[Any]) -> None:
-    """Authorizes a request as far as is possible from its path and query.
+    """Performs the authorization checks that need only the request's path and query.
 
     Raises:
         RightMissing: The caller lacks the route's permission.
@@ -52,7 +52,7 @@ def names_invocation(route: Route[Any]) -> bool:
 def check_invocation(
     caller: Caller, permission: Permission, id: InvocationId, target: Target | None
 ) -> None:
-    """Checks that a caller has a permission for an invocation's target.
+    """Checks that the caller has ``permission`` for an invocation's target.
 
     Raises:
         NotFound: The invocation doesn't exist, or the caller lacks the permission. The two

@@ -91,7 +91,7 @@ def check_query(route: Route[Any], query: Mapping[str, str]) -> list[str]:
 
 
 def _check_safeguards(route: Route[Any], name: str, is_false: bool, known: tuple[str, ...]) -> None:
-    """Rejects an unknown name that resembles one of ``_SAFEGUARDS``."""
+    """Raises Unprocessable if an unknown name resembles one of ``_SAFEGUARDS``."""
     if route.method == "GET":
         return
     # Check for `dry_run` even if the route doesn't support it: the caller expects no change.

@@ -40,7 +40,7 @@ CONFIDENTIAL = frozenset(
 
 
 class RequestRecorder:
-    """Records requests in the node's audit log, if it has one."""
+    """Records requests in the node's audit log, if auditing is enabled."""
 
     def __init__(self, audit: AuditLog | None) -> None:
         self._audit = audit
@@ -91,7 +91,7 @@ def is_change(route: Route[Endpoint]) -> bool:
 
 
 def is_read(route: Route[Endpoint]) -> bool:
-    """Returns whether a route may show payloads, state or credentials."""
+    """Returns whether a route can expose payloads, state or credentials."""
     return route.permission is Permission.READ or route.operation_id in CONFIDENTIAL
 
 

@@ -1,4 +1,4 @@
-"""Tells the caller and the operator about the parts of a request that were ignored."""
+"""Reports ignored request fields and parameters, in ``Warning`` headers and in the log."""
 
 import json
 from collections.abc import Sequence

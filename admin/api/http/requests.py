@@ -25,7 +25,7 @@ _ENCODE = msgspec.json.Encoder().encode
 
 
 class Error(msgspec.Struct):
-    """The error of a failed request."""
+    """The body of an error response."""
 
     message: str
     restate_code: str
@@ -50,7 +50,7 @@ class Response(NamedTuple):
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """A request, as it is passed to an endpoint."""
+    """A parsed request, as passed to an endpoint."""
 
     method: str
     # The API version from the path prefix, or 0 if there is no prefix.
@@ -70,7 +70,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     warnings: list[str] = []
 
     def ignore(self, reason: str, **fields: object) -> None:
-        """Warns about any of these fields that are set, because the endpoint ignores them."""
+        """Adds a warning that the endpoint ignores each of the given fields, if it is set."""
         self.warnings.extend(f"`{name}` is ignored: {reason}" for name in fields if fields[name])
 
     def json(self, shape: type[T]) -> T:

@@ -95,12 +95,12 @@ class Route(Generic[E_co]):
         return self.id or getattr(self.endpoint, "__name__", "")
 
     def describe(self) -> str:
-        """Returns the summary of the route."""
+        """Returns the route's summary, which defaults to the start of the endpoint's docstring."""
         return self.summary or _first_line(self.endpoint)
 
     @property
     def successes(self) -> tuple[Success, ...]:
-        """All successful responses of the route."""
+        """The route's documented success responses."""
         return self.returns if isinstance(self.returns, tuple) else (Success(200, self.returns),)
 
 

@@ -36,7 +36,7 @@ class PartitionResults(msgspec.Struct, Generic[T], frozen=True):
         return list(self.errors)
 
     def raise_if_missing(self) -> None:
-        """Raises the error of the first partition that couldn't be read, if there is one."""
+        """Raises the first error if any partition couldn't be read."""
         for error in self.errors.values():
             raise error
 

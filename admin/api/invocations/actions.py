@@ -114,7 +114,7 @@ _DONE, _ACCEPTED = (
 
 
 class Restarted(msgspec.Struct):
-    """The new invocation's id."""
+    """The ID of the invocation created by a restart."""
 
     new_invocation_id: str
 

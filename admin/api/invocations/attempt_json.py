@@ -18,10 +18,10 @@ _OUTCOMES: dict[int, _Outcome] = {
 
 
 class RecordedAttempt(msgspec.Struct, kw_only=True):
-    """An attempt that has ended. The times of a step's attempts use the worker's clock.
+    """A finished attempt. Step attempts are timed by the worker's clock.
 
-    `host` and `pid` identify the process that ran it. If `is_end_estimated`, the server was
-    interrupted, and `ended_at` is the last time at which the attempt is known to have been running.
+    `host` and `pid` identify the process that ran the attempt. If `is_end_estimated` is true, the
+    server was interrupted, and `ended_at` is when the attempt was last known to be running.
     `are_logs_hidden` is true if the attempt has log lines, but the caller may not read them.
     """
 
@@ -39,10 +39,10 @@ class RecordedAttempt(msgspec.Struct, kw_only=True):
 
 
 class RecordedAttempts(msgspec.Struct, kw_only=True):
-    """The first and the latest attempts of a step or, if `completion_id` is 0, of the handler.
+    """The attempt history of a step, or of the handler if `completion_id` is 0.
 
-    `omitted` counts the attempts that aren't listed. A step has a history once it has failed. The
-    handler's history lists only the attempts that failed or were interrupted.
+    Only the first and latest attempts are listed, and `omitted` counts the rest. A step has no
+    history until it fails. The handler's history includes only failed or interrupted attempts.
     """
 
     completion_id: Count

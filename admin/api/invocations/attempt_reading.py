@@ -1,4 +1,4 @@
-"""Reads an invocation's attempt histories, and finds the one that explains its state."""
+"""Reads an invocation's attempt histories, and identifies the step or handler that is failing."""
 
 import re
 from collections.abc import Iterator
@@ -110,7 +110,7 @@ def find_failing(
 
 
 def _steps_failed_with(course: InvocationTimeline, result: Failure) -> Iterator[int]:
-    """Yields the steps whose error the handler propagated as its own result."""
+    """Yields the completion IDs of steps whose error became the handler's result."""
     for entry in course.entries:
         is_result = entry.type == MessageType.RUN_COMPLETION
         message: Any = decode_entry(entry.type, entry.payload) if is_result else None
@@ -122,7 +122,7 @@ def _steps_failed_with(course: InvocationTimeline, result: Failure) -> Iterator[
 
 
 def _latest_steps(course: InvocationTimeline) -> Iterator[int]:
-    """Yields the completion ids of the steps at the end of the journal, newest first."""
+    """Yields the completion IDs of the most recent steps, newest first."""
     for entry in reversed(course.entries):
         if entry.type in (MessageType.RUN_COMMAND, MessageType.RUN_COMPLETION):
             message: Any = decode_entry(entry.type, entry.payload)

@@ -21,7 +21,7 @@ ROUTES = Routes("reading")
     errors=(400, 404),
 )
 async def get_attempts(context: Context, request: Request) -> RecordedAttempts:
-    """Get the attempts of a step that has failed, with their stack traces and log lines.
+    """Get a failed step's attempts, including stack traces and log lines.
 
     Pass the step's completion ID, or 0 for the attempts of the handler. Log lines require the
     `read` permission.

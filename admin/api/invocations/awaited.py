@@ -1,4 +1,4 @@
-"""Maps the completions and signals that an invocation awaits to its journal commands.
+"""Finds the journal commands that an invocation is waiting on.
 
 A future refers to completions only by ID. The corresponding commands are usually near the end of
 the journal, so it is scanned backwards. If a few IDs remain, they are found by binary search.
@@ -148,7 +148,7 @@ def waiting_for(journal: Journal, future: Future, entries_max: int) -> Waiting:
 def _name_leaves(
     journal: Journal, future: Future, entries_max: int
 ) -> tuple[list[AwaitedStep], int]:
-    """Returns the leaves of a future that can be identified, and the total number of leaves."""
+    """Returns a future's identifiable leaves, and its total number of leaves."""
     completions, signals, names = _leaves(future)
     awaited = [_awakeable(journal.id, index) for index in sorted(signals)[:AWAITED_MAX]]
     awaited += [AwaitedStep(kind="signal", name=name) for name in sorted(names)[:AWAITED_MAX]]
@@ -180,7 +180,7 @@ def has_output(journal: Journal, entries_max: int) -> bool:
 
 
 def last_steps(journal: Journal, entries_max: int) -> Waiting:
-    """Infers what an invocation is waiting for from the unfinished steps that end its journal.
+    """Infers what an invocation is waiting for, using its journal's trailing unfinished steps.
 
     This is the fallback for attempts whose SDK doesn't report what they are waiting for.
     """
@@ -236,7 +236,7 @@ def target_of(message: Any) -> str:
 
 
 def attached_to(message: Any) -> str | None:
-    """Returns the invocation that a command attaches to."""
+    """Returns the ID of the invocation targeted by an attach or get-output command."""
     match message.WhichOneof("target"):
         case "invocation_id":
             return str(message.invocation_id)
@@ -259,7 +259,7 @@ def _awakeable(id: InvocationId, index: int) -> AwaitedStep:
 
 
 def _leaves(future: Future) -> tuple[set[int], set[int], set[str]]:
-    """Returns the completions, signals and named signals of a tree, without the cancel signal."""
+    """Returns a future's completions, signals and signal names, excluding the cancel signal."""
     completions, signals, names = set[int](), set[int](), set[str]()
     nodes = [future]
     for node in nodes:
@@ -292,7 +292,7 @@ def _is_marked(future: Future) -> bool:
 
 
 def _unwrap(future: Future) -> Future:
-    """Strips redundant outer nodes. SDKs wrap each wait in "this or a cancellation"."""
+    """Strips redundant wrapper futures, which SDKs add so that any wait can be cancelled."""
     while not _is_marked(future) and (child := _only_child(future)) is not None:
         future = child
     return future

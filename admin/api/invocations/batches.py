@@ -50,7 +50,11 @@ ROUTES = Routes("invocations")
 
 
 class InvocationBatch(msgspec.Struct):
-    """A list of invocations. Resume and restart accept `deployment`: `keep`, `latest` or an ID."""
+    """The invocations to apply an operation to.
+
+    Resume, retry and restart also accept `deployment`, which is `keep`, `latest` or a deployment
+    ID.
+    """
 
     invocation_ids: list[str]
     deployment: Annotated[str, msgspec.Meta(max_length=64)] | None = None
@@ -64,28 +68,28 @@ class FailedInvocation(msgspec.Struct):
 
 
 class BatchOutcome(msgspec.Struct):
-    """The outcome for each invocation."""
+    """The result of a batch operation: the invocations for which it succeeded or failed."""
 
     succeeded: list[str]
     failed: list[FailedInvocation]
 
 
 class RestartedInvocation(msgspec.Struct):
-    """A completed invocation, and the one that runs in its place."""
+    """The IDs of a restarted invocation and its replacement."""
 
     old_invocation_id: str
     new_invocation_id: str
 
 
 class BatchRestarts(msgspec.Struct):
-    """The outcome for each invocation, including the new invocations."""
+    """The result of a batch restart, including the IDs of the new invocations."""
 
     succeeded: list[RestartedInvocation]
     failed: list[FailedInvocation]
 
 
 class SkippedInvocation(msgspec.Struct):
-    """An invocation that needs no retry, and why."""
+    """An invocation that was skipped because it doesn't need to be retried."""
 
     invocation_id: str
     reason: str

@@ -38,7 +38,7 @@ CANCEL_PHRASES: dict[CancelReasonName, str] = {
 
 
 def cancel_reason_of(row: Invocation) -> CancelReasonName | None:
-    """Returns why an invocation is being cancelled, or why it ended as cancelled.
+    """Returns the reason for an invocation's ongoing or completed cancellation, if any.
 
     Cancellations from before apply version 7 have no stored reason.
     """

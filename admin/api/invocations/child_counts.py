@@ -35,14 +35,14 @@ _NUMBERS = re.compile(r"[\w-]*\d[\w-]*")
 
 
 class ChildCount(msgspec.Struct):
-    """The number of children with a status."""
+    """The number of child invocations with one status."""
 
     status: ChildStatus
     count: Count
 
 
 class ChildExample(msgspec.Struct, kw_only=True):
-    """A child with a problem. `index` is the journal entry that started it."""
+    """An example of a child invocation with a problem, started by journal entry `index`."""
 
     index: Count
     error: str
@@ -52,9 +52,10 @@ class ChildExample(msgspec.Struct, kw_only=True):
 
 
 class ChildProblem(msgspec.Struct, kw_only=True):
-    """Children with the same status and the same error, apart from numbers and IDs.
+    """A group of child invocations with the same status and error, ignoring numbers and IDs.
 
-    `examples` lists the first 50. If `is_mixed` is true, the group holds all remaining errors.
+    `examples` lists the first 50. If `is_mixed` is true, this is a catch-all group for the
+    remaining errors.
     """
 
     status: ChildStatus
@@ -64,9 +65,10 @@ class ChildProblem(msgspec.Struct, kw_only=True):
 
 
 class ChildCounts(msgspec.Struct, kw_only=True):
-    """An invocation's calls and sends by status, failures first, as they were at `counted_at`.
+    """Counts of an invocation's calls and sends by status, as of `counted_at`.
 
-    `is_partial` is true while they are still being counted. Repeat the request to get the rest.
+    Failures are listed first. `is_partial` is true while counting is in progress. Repeat the
+    request to get the full counts.
     """
 
     total: Count
@@ -77,7 +79,7 @@ class ChildCounts(msgspec.Struct, kw_only=True):
 
 
 class ChildTally:
-    """Accumulates children in a bounded amount of memory."""
+    """Counts child invocations by status and error, using bounded memory."""
 
     def __init__(self, counted_at: Time) -> None:
         self._counted_at = counted_at

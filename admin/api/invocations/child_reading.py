@@ -1,7 +1,7 @@
-"""Reads the calls in a journal, and the invocations that they have started or joined.
+"""Finds an invocation's children: the invocations that it started or attached to.
 
-No table lists an invocation's children, because every call would have to pay for it. They are
-found in the journal instead, a page at a time.
+Children aren't indexed, because maintaining an index would slow down every call. They are read from
+the parent's journal instead, one page at a time.
 """
 
 import asyncio
@@ -84,9 +84,9 @@ class Child(msgspec.Struct, kw_only=True):
 
 
 class Children(msgspec.Struct, kw_only=True):
-    """The children in a part of a journal. The next page starts at `next_from`.
+    """The child invocations in one page of a journal. The next page starts at `next_from`.
 
-    `last_started` is the last entry in this part that started a step or call.
+    `last_started` is the index of the last entry in this page that started a step or call.
     """
 
     children: list[Child]
@@ -101,14 +101,17 @@ class _Result(msgspec.Struct, frozen=True):
 
 
 class ChildReader:
-    """Reads children for one request or scan. A leader that has failed once isn't asked again."""
+    """Reads child invocations for one request or scan, skipping leaders that already failed."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._unavailable: set[int] = set()
 
     async def read(self, parent: InvocationId, indexes: Sequence[int]) -> Children:
-        """Returns the children at the given indexes of a local journal, which must be sorted."""
+        """Returns the children at the given indexes of a local journal.
+
+        ``indexes`` must be sorted.
+        """
         page, position = Children(children=[]), 0
         while position < len(indexes):
             find_result = await result_finder(self._context, parent)
@@ -133,7 +136,7 @@ class ChildReader:
         return page
 
     async def read_pages(self, parent: str) -> AsyncIterator[Children]:
-        """Yields a local or remote invocation's pages, stopping early if its leader fails."""
+        """Yields pages of a local or remote invocation's children, stopping if its leader fails."""
         id = parse_invocation_id(parent)
         partition = self._partition_of(id)
         start: Given[int] = 0

@@ -52,7 +52,7 @@ ROUTES = Routes("reading")
     errors=(400, 404),
 )
 async def list_children(context: Context, request: Request) -> Children:
-    """List the invocations that a page of the journal calls, with their status and error.
+    """List the child invocations in one page of the journal, with their statuses and errors.
 
     If the caller is restricted to certain services, calls to other services are omitted.
     """

@@ -25,7 +25,7 @@ class DeploymentMove(msgspec.Struct, kw_only=True):
 
 
 def move_of(progress: Progress, session: SessionStatistics | None) -> Given[DeploymentMove]:
-    """Returns the latest move of an invocation, if it has moved."""
+    """Returns an invocation's latest move between deployments, or UNSET if it hasn't moved."""
     if progress.pin is None:
         return UNSET
     pinned, move = progress.pin.deployment_id, progress.code_move

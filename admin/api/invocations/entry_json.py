@@ -18,7 +18,7 @@ _CHARACTER_BYTES_MAX = 4
 
 
 class Payload(msgspec.Struct, kw_only=True):
-    """The start of a value, as text if possible and otherwise in base64.
+    """A possibly truncated value, as text if possible and otherwise in base64.
 
     `size` is the size of the whole value in bytes. `is_hidden` is true if the caller lacks the
     `read` permission.
@@ -32,7 +32,7 @@ class Payload(msgspec.Struct, kw_only=True):
 
 
 class Header(msgspec.Struct):
-    """A header of a call."""
+    """A request header sent with a call."""
 
     name: str
     value: str

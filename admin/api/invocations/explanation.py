@@ -153,7 +153,7 @@ async def _walk_chain(
 
 
 async def _request(context: Context, partition: int, id: str, seconds: float) -> Link:
-    """Asks the leader of a partition about one of its invocations."""
+    """Fetches a remote invocation's link in the wait chain from its partition's leader."""
     target = f"/perdure/invocations/{quote(id)}/why?{LINKS.name}={_ALONE}"
     request = ForwardRequest(partition, "GET", target, None, None, b"")
     try:

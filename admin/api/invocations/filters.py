@@ -81,7 +81,7 @@ class Filter(msgspec.Struct, frozen=True, kw_only=True):
         return self.error is not None or self.outcomes is not None
 
     def admits(self, row: invocations.Invocation) -> bool:
-        """Returns whether a stored row passes the checks that need only the row."""
+        """Returns whether a stored row passes the first stage of filtering."""
         target, created_at_ms = row.spec.target, row.spec.created_at_ms
         return (
             (self.service is None or target.service == self.service)

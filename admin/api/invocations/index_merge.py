@@ -108,7 +108,7 @@ def sort_keys_of_target(
 def sort_keys_of_label(
     store: PartitionStore, label: tuple[str, str], before: bytes, oldest: bytes
 ) -> Iterator[bytes]:
-    """Yields the sort keys in ``[oldest, before)`` of invocations with a label."""
+    """Yields the sort keys in ``[oldest, before)`` of invocations with the given label."""
     prefix = label_prefix(*label)
     return (
         key[-TIME_AND_ID_BYTES:] for key in store.labels.keys_back(prefix + oldest, prefix + before)
@@ -116,7 +116,7 @@ def sort_keys_of_label(
 
 
 def sort_keys_in_all(indexes: Sequence[Index], before: bytes) -> Iterator[bytes]:
-    """Yields candidates for the sort keys that appear in all of the indexes, newest first.
+    """Yields a superset of the intersection of several indexes, newest first.
 
     Every common key is yielded, but so are some others, which the caller has to filter out. This
     lets the caller stop early even if two large indexes have nothing in common. Each candidate
@@ -147,7 +147,7 @@ def time_of_sort_key(sort_key: bytes) -> int:
 
 
 def sort_key_of_time(created_at_ms: int) -> bytes:
-    """Returns the lower bound for the sort keys of invocations created at or after a time."""
+    """Returns a lower bound for the sort keys of invocations created since ``created_at_ms``."""
     return min(max(created_at_ms, 0), _TIME_MS_MAX).to_bytes(_TIME_BYTES)
 
 
@@ -185,7 +185,7 @@ def _sort_keys_under(
     before: bytes,
     oldest: bytes,
 ) -> Iterator[bytes]:
-    """Merges the ranges of an index whose keys consist of one byte and a sort key."""
+    """Yields the sort keys under the given one-byte index prefixes, merged newest first."""
     if oldest >= before:
         return iter(())
     scans = (keys_back(bytes((each,)) + oldest, bytes((each,)) + before) for each in prefixes)

@@ -43,9 +43,10 @@ ROUTES = Routes("reading")
 
 
 class InputPreview(msgspec.Struct, kw_only=True):
-    """The start of an input whose full size is `size` bytes. Only the kind `text` has a `text`.
+    """The first few bytes of an invocation's input.
 
-    The output of a custom codec is reported as `binary` or `text`.
+    `size` is the size of the whole input in bytes. `text` is present only if `kind` is `text`. The
+    output of a custom codec is reported as `binary` or `text`.
     """
 
     kind: Literal["text", "binary", "encrypted"]
@@ -55,7 +56,7 @@ class InputPreview(msgspec.Struct, kw_only=True):
 
 
 class InputPreviews(msgspec.Struct, kw_only=True):
-    """Previews by invocation ID. `missing` lists partitions whose leader didn't return any."""
+    """Input previews by invocation ID. `missing` lists the partitions that couldn't be read."""
 
     previews: dict[str, InputPreview]
     missing: list[Count]
@@ -86,7 +87,7 @@ IDS: Parameter[tuple[InvocationId, ...]] = Parameter(
     errors=(400,),
 )
 async def preview_inputs(context: Context, request: Request) -> InputPreviews:
-    """Get the first 200 bytes of the inputs of several invocations.
+    """Get the first 200 bytes of each given invocation's input.
 
     Invocations are omitted if they are unknown, have no journal, or the caller may not read them.
     """
@@ -155,7 +156,7 @@ async def _read_local(
 
 
 def _find_field(message: memoryview, number: int) -> memoryview:
-    """Returns a length-prefixed field of a protobuf message, which is empty if it is absent."""
+    """Returns a length-prefixed protobuf field, or an empty view if the field is absent."""
     position = 0
     while position < len(message):
         tag, position = _read_varint(message, position)

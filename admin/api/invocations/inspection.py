@@ -128,7 +128,7 @@ async def _inspect_on(
 
 
 def _describe_history(context: Context, id: InvocationId, row: Started | Completed) -> list[str]:
-    """Returns warnings about what the journal doesn't show."""
+    """Returns warnings about events that a replay can't show, such as a kill."""
     warnings = []
     if isinstance(row, Completed):
         result = context.gateway.store(partition_key_of(id)).results.get(id)
@@ -208,7 +208,10 @@ def _find_expected_failure(context: Context, id: InvocationId, row: Started | Co
 async def _send(
     context: Context, choice: Choice, invocation: str, body: bytes
 ) -> InspectionReport | bytes | NoReport:
-    """Returns the worker's report, which is bytes if a codec has encoded it."""
+    """Sends a journal to the chosen worker for replay, and returns the report.
+
+    The report is returned as bytes if a codec has encoded it.
+    """
     deployment, worker, discovery = choice.deployment, choice.worker, context.discovery
     peer = worker or mask_credentials(deployment.uri)
     is_http1 = deployment.http_version == HTTP_1

@@ -12,7 +12,7 @@ from perdure.proto.inspection_exchange import NoReport
 class InspectingWorker(msgspec.Struct, kw_only=True):
     """The worker that replayed the journal.
 
-    `version` is the version of its program, unless it is embedded. An endpoint at an address has
+    `version` is the program's version, and is omitted for an embedded worker. An HTTP endpoint has
     `address` instead of `version`, `machine` and `pid`.
     """
 
@@ -24,10 +24,10 @@ class InspectingWorker(msgspec.Struct, kw_only=True):
 
 
 class Inspection(msgspec.Struct, kw_only=True):
-    """The result of an inspection: one of `report`, `encoded_report` and `unavailable`.
+    """The result of an inspection. One of `report`, `encoded_report` or `unavailable` is set.
 
-    `encoded_report` is the report's JSON as the program's codec has encoded it. `warnings` says why
-    the replay may differ from what happened, in addition to the report's own warnings.
+    `encoded_report` is the report's JSON, encoded by the program's codec. `warnings` supplements
+    the report's own warnings with reasons why the replay may differ from the original run.
     """
 
     report: Given[InspectionReport] = UNSET

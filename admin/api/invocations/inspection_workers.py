@@ -116,7 +116,7 @@ def _choose_connected(
 
 
 def explain_silence(worker: WorkerInfo | str, problem: str) -> NoReport:
-    """Explains that a worker, or the endpoint at an address, hasn't responded."""
+    """Returns a ``NoReport`` for an unresponsive worker or HTTP endpoint."""
     if isinstance(worker, str):
         name = f"The endpoint at {worker}"
     else:
@@ -126,7 +126,7 @@ def explain_silence(worker: WorkerInfo | str, problem: str) -> NoReport:
 
 
 def _code_of(deployment: Deployment) -> str:
-    """Names the code that a deployment runs, such as ``version 1a2b of shop``.
+    """Returns a display name for a deployment's code, such as ``version 1a2b of shop``.
 
     Workers started with ``--only`` append their services to the version, as in ``1a2b+Gpu``. That
     suffix is removed, because the code is the same.

@@ -60,7 +60,7 @@ class FailedAttempt(msgspec.Struct, kw_only=True):
 
 
 class AwaitedResult(msgspec.Struct, kw_only=True):
-    """Completions and signals that an invocation waits for, and combinations of them."""
+    """A tree of the completions and signals that an invocation is waiting for."""
 
     combinator: Count
     completions: Given[list[Count]] = UNSET
@@ -70,7 +70,7 @@ class AwaitedResult(msgspec.Struct, kw_only=True):
 
 
 class TerminalFailure(msgspec.Struct):
-    """The terminal error of a handler or step. A Python step also describes its exception."""
+    """The terminal error of a handler or step, with exception details for Python steps."""
 
     code: Count
     message: str
@@ -219,7 +219,7 @@ def summary(
     result: invocations.Result | None,
     last_event: Event | None,
 ) -> Invocation:
-    """Returns the summary of an invocation that is used in lists."""
+    """Returns an invocation's summary, as shown in invocation lists."""
     spec = row.spec
     caller, scheduled_at_ms = spec.source.invocation, spec.execute_at_ms
     invocation = Invocation(

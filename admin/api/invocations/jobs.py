@@ -69,9 +69,9 @@ ROUTES = Routes("invocations")
 
 
 class JobSignal(msgspec.Struct):
-    """The name of a signal, and its value in base64.
+    """A signal for a job to send, with its value in base64.
 
-    Each invocation receives a signal with the same name and `idempotency_key` only once.
+    Signals with the same name and `idempotency_key` are delivered to each invocation only once.
     """
 
     name: Annotated[str, msgspec.Meta(min_length=1)]
@@ -106,10 +106,11 @@ class ServiceCount(msgspec.Struct):
 
 
 class JobPreview(msgspec.Struct, kw_only=True):
-    """The number of invocations that a job would affect, their services, and the newest ones.
+    """A preview of the invocations that a job would affect.
 
-    `has_more` is true if the count was capped. `left_out` counts, by status, the newest matches to
-    which the operation doesn't apply.
+    `sample` lists the newest of them, and `services` counts them by service. `has_more` is true if
+    the count was capped. `left_out` gives per-status counts of the newest matches that are
+    ineligible for the operation.
     """
 
     count: Count
@@ -120,13 +121,13 @@ class JobPreview(msgspec.Struct, kw_only=True):
 
 
 class Jobs(msgspec.Struct):
-    """The jobs that the nodes still retain, newest first."""
+    """Running and recently finished jobs, newest first."""
 
     jobs: list[JobStatus]
 
 
 class _Row(msgspec.Struct):
-    """The fields of a listed invocation that a preview counts."""
+    """The subset of an invocation's summary that is needed for a job preview."""
 
     id: str
     service: str
@@ -144,7 +145,7 @@ _decode_row = msgspec.json.Decoder(_Row).decode
 
 
 def _job_partition(path: Mapping[str, str], _: Mapping[str, str], count: int) -> PartitionId:
-    """Returns the partition in a job's ID. Its leader runs the job."""
+    """Extracts the partition from a job ID. That partition's leader runs the job."""
     match = _JOB_ID.fullmatch(path["job"])
     if match is None or int(match[1]) >= count:
         raise BadRequest(f"{path['job']!r} is not a valid job ID")
@@ -283,7 +284,7 @@ def _find(context: Context, request: Request, permission: Permission) -> Job:
 
 
 def _own_partition(context: Context) -> PartitionId | None:
-    """Returns a partition that this node leads."""
+    """Returns the first partition led by this node, or None if there isn't one."""
     partitions = map(PartitionId, range(context.gateway.partition_count))
     return next((each for each in partitions if context.forwarder.is_local(each)), None)
 
@@ -401,7 +402,7 @@ async def _find_unselected_callers(
 async def _read_matches(
     context: Context, query: dict[str, str] | None, viewer: Caller | None, cursor: str | None
 ) -> Matches:
-    """Reads the ids of the next page of matching invocations."""
+    """Returns the next page of matching invocation IDs."""
     if query is None:
         return Matches([], None)
     page = await _read_page(context, query, viewer, cursor)

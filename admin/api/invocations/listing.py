@@ -409,7 +409,7 @@ async def _list_parts(
     errors=(400, 415, 422),
 )
 async def look_up_invocations(context: Context, request: Request) -> Invocations:
-    """Look up as many as 200 invocations by ID, in list format. Unknown IDs are omitted."""
+    """Get summaries of up to 200 invocations by ID. Unknown IDs are omitted."""
     ids = [parse_invocation(text) for text in dict.fromkeys(request.json(InvocationIds).ids)]
     rows, missing = await read_by_id(context, ids, limited_viewer(request.caller))
     invocations = cast("list[invocation_json.Invocation]", list(rows.values()))

@@ -1,4 +1,4 @@
-"""Reports signals that an invocation has received while waiting for a differently named one."""
+"""Reports received signals whose names don't match the signal that an invocation is awaiting."""
 
 from perdure.admin.api.invocations.invocation_json import entry_json
 from perdure.admin.api.invocations.status_reason import Reason

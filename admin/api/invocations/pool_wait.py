@@ -111,7 +111,7 @@ def _known_rule(store: PartitionStore, pool: str) -> PoolWait:
 def _closed(store: PartitionStore, pool: str, now_ms: int) -> PoolWait:
     """Describes the outermost pool without capacity, among ``pool`` and its ancestors.
 
-    If they all have capacity, the result names no pool.
+    If they all have capacity, the result's ``pool`` field is empty.
     """
     closed = find_closed(pool, store.ruleset.rules, store.pools.get, now_ms)
     if closed is None:

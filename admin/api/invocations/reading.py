@@ -131,7 +131,7 @@ class InvocationReader:
         return invocation_json.summary(id, row, self.session(id, row), None, None)
 
     def circle_of(self, start: Link) -> list[Link]:
-        """Returns the deadlock cycle that an invocation is part of, starting with it.
+        """Returns the deadlock cycle that contains ``start``, with ``start`` first.
 
         Returns an empty list if there is no cycle, or if the cycle involves a remote partition.
         """
@@ -155,7 +155,7 @@ class InvocationReader:
         return self._links[text]
 
     def session(self, id: InvocationId, row: Invocation) -> SessionStatistics | None:
-        """Returns the statistics of an invocation's session in the invoker, if it has one."""
+        """Returns the statistics of an invocation's invoker session, if any."""
         run = self._context.gateway.session_of(id) if isinstance(row, Invoked) else None
         return run.statistics() if run is not None else None
 
@@ -211,7 +211,7 @@ class InvocationReader:
         return invocation
 
     def _home_of(self, pool: str) -> PartitionStore | None:
-        """Returns the tables of a shared pool, or None if another node leads its partition."""
+        """Returns the store of a shared pool's partition, or None if another node leads it."""
         key = home_key(pool)
         partition = partition_of(key, self._context.gateway.partition_count)
         is_local = self._context.forwarder.is_local(partition)
@@ -245,7 +245,7 @@ def _queue_of(store: PartitionStore, row: Inboxed) -> Queue | None:
 
 
 def _predecessor_of(store: PartitionStore, id: InvocationId, row: Scheduled) -> InvocationId | None:
-    """Returns the invocation that holds the unique key for which this one is waiting, if any."""
+    """Returns the holder of the unique key that the given invocation is waiting for, if any."""
     holder = store.unique.get(row.spec.unique) if row.spec.unique else None
     return holder.invocation if holder is not None and holder.successor == id else None
 

@@ -1,4 +1,4 @@
-"""Determines whether retrying a caller makes one of its calls again.
+"""Determines whether retrying a caller would repeat one of its calls.
 
 A bulk retry uses this to avoid running a failed call twice: once directly, and once through its
 caller. Only the leader of the caller's partition has the necessary data, so other nodes query it
@@ -52,7 +52,7 @@ ROUTES = Routes("invocations")
 
 
 class Repetition(msgspec.Struct, frozen=True):
-    """Whether retrying a caller makes one of its calls again.
+    """Whether retrying a caller would repeat one of its calls.
 
     `state` is `never` if no retry repeats the call, `done` if such a retry has already started, and
     `pending` if the invocations in `caller_ids` have to be retried first.
@@ -99,7 +99,7 @@ async def get_call_repetition(context: Context, request: Request) -> Repetition:
 
 
 def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[HandlerCall], bool]:
-    """Returns the calls to an invocation that retrying their callers could repeat.
+    """Returns an invocation's incoming calls that could be repeated by retrying the callers.
 
     A shared invocation, such as a batch, can have several calls. The second return value is true if
     the list contains all of them.
@@ -125,7 +125,7 @@ def calls_of(context: Context, id: InvocationId, row: Invocation) -> tuple[list[
 async def find_repetition(
     context: Context, call: HandlerCall, callee: Invocation, is_stopped: bool, depth: int = 0
 ) -> Repetition:
-    """Determines whether retrying a direct or indirect caller makes ``call`` again.
+    """Determines whether retrying a direct or indirect caller would repeat ``call``.
 
     Callers that were cancelled or killed are ignored, unless ``is_stopped`` indicates that the
     callee was cancelled or killed too. In that case, a bulk retry that selects the callee is
@@ -157,8 +157,8 @@ async def find_repetition(
 def combine(repetitions: list[Repetition]) -> Repetition:
     """Combines the results for several calls into one.
 
-    The state is ``never`` if any call won't be repeated. Otherwise, it is ``pending`` if any caller
-    still has to be retried, and ``done`` if none does.
+    The state is ``never`` if any call won't be repeated, ``pending`` if any caller still has to be
+    retried, and ``done`` otherwise.
     """
     if NEVER in repetitions:
         return NEVER
@@ -220,7 +220,7 @@ def _by_own_retry(store: PartitionStore, row: Invocation, query: _Query) -> Repe
 def _reruns(
     store: PartitionStore, row: Invocation | None
 ) -> Iterator[tuple[InvocationId, Invocation | None]]:
-    """Yields an invocation's successive reruns. The last row is None if it has expired."""
+    """Yields ``(id, row)`` for each successive rerun. The row is None for an expired rerun."""
     while isinstance(row, Completed) and (id := row.rerun_as) is not None:
         row = store.invocations.get(id)
         yield id, row

@@ -1,8 +1,8 @@
 """Retries failed invocations from the start, without running any call twice.
 
-Retrying a failed caller makes its calls again (see ``repeated_calls.py``), so those calls must not
-also be retried directly. An invocation is skipped if every call to it is repeated in this way. If
-only some of the calls in a batch are, the batch is rerun without their inputs.
+Retrying a failed caller repeats its calls (see ``repeated_calls.py``), so those calls must not also
+be retried directly. An invocation is skipped if every call to it is repeated in this way. If only
+some of a batch's calls are repeated, the batch is rerun without their inputs.
 """
 
 import msgspec
@@ -40,10 +40,10 @@ class Retry(msgspec.Struct, frozen=True):
 
 
 async def retry(context: Context, target: InvocationId, deployment: str) -> Retry:
-    """Starts a failed invocation again, unless it needs no retry.
+    """Reruns a failed invocation from the start, or returns the reason for skipping it.
 
     Raises:
-        PerdureError: As for ``rerun``, or the partition of a caller can't be read.
+        PerdureError: ``rerun`` failed, or a caller's partition can't be read.
     """
     store = context.gateway.store(partition_key_of(target))
     row = store.invocations.get(target)
@@ -104,7 +104,7 @@ async def _find_repeated_calls(
 def _input_without(
     store: PartitionStore, target: InvocationId, spans: list[tuple[int, int]]
 ) -> bytes | None:
-    """Returns a batch's input, a JSON array, without the elements at the byte ranges ``spans``.
+    """Returns a batch's JSON input array with the byte ranges in ``spans`` removed.
 
     Returns None if there is nothing to remove, or if the input is no longer stored.
     """

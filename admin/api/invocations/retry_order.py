@@ -29,7 +29,7 @@ _START_DELAY_S = 0.002
 
 
 class RetryPages:
-    """Reads the invocations of a retry job in the order in which they have to be retried."""
+    """Pages through a retry job's invocations in retry order."""
 
     def __init__(self, query: dict[str, str], read_rows: ReadRows) -> None:
         self._query = query
@@ -82,7 +82,7 @@ async def order_retries(
 
 
 def as_invocation(document: object) -> Invocation:
-    """Converts a result of ``read_by_id``, which is plain JSON if another node has read it."""
+    """Converts a ``read_by_id`` result to a struct. Remote results arrive as plain JSON."""
     return document if isinstance(document, Invocation) else msgspec.convert(document, Invocation)
 
 

@@ -79,7 +79,7 @@ def _has_failed(child: Child) -> bool:
 
 
 def _is_quoted(child: Child, error: str) -> bool:
-    """Returns whether a parent's error repeats the error of a child."""
+    """Returns whether the parent's ``error`` contains the child's error message."""
     if child.reason and child.reason.code == "cancelled":  # SDKs use both spellings
         return error in ("canceled", "cancelled")
     message = child.reason and (child.reason.error or child.reason.code)

@@ -46,9 +46,9 @@ class ReportedProgress(msgspec.Struct, kw_only=True):
 
 
 class StepAttempts(msgspec.Struct, kw_only=True):
-    """How many attempts of an unfinished step have failed.
+    """The number of failed attempts for an unfinished step.
 
-    If several of these steps have the same name, `command_index` gives each step's position among
+    If several such steps share a name, `command_index` distinguishes them by their position among
     the journal's commands.
     """
 
@@ -58,7 +58,7 @@ class StepAttempts(msgspec.Struct, kw_only=True):
 
 
 def report_of(steps: RunningSteps | None) -> StepReport:
-    """Returns the worker's last report, which is empty if it hasn't sent one."""
+    """Decodes the worker's latest step report, or returns an empty report if none was sent."""
     return decode_report(steps.report) if steps is not None and steps.report else NO_STEPS
 
 
@@ -83,7 +83,7 @@ def running_step(steps: RunningSteps | None, *, is_responsive: bool) -> Given[Ru
 
 
 def progress_of(report: StepReport) -> list[ReportedProgress]:
-    """Returns the progress of each unfinished step that has reported any."""
+    """Returns the progress reported by unfinished steps."""
     return [
         ReportedProgress(step=progress.name, value=progress.value.decode(errors="replace"))
         for progress in report.progress
@@ -91,7 +91,7 @@ def progress_of(report: StepReport) -> list[ReportedProgress]:
 
 
 def attempts_of(report: StepReport) -> list[StepAttempts]:
-    """Returns the number of failed attempts for each unfinished step that has any."""
+    """Returns failure counts for the unfinished steps that have failed at least once."""
     names = Counter(each.name for each in report.failed_attempts)
     return [
         StepAttempts(
@@ -104,13 +104,13 @@ def attempts_of(report: StepReport) -> list[StepAttempts]:
 
 
 def count_failures(steps: RunningSteps | None, name: str | None) -> int:
-    """Returns how often the unfinished step with this name has failed, or 0 if that is unknown."""
+    """Returns the failure count of the unfinished step called ``name``, or 0 if unknown."""
     counts = report_of(steps).failed_attempts
     return next((each.count for each in reversed(counts) if each.name == name), 0)
 
 
 def find_next_retry(report: StepReport, name: str | None) -> FailedAttempts | None:
-    """Returns the failed step with this name whose retry is due first."""
+    """Returns the next step due for a retry, among the failed steps called ``name``."""
     named = (each for each in report.failed_attempts if each.name == name)
     return min(named, key=lambda each: each.retry_at_ms, default=None)
 

@@ -153,7 +153,7 @@ class Reason(msgspec.Struct, kw_only=True):
         self.sentence = self.introduce(self.sentence)
 
     def introduce(self, text: str) -> str:
-        """Prefixes a text with the reason for the invocation's cancellation, if there is one."""
+        """Prefixes ``text`` with the cancellation reason, if any."""
         if self.cancel_reason is UNSET:
             return text
         if self.waits_for_cleanup:
@@ -224,7 +224,7 @@ def reason_of(facts: ReasonInputs) -> Reason:
 
 
 def reason_of_result(failure: Failure | None, since: Time) -> Reason:
-    """Builds a reason for an invocation from only the result that its caller received."""
+    """Builds an invocation's reason using only the result received by its caller."""
     code = "succeeded" if failure is None else OUTCOME_NAMES[guess_outcome(failure)]
     reason = Reason(code=code, short=code, sentence=code, since=since)
     if failure is not None and code == "failed":
@@ -235,7 +235,7 @@ def reason_of_result(failure: Failure | None, since: Time) -> Reason:
 def actions_on(
     row: Invocation, session: SessionStatistics | None, lacks_host: bool = False
 ) -> list[Action]:
-    """Returns what an operator can do with an invocation."""
+    """Returns the operator actions that are available in an invocation's current state."""
     match row:
         case Scheduled():
             return ["start", "cancel", "kill"]

@@ -77,7 +77,7 @@ def urgency_of(reason: Given[Reason]) -> int:
 
 
 def awaited_by(link: Link) -> list[str]:
-    """Returns the IDs of the awaited invocations that a link's reason lists."""
+    """Returns the IDs of the awaited invocations listed in ``link.reason``."""
     return [each.invocation for each in _waits_of(link) if each.invocation]
 
 
@@ -90,7 +90,7 @@ def has_unnamed_waits(link: Link) -> bool:
 
 
 def must_wait(link: Link, id: str) -> bool:
-    """Returns whether an invocation can't continue before its unfinished call ``id`` has ended."""
+    """Returns whether an invocation is blocked until the call ``id`` finishes."""
     reason = link.reason
     if reason is UNSET or not (reason.waits_for_count == 1 or reason.waits_for_all):
         return False
@@ -264,8 +264,8 @@ def _may_await(link: Link, other: Link) -> bool:
 def _count_waits(reason: Reason) -> str:
     """Returns the phrase that precedes the name of an awaited invocation.
 
-    For a single item, this is "waiting for". For several, it summarizes them and ends in ",
-    including".
+    For a single awaited item, the phrase is "waiting for". For several items, it is a summary
+    followed by ", including".
     """
     waiting = reason.to_waiting()
     if waiting.count <= 1 and not waiting.is_sample:

@@ -74,7 +74,7 @@ class ObjectSummary(msgspec.Struct, kw_only=True):
 
 
 class Objects(msgspec.Struct, kw_only=True):
-    """A page of a service's keys. If `next_after` is set, more keys follow it.
+    """A page of a service's keys. If `next_after` is set, pass it as `after` for the next page.
 
     `missing` lists partitions that were omitted because they have no leader. `scope` is the
     requested scope.
@@ -87,7 +87,7 @@ class Objects(msgspec.Struct, kw_only=True):
 
 
 class ObjectPromise(msgspec.Struct, kw_only=True):
-    """A promise of a workflow, with its value or failure if it is completed."""
+    """A workflow promise, including its value or failure once it has completed."""
 
     name: str
     status: Literal["pending", "resolved", "rejected"]
@@ -96,10 +96,10 @@ class ObjectPromise(msgspec.Struct, kw_only=True):
 
 
 class ObjectDetail(ObjectSummary, kw_only=True):
-    """An object or a workflow key.
+    """The details of an object or workflow key.
 
-    `queue` lists the first invocations that are waiting for the key, in order. `invocations` lists
-    its most recent invocations.
+    `queue` lists the invocations at the front of the key's queue, in order. `invocations` lists the
+    key's most recent invocations.
     """
 
     service: str

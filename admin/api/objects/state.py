@@ -50,7 +50,7 @@ class State(msgspec.Struct, kw_only=True):
 
 
 class StateEdit(msgspec.Struct):
-    """The complete new state, with values as octets or text.
+    """A request to replace an object's entire state. Values are strings or arrays of bytes.
 
     If `version` is set, the state is replaced only if it still has that version.
     """

@@ -21,7 +21,7 @@ _ARROW = "application/vnd.apache.arrow.stream"
 
 
 def api_document(routes: Sequence[Route[Any]], version: int) -> Json:
-    """Returns the document for an API version, or for the unprefixed paths if it is 0."""
+    """Returns the OpenAPI document for an API version. Version 0 selects the unprefixed paths."""
     types: dict[type, None] = {Error: None}
     for route in routes:
         types.update(dict.fromkeys(kind for kind in _types(route) if kind is not None))

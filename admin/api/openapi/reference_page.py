@@ -146,7 +146,7 @@ def _summary(route: Route[Any]) -> str:
 
 
 def _responses(route: Route[Any]) -> str:
-    """Returns the type of the response, and the meaning of each status if there are several."""
+    """Formats a route's response types and, unless it returns only 200, its status codes."""
     types = dict.fromkeys(f"`{_name(each.body)}`" for each in route.successes if each.body)
     meanings = [f"{each.status}: {each.describe()}" for each in route.successes]
     is_plain = len(meanings) == 1 and route.successes[0].status == 200

@@ -1,4 +1,4 @@
-"""The published names of OpenAPI schemas whose Python classes are called something else.
+"""Maps Python class names to published OpenAPI schema names, where the two differ.
 
 msgspec names a schema after its class, and generated clients name their types after the schemas.
 When you rename a class that appears in the document, add a row here to keep its published name.
@@ -47,7 +47,7 @@ def published_title(class_name: str) -> str:
 
 
 def with_published_names(document: Json) -> Json:
-    """Returns a copy of an OpenAPI document with the published name of every schema."""
+    """Returns a copy of an OpenAPI document with each schema renamed to its published name."""
     renamed: Json = _rename_references(document)
     renamed["components"]["schemas"] = {
         _PUBLISHED_NAMES.get(name, name): {**schema, "title": published_title(name)}

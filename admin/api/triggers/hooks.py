@@ -47,13 +47,13 @@ class HookSummary(HookSettings, frozen=True, kw_only=True):
 
 
 class HookList(msgspec.Struct):
-    """All hooks, by name."""
+    """All hooks, sorted by name."""
 
     hooks: list[HookSummary]
 
 
 class TestedHook(msgspec.Struct):
-    """The response to a test event."""
+    """The result of sending a test event to a hook."""
 
     is_accepted: bool
     message: str
@@ -68,7 +68,7 @@ async def list_hooks(context: Context, request: Request) -> HookList:
 
 @ROUTES.add("GET", f"{_AT}/{{name}}", permission=Permission.LOOK, errors=(404,))
 async def get_hook(context: Context, request: Request) -> HookSummary:
-    """Get a hook and its delivery status."""
+    """Get a hook's settings."""
     name = request.parameters["name"]
     return _summary(name, _find(context, name), request.caller)
 
@@ -158,7 +158,7 @@ def _make_test_call(
 
 
 async def _call(context: Context, command: Invoke) -> Result:
-    """Starts an invocation, and returns its result."""
+    """Starts an invocation and waits for its result."""
     ended: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
 
     def end(result: Result | PerdureError) -> None:

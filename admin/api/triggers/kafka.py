@@ -51,9 +51,10 @@ ROUTES = Routes("subscriptions")
 
 
 class NewCluster(msgspec.Struct):
-    """A Kafka cluster. `properties` are passed to librdkafka, and must include `bootstrap.servers`.
+    """A request to add a Kafka cluster.
 
-    A secret can be `env:NAME` or `file:/path`, which each node resolves locally.
+    `properties` are passed to librdkafka, and must include `bootstrap.servers`. A secret can be
+    `env:NAME` or `file:/path`, which each node resolves locally.
     """
 
     name: str
@@ -61,7 +62,7 @@ class NewCluster(msgspec.Struct):
 
 
 class ClusterProperties(msgspec.Struct):
-    """All properties of a cluster. Omitted properties are removed."""
+    """A Kafka cluster's new properties. Any omitted properties are removed."""
 
     properties: dict[str, str]
 
@@ -75,7 +76,7 @@ class KafkaCluster(msgspec.Struct):
 
 
 class NewSubscription(msgspec.Struct):
-    """A topic and the handler that receives its records.
+    """A request to subscribe a handler (`sink`) to a topic (`source`).
 
     `options` accepts librdkafka properties, `perdure.pending.max` and `perdure.on.poison`.
     """

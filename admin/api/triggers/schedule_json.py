@@ -52,7 +52,7 @@ class ScheduleSummary(msgspec.Struct, kw_only=True):
 
 
 class ScheduleDetail(ScheduleSummary, kw_only=True):
-    """A schedule with all its fields.
+    """A schedule's full details, including its definition.
 
     The input is omitted for callers without the `read` permission. `failures` counts consecutive
     failed runs.
@@ -65,7 +65,7 @@ class ScheduleDetail(ScheduleSummary, kw_only=True):
 
 
 def summary(store: PartitionStore, name: str, row: Schedule, run_count: int) -> ScheduleSummary:
-    """Returns a schedule with its latest runs."""
+    """Returns a schedule's summary, including its last ``run_count`` runs."""
     return ScheduleSummary(
         name=name,
         call=row.definition.call,

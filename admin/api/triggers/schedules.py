@@ -88,7 +88,7 @@ _VERB_ERRORS = (400, 404, 415, 422, 501, 503)
 
 
 class Schedules(msgspec.Struct, kw_only=True):
-    """A page of schedules, sorted by name. If `next_after` is set, more follow it.
+    """A page of schedules, sorted by name. `next_after` is the cursor for the next page, if any.
 
     `missing` lists partitions that were omitted because they have no leader.
     """
@@ -99,7 +99,7 @@ class Schedules(msgspec.Struct, kw_only=True):
 
 
 class ScheduleChange(msgspec.Struct, kw_only=True):
-    """The change that was made, and the schedule's upcoming run times."""
+    """The result of creating or replacing a schedule, including its upcoming run times."""
 
     name: str
     change: Literal["created", "changed", "unchanged"]
@@ -145,7 +145,7 @@ class Runs(msgspec.Struct):
     errors=(400,),
 )
 async def list_schedules(context: Context, request: Request) -> Schedules:
-    """List schedules by name, one page at a time."""
+    """List schedules in name order, one page at a time."""
     limit, viewer = request.get(LIMIT), limited_viewer(request.caller)
     parts = await query_partitions(context, _AT, Json, request.query, viewer)
     remote = [part["schedules"] for part in parts.results.values()]
@@ -251,7 +251,7 @@ def _next(times: Times, now_ms: int, count: int) -> list[Time]:
     errors=(400, 404, 409, 415, 422, 501, 503),
 )
 async def put_schedule(context: Context, request: Request) -> ScheduleChange:
-    """Create or replace a schedule. Its runs and paused status are preserved."""
+    """Create or replace a schedule. An existing schedule keeps its runs and paused status."""
     name = check_name(request.parameters["schedule"])
     definition = read_definition(request.json(ScheduleFields))
     _check_callable(context, request, definition)
@@ -424,7 +424,7 @@ def _check_callable(context: Context, request: Request, definition: Definition) 
 
 
 def _check(request: Request, permission: Permission, definition: Definition) -> None:
-    """Checks that the caller has a permission for a schedule's target."""
+    """Checks that the caller has ``permission`` for a schedule's target handler."""
     check_permission(request.caller, permission, *_target(definition))
 
 

@@ -55,7 +55,7 @@ class SourceProgress(msgspec.Struct, kw_only=True):
     parked_part: Given[str] = UNSET
 
     def add(self, other: "SourceProgress") -> None:
-        """Adds the progress of more source partitions to these totals."""
+        """Adds ``other``, which covers different source partitions, to these totals."""
         self.problem = self.problem or other.problem
         self.records += other.records
         self.parked += other.parked
@@ -108,7 +108,7 @@ async def list_sources(context: Context, request: Request) -> Sources:
 async def _read(
     context: Context, partition: int, known: dict[str, SourceProgress]
 ) -> list[SourceProgress]:
-    """Returns the progress of the source partitions that a local partition consumes."""
+    """Returns the progress of the source partitions consumed by a local partition."""
     table, lower = store_of(context, partition).sources, b""
     rows = context.rule_store.ruleset.subscriptions
     read_here = context.runtime.statistics().sources.parts

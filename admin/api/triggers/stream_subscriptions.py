@@ -138,7 +138,7 @@ class StreamSubscriptionDetail(StreamSubscription, kw_only=True):
 
 
 class StreamSubscriptions(msgspec.Struct, kw_only=True):
-    """A page of stream subscriptions. If `next_after` is set, more follow it.
+    """A page of stream subscriptions. `next_after` is the cursor for the next page, if any.
 
     `missing` lists partitions that were omitted because they have no leader.
     """
@@ -357,9 +357,9 @@ def _time(at_ms: int) -> Given[Time]:
     errors=(400, 409, 415, 422, 429, 501, 503),
 )
 async def put_stream_subscription(context: Context, request: Request) -> Response:
-    """Call a consumer when data is appended to streams. Existing data doesn't trigger a call.
+    """Subscribe a consumer to streams, so that it is called when data is appended.
 
-    The body follows the Durable Streams protocol.
+    Existing data doesn't trigger a call. The body follows the Durable Streams protocol.
     """
     name, body = request.parameters["subscription"], request.json(SubscriptionBody)
     if "__ds" in name.split("/") or name.strip("/") != name or "//" in name or "\0" in name:

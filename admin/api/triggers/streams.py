@@ -52,7 +52,7 @@ class StreamItem(msgspec.Struct, kw_only=True):
 
 
 class StreamList(msgspec.Struct, kw_only=True):
-    """A page of streams, sorted by name. If `next` is set, more streams follow it."""
+    """A page of streams, sorted by name. `next` is the cursor for the next page, if any."""
 
     streams: list[StreamItem]
     next: str | None = None

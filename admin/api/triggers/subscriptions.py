@@ -95,7 +95,7 @@ class SubscriptionDetail(msgspec.Struct, kw_only=True):
 
 
 class SeekRequest(msgspec.Struct):
-    """The position to seek `to`: `beginning`, `end` or a time such as `2026-01-31T12:00:00Z`."""
+    """A seek request. `to` is `beginning`, `end` or a time such as `2026-01-31T12:00:00Z`."""
 
     to: str
 
@@ -194,7 +194,7 @@ def rule_problem(context: Context, row: Subscription) -> str:
 def _source_partitions(
     context: Context, partition: int, id: str, row: Subscription
 ) -> list[SourcePartitionDetail]:
-    """Returns the subscription's source partitions that a local partition consumes."""
+    """Returns details of a subscription's source partitions consumed by ``partition``."""
     read_here = context.runtime.statistics().sources.parts
     statuses = {each.part: each for each in read_here if each.subscription == id}
     table, prefix = store_of(context, partition).sources, subscription_prefix(id)
@@ -215,7 +215,10 @@ def source_partition_json(
     row: Subscription,
     status: SourcePartitionStatistics | None,
 ) -> SourcePartitionDetail:
-    """Converts a source partition. ``status`` is None if this node isn't reading it."""
+    """Converts a source partition to its API representation.
+
+    ``status`` is None if this node isn't reading the source partition.
+    """
     waits_for = source_partition.stop_reason if is_stopped(source_partition, row) else ""
     return SourcePartitionDetail(
         part=name,
@@ -247,7 +250,10 @@ async def list_parked(context: Context, request: Request) -> ParkedPage:
 def _read_parked(
     table: Groups[ParkedRecord], key: bytes, after: int
 ) -> Iterator[tuple[int, ParkedRecord]]:
-    """Yields parked records from number ``after``, one at a time because each may be large."""
+    """Yields parked records, starting at number ``after``.
+
+    Records may be large, so they are read one at a time.
+    """
     size = 0
     for _ in range(PARKED_SHOWN_MAX):
         rows = table.scan_from(key, parked_suffix(after), 1)
@@ -302,7 +308,7 @@ async def resume_subscription(context: Context, request: Request) -> None:
     errors=(400, 404, 415, 422, 503),
 )
 async def seek_subscription(context: Context, request: Request) -> None:
-    """Move a subscription's position. Records that are read again call the handler again."""
+    """Move a subscription's read position. Seeking backwards redelivers records to the handler."""
     id, position = subscription_id(request), request.json(SeekRequest).to.strip()
     if edits.find_subscription(context.rule_store.ruleset, id).source.startswith(f"{POSTGRES}://"):
         raise BadRequest("an outbox doesn't support seeking: insert its rows again instead")
@@ -376,7 +382,7 @@ async def _release(
 
 
 def _chosen(context: Context, request: Request, key: bytes) -> list[tuple[int, ParkedRecord]]:
-    """Returns the parked records that a request selects, which default to the oldest."""
+    """Returns the parked records listed in the request, or the oldest ones by default."""
     table = context.gateway.store(_partition_key(request)).parked
     numbers = request.json(ReleaseRequest).numbers if request.body else None
     if numbers is None:

@@ -32,7 +32,7 @@ class WebhookSummary(WebhookSettings, frozen=True, kw_only=True):
 
 
 class WebhookList(msgspec.Struct):
-    """All webhooks, by name."""
+    """All webhooks, sorted by name."""
 
     webhooks: list[WebhookSummary]
 
@@ -60,7 +60,7 @@ async def get_webhook(context: Context, request: Request) -> WebhookSummary:
     errors=(400, 415, 422, 501, 503),
 )
 async def put_webhook(context: Context, request: Request) -> WebhookSummary:
-    """Create or replace a webhook. This node must be able to read its secrets."""
+    """Create or replace a webhook. Its secrets must be readable on this node."""
     context.gateway.check_version(RULE_SET, "webhooks")
     name, settings = request.parameters["name"], request.json(WebhookSettings)
     webhook = make_webhook(name, settings, context.registry.catalogue, context.clock.now_ms())
