@@ -45,7 +45,7 @@ class NodeStorage(Protocol):
         ...
 
     def close(self) -> None:
-        """Releases the data directory."""
+        """Releases the lock on the data directory."""
         ...
 
 
@@ -91,6 +91,6 @@ class FolderStorage:
 
 
 def open_metadata(storage: NodeStorage, disk: Disk) -> FileMetadata:
-    """Opens a single node's metadata store, with an I/O thread pool if it is on disk."""
+    """Opens a standalone node's metadata store. On-disk storage gets an I/O thread pool."""
     has_files = isinstance(storage, FolderStorage)
     return FileMetadata(disk, PoolExecutor("metadata", METADATA_THREADS) if has_files else None)

@@ -37,7 +37,10 @@ _MEMORY = "/proc/self/statm"
 
 
 def set_up_process() -> None:
-    """Applies the process-wide settings. Call this before starting threads or opening files."""
+    """Tunes malloc, enums, thread switching and the file descriptor limit for this process.
+
+    Call this before starting threads or opening files.
+    """
     set_up_heap()
     set_up_enums()
     sys.setswitchinterval(THREAD_SWITCH_MS / 1000)
@@ -93,7 +96,7 @@ class HeapTrimmer:
         self._start_bytes = _anonymous_bytes() if self._trim is not None else 0
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Schedules periodic checks for as long as the loop runs."""
+        """Calls ``trim_if_grown`` periodically for as long as the loop runs."""
 
         def check() -> None:
             self.trim_if_grown()
@@ -135,7 +138,7 @@ def allow_open_files() -> int:
 
 
 def protect_data(folder: Path) -> None:
-    """Tightens data directory permissions left open by an older release or an administrator."""
+    """Makes the data directory private, in case an older release or an operator left it open."""
     try:
         make_private(folder)
     except OSError as error:
@@ -154,7 +157,7 @@ def tune_garbage_collection() -> None:
 
 
 def explain_start_failure(error: OSError, base_dir: Path) -> PerdureError | None:
-    """Returns an error with advice for the operator, or None if ``error`` is a bug in perdure."""
+    """Converts a startup ``OSError`` to an error with advice, or None if it indicates a bug."""
     match error.errno:
         case errno.ENOSPC | errno.EDQUOT:
             return DiskFull(

@@ -197,7 +197,7 @@ def _check_directory(config: Config, disk: OsDisk, backup: Backup) -> Marker:
 
 
 def _check_start(backup: Backup, marker: Marker) -> Iterable[NodeMeta]:
-    """Checks that the node could start with these registers. Returns the registers of all nodes."""
+    """Checks that the node could start from the backup, and returns every node's ``NodeMeta``."""
     if CLUSTER_KEY not in backup.registers:
         raise DataDirectoryDamaged("the backup lacks the register `cluster`: choose another file")
     nodes = decode_nodes(_with_prefix(backup.registers, NODES_PREFIX))
@@ -238,7 +238,10 @@ def _check_tables(folder: Path, backup: Backup) -> None:
 
 
 async def check_nodes_stopped(config: Config, nodes: Iterable[NodeMeta]) -> None:
-    """Checks that no other node is running, because it would keep using the old metadata."""
+    """Raises ``MembershipRefused`` if another node is running.
+
+    A running node would keep using the old metadata.
+    """
     known = {node.name: node.addresses.fabric for node in nodes if not node.is_removed}
     addresses = {**known, **dict(config.cluster.members)}
     del addresses[config.node_name]
@@ -269,7 +272,7 @@ def _check_members(folder: Path, known: Quorums, *, is_replacing: bool) -> None:
 
 
 def check_member(folder: Path, *, is_replacing: bool) -> None:
-    """Checks that one quorum's storage is either absent, or idle and allowed to be replaced."""
+    """Raises if a member's storage is in use, or if it exists and ``is_replacing`` is False."""
     if not folder.is_dir() or read_identity(OsDisk(folder)) is None:
         return
     lock = FolderLock(folder)
@@ -294,7 +297,7 @@ def _create_quorum(
     entropy: Entropy,
     fenced: tuple[str, ...],
 ) -> Quorum:
-    """Creates the new member's storage from the backup, and then switches to it in one step."""
+    """Creates the new member's storage from the backup, then switches to it atomically."""
     disk = open_disk(folder)
     name = config.node_name
     voter = name, dict(config.cluster.members)[name], marker.storage_uuid
@@ -313,9 +316,10 @@ def plan_restored_quorum(
     entropy: Entropy,
     fenced: tuple[str, ...],
 ) -> tuple[Quorum, bytes]:
-    """Returns a quorum that supersedes all of ``seen``, and its encoded initial registers.
+    """Returns a new single-member quorum and its encoded initial registers.
 
-    ``voter`` is the name, address and disk ID of the quorum's only member.
+    The quorum supersedes every quorum in ``seen``. ``voter`` is the member's name, address and disk
+    ID.
     """
     name, address, disk = voter
     proposed = Quorum(
@@ -335,7 +339,7 @@ def plan_restored_quorum(
 
 
 def _with_quorum(registers: dict[str, Versioned], quorum: Quorum) -> dict[str, Versioned]:
-    """Returns the registers with the new quorum, the roles of all nodes, and higher versions."""
+    """Returns a copy of the registers with the new quorum, updated roles and higher versions."""
     before = registers.get(QUORUM_KEY)
     version = before.version if before is not None else 0
     changed = {QUORUM_KEY: Versioned(version + 1, msgspec.msgpack.encode(Quorums(quorum)))}

@@ -55,7 +55,7 @@ class SingleNodeData(msgspec.Struct, frozen=True):
 
 
 class PromotionPlan(msgspec.Struct, frozen=True):
-    """The fingerprint and member storage IDs of the cluster that the first member will create."""
+    """The plan for creating a cluster: its fingerprint and each member's storage ID."""
 
     cluster: str
     storages: dict[int, str]
@@ -64,7 +64,7 @@ class PromotionPlan(msgspec.Struct, frozen=True):
 
 
 def read_plan(disk: Disk) -> PromotionPlan | None:
-    """Returns the plan, or None if the data directory has none."""
+    """Reads the promotion plan from the data directory. Returns None if there is no plan."""
     if not disk.exists(PROMOTION_PLAN):
         return None
     return msgspec.json.decode(disk.read_file(PROMOTION_PLAN), type=PromotionPlan)
@@ -134,7 +134,7 @@ def undo(config: Config) -> None:
 
 
 async def promoted_registers(disk: Disk, promoted: SingleNodeData) -> dict[str, Versioned]:
-    """Returns the registers of the single node, changed so that other nodes can read its logs."""
+    """Returns the standalone node's registers, converted so that other nodes can read its logs."""
     registers = await FileMetadata(disk).scan("")
     return {key: _promote(key, known, promoted) for key, known in registers.items()}
 

@@ -8,7 +8,7 @@ from perdure.storage.disk import Disk
 
 
 def read_quorums(disk: Disk) -> Quorums:
-    """Returns the current and next quorums. A missing file means the first quorum."""
+    """Returns the current and next quorums, defaulting to the initial one if there is no file."""
     if not disk.exists(QUORUM_FILE):
         return Quorums()
     return msgspec.json.decode(disk.read_file(QUORUM_FILE), type=Quorums)

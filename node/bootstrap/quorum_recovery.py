@@ -70,10 +70,10 @@ def has_quorum(surveys: Mapping[str, Survey], seeds: Collection[str]) -> bool:
 
 
 def newest_copy(surveys: Collection[Survey]) -> Backup:
-    """Returns the most recent copy of the registers, by the rule that Raft uses in elections.
+    """Returns the most recent copy of the registers, comparing them as Raft does in elections.
 
     Raises:
-        MembershipRefused: no survivor has one.
+        MembershipRefused: no survivor has a copy.
     """
     newest = max(surveys, key=lambda each: (each.storage, each.term, each.index))
     copy = Backup(*decode_backup(newest.registers)) if newest.storage else None

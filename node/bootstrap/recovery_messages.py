@@ -7,7 +7,7 @@ from perdure.cluster.protocol.message_codec import Message, Request
 
 
 class Survey(Message, frozen=True, tag=0x0333):
-    """A node's identity, the quorum that it uses, and its newest copy of the registers."""
+    """The response to ``GetSurvey``: a node's identity, quorum and newest copy of the registers."""
 
     cluster: str
     node: NodeId
@@ -36,7 +36,7 @@ class QuorumAdopted(Message, frozen=True, tag=0x0335):
 
 
 class AdoptQuorum(Request[QuorumAdopted], frozen=True, tag=0x0334):
-    """Makes a node restart with a new quorum, provided that it still uses the ``known`` one."""
+    """Asks a node to restart with a new quorum, provided that its quorums still match ``known``."""
 
     known: Quorums
     # If None, the node only withdraws its current quorum.

@@ -87,7 +87,7 @@ class WaitReasons:
         return await self._find_rejection(transport) or describe_missing(names, is_new=is_new)
 
     async def _find_rejection(self, transport: Transport) -> str | None:
-        """Returns the reason why connections to other members are rejected, if they are."""
+        """Explains why connections to other members are rejected. Returns None if they aren't."""
         if self._tls is not None:
             fault = find_certificate_fault(self._tls, self._clock.now_ms())
             if fault is not None:

@@ -154,7 +154,7 @@ def _partitions_in(registers: dict[str, Versioned]) -> dict[int, PartitionMeta]:
 
 
 def nodes_in(registers: dict[str, Versioned]) -> Nodes:
-    """Decodes the nodes' registers in a copy of all registers."""
+    """Extracts and decodes the node registers."""
     return decode_nodes(
         {k: stored for k, stored in registers.items() if k.startswith(NODES_PREFIX)}
     )

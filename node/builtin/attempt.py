@@ -1,4 +1,4 @@
-"""Runs a built-in handler behind the interface of an HTTP request stream.
+"""An adapter that makes a built-in handler look like an HTTP request stream.
 
 The invoker sends the same frames as it would to any service: Start, followed by the journal. The
 response is either Output and End, or Error. Built-in handlers therefore need no separate code path

@@ -22,7 +22,7 @@ _JSON = (("content-type", "application/json"),)
 
 
 class NodeCalls:
-    """An internal client, which can also call engine-only handlers."""
+    """The node's internal client for calling handlers, including engine-only ones."""
 
     def __init__(
         self,

@@ -51,7 +51,7 @@ class BuiltinServices:
         handlers: dict[str, BuiltinHandler],
         type: ServiceType = ServiceType.SERVICE,
     ) -> None:
-        """Adds a built-in service, which is described by a ``Service`` like any deployed one."""
+        """Registers a built-in service, creating the same ``Service`` record as a deployment."""
         declared = {
             handler: Handler(
                 name=handler,

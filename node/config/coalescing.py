@@ -136,7 +136,7 @@ def declared_settings(handler: Handler) -> CoalescingRow | None:
 
 
 def declaring_handlers(registry: Registry) -> set[str]:
-    """Returns the handlers that declare settings in their metadata, as ``Service/handler``."""
+    """Returns the ``Service/handler`` names of handlers that declare debouncing or batching."""
     services = (registry.deployments[id].services[name] for name, id in registry.latest.items())
     return declaring(services, METADATA)
 

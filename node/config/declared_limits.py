@@ -1,4 +1,4 @@
-"""Shared pool limits that are declared in code, and that apply unless an operator overrides them.
+"""Shared pool limits declared in code. They apply unless an operator overrides them.
 
 The ``perdure.limits`` metadata is a JSON object that maps patterns to limits, for example
 ``{"@embed": {"concurrency": 8, "rate": "100/s"}}``.
@@ -33,7 +33,7 @@ class _Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def declared_rules(registry: Registry) -> dict[str, Rule]:
-    """Returns the rules that the latest revisions of all services declare, by pattern."""
+    """Returns the rules declared by each service's latest revision, keyed by pattern."""
     declarations: dict[str, list[tuple[str, Rule]]] = defaultdict(list)
     for name, deployment in sorted(registry.latest.items()):
         for handler in registry.deployments[deployment].services[name].handlers.values():
@@ -47,7 +47,7 @@ def declared_rules(registry: Registry) -> dict[str, Rule]:
 
 
 def with_defaults(ruleset: Ruleset, declared: Mapping[str, Rule], now_ms: int) -> Ruleset:
-    """Synchronizes the ruleset with the declared rules, leaving operators' rules untouched.
+    """Returns the ruleset updated to match ``declared``. Rules set by operators are unchanged.
 
     Raises:
         Unprocessable: there would be too many rules.

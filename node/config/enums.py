@@ -4,7 +4,7 @@ from enum import Enum
 
 
 class LogLevel(Enum):
-    """The lowest level of events that are logged."""
+    """The minimum severity of logged events."""
 
     DEBUG = "debug"
     INFO = "info"

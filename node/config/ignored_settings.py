@@ -30,7 +30,7 @@ class Ignored(msgspec.Struct, frozen=True):
 
 
 def server_mode(config: Config) -> Mode:
-    """Returns the mode in which ``perdure up`` and ``perdure server`` run a configuration."""
+    """Returns the run mode that ``perdure up`` and ``perdure server`` use for ``config``."""
     if config.is_clustered:
         return Mode.CLUSTER
     return Mode.PROCESSES if config.engine_processes > 1 else Mode.SINGLE
@@ -39,9 +39,9 @@ def server_mode(config: Config) -> Mode:
 def find_ignored(
     loaded: ResolvedConfig, mode: Mode, *, has_program: bool = False
 ) -> Iterator[Ignored]:
-    """Yields the settings that the user specified but that have no effect.
+    """Yields the explicitly configured settings that have no effect.
 
-    A setting isn't reported if its value is empty and that is also its default.
+    Settings that were set to their own empty default are skipped.
     """
     rows = list(loaded.rows())
     texts = {each.key: each.kind.show(value) for each, value, _ in rows if value not in _EMPTY}
@@ -58,13 +58,13 @@ def find_ignored(
 def check_ignored(
     loaded: ResolvedConfig, mode: Mode, exposure: Risk, *, has_program: bool = False
 ) -> list[str]:
-    """Returns the configuration notices to log at startup.
+    """Checks that ignored settings are harmless, and returns the notices to log at startup.
 
     ``exposure`` contains the risks that apply to this node: ``DATA`` if it would start empty, plus
     a flag for each port that it opens.
 
     Raises:
-        InvalidConfiguration: ignoring a setting would lose data or open access.
+        InvalidConfiguration: ignoring a setting would lose data or leave a port unprotected.
     """
     ignored = list(find_ignored(loaded, mode, has_program=has_program))
     for entry in ignored:

@@ -657,7 +657,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def initial_partition_count(self) -> int:
-        """The number of partitions if this configuration creates a node or cluster."""
+        """The number of partitions to use when creating a node or cluster."""
         default = PARTITIONS_CLUSTER if self.is_clustered else PARTITIONS_SINGLE_NODE
         return self.worker.partition_count or default
 

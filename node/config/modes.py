@@ -16,7 +16,7 @@ class Mode(Flag):
 
 
 class Risk(Flag):
-    """The harm that ignoring a setting could cause, in which case the node refuses to start."""
+    """The harm that ignoring a setting could cause. A node won't start if a risk applies to it."""
 
     NONE = 0
     DATA = auto()  # a new node would serve without the data that it should have
@@ -59,7 +59,7 @@ class Applies(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, unless=conditions)
 
     def guarding(self, risk: Risk) -> "Applies":
-        """Returns a copy for a setting that is dangerous to ignore."""
+        """Returns a copy with ``risk`` set, marking the setting as unsafe to ignore."""
         return msgspec.structs.replace(self, risk=risk)
 
 

@@ -124,7 +124,7 @@ def _section(title: str, meaning: str, rows: list[Setting]) -> str:
 
 
 def _limitations(applies: Applies) -> str:
-    """Returns a paragraph about the cases in which a setting has no effect, if there are any."""
+    """Returns a paragraph that says when a setting has no effect, or an empty string."""
     cases = [MODE_PHRASES[mode] for mode in ALL_NODES.modes & ~applies.modes]
     if applies.needs:
         cases.append(f"without {describe_conditions(applies.needs)}")
@@ -136,7 +136,7 @@ def _limitations(applies: Applies) -> str:
 
 
 def _allowed_values(row: Setting) -> str:
-    """Describes a setting's allowed values, briefly for types covered under "Value formats"."""
+    """Describes a setting's allowed values, omitting syntax explained under "Value formats"."""
     kind = row.kind
     if kind.name not in ("duration", "size", "address", "boolean"):
         return kind.syntax

@@ -217,9 +217,9 @@ def _precedence(path: KeyPath) -> Precedence:
 def _leaves(
     table: Mapping[str, object], path: KeyPath, written: KeyPath
 ) -> Iterator[tuple[KeyPath, KeyPath, object]]:
-    """Yields each value with its key path in kebab case and its key path as written.
+    """Flattens a TOML table into ``(kebab-case path, path as written, value)`` tuples.
 
-    A table that is the value of one setting, such as headers, is yielded whole.
+    If a setting's value is itself a table, such as headers, that table isn't flattened.
     """
     for name, raw in table.items():
         key = (*path, name.replace("_", "-"))

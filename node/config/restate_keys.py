@@ -36,7 +36,7 @@ class Translation(msgspec.Struct, frozen=True):
 
 
 def _log_level(raw: object) -> object:
-    """Returns the server's own log level in a filter such as ``warn,restate=info``."""
+    """Extracts the server's log level from a filter such as ``warn,restate=info``."""
     if not isinstance(raw, str):
         return raw
     level = "info"
@@ -224,7 +224,7 @@ def is_ignored(path: KeyPath) -> bool:
 
 
 def consequence(path: KeyPath) -> str:
-    """Returns the notice text that follows an ignored key's name."""
+    """Returns the "is ignored: ..." part of the notice for an ignored key."""
     for length in range(len(path), 0, -1):
         if path[:length] in CONSEQUENCES:
             return f"is ignored: {CONSEQUENCES[path[:length]]}"

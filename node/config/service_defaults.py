@@ -1,4 +1,4 @@
-"""The configuration's defaults for services and handlers, in the form that the registry uses."""
+"""Converts the configured service and handler defaults to the registry's ``Defaults``."""
 
 from perdure.node.config.model import Config
 from perdure.node.registry.catalogue import Defaults

@@ -37,7 +37,7 @@ class Address(msgspec.Struct, frozen=True):
             return self.host == "localhost"
 
     def overlaps(self, other: "Address") -> bool:
-        """True if two listeners on the same port would conflict, judging by their hosts."""
+        """Returns whether the two hosts would conflict if they were bound to the same port."""
         return self.host == other.host or any(
             each.reachable_host != each.host for each in (self, other)
         )
@@ -181,7 +181,7 @@ def parse_size(text: str) -> int:
 
 
 def format_size(size: int) -> str:
-    """Returns the shortest exact form, such as ``32 MiB``, which ``parse_size`` accepts."""
+    """Formats a size in its shortest exact form, such as ``32 MiB``. Reverses ``parse_size``."""
     for unit, scale in _FORMAT_UNITS:
         if size and size % scale == 0:
             return f"{size // scale} {unit}"

@@ -1,4 +1,4 @@
-"""The ingress: passes HTTP requests to partitions, and their results to clients.
+"""The ingress application, which routes HTTP requests to partitions and returns the results.
 
 Requests are handled in callbacks rather than tasks. Each one is parsed and proposed, and is
 answered when its command has been applied or its invocation has finished. An "accepted" response
@@ -104,8 +104,6 @@ P = TypeVar("P", bound=Pending)
 
 
 class IngressOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The ingress's configuration."""
-
     body_bytes_max: int = MESSAGE_BYTES_MAX
     # None means unlimited.
     concurrent_requests_max: int | None = None

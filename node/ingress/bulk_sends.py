@@ -1,6 +1,7 @@
 """Splits a bulk send into ordinary sends, and collects their responses.
 
-Each input takes the path of a single send, so it gets the same checks and the same ID.
+Each input goes through the same code as a single send, so it gets the same validation and the same
+invocation ID.
 """
 
 from collections.abc import Callable
@@ -136,9 +137,9 @@ class PendingBulkSend(Pending):
         rule: CoalescingRule | None,
         choose: ChoosePartitionKey,
     ) -> Invoke:
-        """Like ``invoke_request.make_invoke``, but copies the previous command if it can.
+        """Like ``invoke_request.make_invoke``, but reuses the previous command as a template.
 
-        That is possible unless the handler's labels, unique key or group depend on the input.
+        The template can't be used if the handler's labels, unique key or group depend on the input.
         """
         assert isinstance(request, _SingleSend)
         key = request.key
@@ -156,7 +157,7 @@ class PendingBulkSend(Pending):
         return command
 
     def track(self, kind: type[P], exchange: Exchange, service: str, kind_name: str) -> P:
-        """Creates a pending request for one input, whose response this bulk send will collect."""
+        """Creates a pending request for one input. Its response is collected by this bulk send."""
         return kind(self, exchange, self.started, service, kind_name)
 
     def wait(

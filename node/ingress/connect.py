@@ -166,7 +166,7 @@ class ConnectEndpoint:
         exchange.respond(200, [_JSON, _NO_STORE], body)
 
     def _authorize(self, exchange: Exchange, gate: Authenticator) -> Deployment:
-        """Returns the deployment in a request's path, if the caller may run its services."""
+        """Returns the deployment named in the path. Raises if the caller may not serve it."""
         path = urlsplit(exchange.target).path
         deployment = self._find(unquote(path.removeprefix(CONNECT).strip("/")))
         check_connect(exchange.caller, deployment.services)
@@ -213,7 +213,7 @@ class ConnectEndpoint:
         """Returns a callback that takes over a worker connection relayed by another node.
 
         Raises:
-            DeploymentNotFound: this node doesn't know the worker's program.
+            DeploymentNotFound: the worker's program isn't in this node's copy of the registry.
         """
         deployment = self._find(worker.deployment)
         return lambda transport: self._use(worker, deployment, transport, gate)
@@ -231,7 +231,10 @@ class ConnectEndpoint:
         transport: asyncio.Transport,
         gate: Authenticator | None,
     ) -> None:
-        """Makes a connection available for calls. ``gate`` is used to recheck its credentials."""
+        """Makes a worker's connection available to the invoker.
+
+        ``gate`` is used to recheck the worker's credentials later.
+        """
 
         def admit(request: Exchange) -> None:
             if gate is not None and gate.admit(request) is ANONYMOUS:
@@ -287,7 +290,10 @@ def _query(exchange: Exchange) -> dict[str, str]:
 def _negotiate(
     exchange: Exchange,
 ) -> tuple[Headers, Callable[[asyncio.Transport], asyncio.Transport]]:
-    """Returns the upgrade's response headers, and a transport wrapper that adds any framing."""
+    """Negotiates the protocol upgrade, and returns the response headers and a transport wrapper.
+
+    The wrapper adds WebSocket framing if the worker requested it.
+    """
     upgrade = (exchange.header(b"upgrade") or b"").lower()
     if exchange.is_http2 or upgrade not in (_PROTOCOL, b"websocket"):
         raise BadRequest(

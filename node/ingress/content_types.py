@@ -22,7 +22,7 @@ def check_input(handler: Handler, content_type: str | None, body: bytes) -> None
 
 
 def output_content_type(rules: OutputRules, output: bytes) -> str:
-    """Returns the content type of a successful response, or an empty string for none."""
+    """Returns the content type of a successful response, or an empty string to omit the header."""
     if output or rules.sets_content_type_if_empty:
         return rules.content_type or ""
     return ""

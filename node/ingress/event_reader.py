@@ -127,9 +127,9 @@ class EventReader:
             self._next(is_pause=False)
 
     def _next(self, *, is_pause: bool) -> None:
-        """Arranges to receive more data, by push if possible and otherwise by polling the leader.
+        """Subscribes to new data if possible, and otherwise schedules a poll of the leader.
 
-        If ``is_pause`` is set, the poll is delayed briefly. Set it once the reader has caught up.
+        ``is_pause`` delays the poll briefly, and should be set once the reader has caught up.
         """
         request = msgspec.structs.replace(self._request, at=self._at)
         self._cancel = self._access.follow(request, self._take)

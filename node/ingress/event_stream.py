@@ -40,7 +40,8 @@ def is_text(content_type: str) -> bool:
 def to_events(response: StreamResponse, cursor: str) -> bytes:
     """Encodes the result of a read as server-sent events.
 
-    Each event's id is the offset that follows it, so that an ``EventSource`` resumes from there.
+    Each event's ID is the offset just past its data, which is where a reconnecting ``EventSource``
+    resumes.
     """
     offset, rewind, data = format_offset(response.at), b"", b""
     if response.rewound >= 0:

@@ -28,7 +28,7 @@ Propose = Callable[[Command, InvocationId, Pending, Callable[[Outcome], None]], 
 
 
 class Change(msgspec.Struct, frozen=True):
-    """A command for an invocation, and the permission that it requires."""
+    """A parsed cancel or signal request, with the permission needed to apply it."""
 
     id: InvocationId
     command: Cancel | Signal
@@ -126,7 +126,7 @@ def parse_change(exchange: Exchange) -> Change:
 def find_rejection(
     change: Change, invocation: FoundInvocation | PerdureError | None, caller: Caller
 ) -> PerdureError | None:
-    """Returns why an invocation can't be changed, or None if it can."""
+    """Returns the error to respond with, or None if the caller may change the invocation."""
     if isinstance(invocation, PerdureError):
         return invocation
     id_text = format_invocation_id(change.id)

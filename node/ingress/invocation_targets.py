@@ -51,7 +51,7 @@ _DECODER = msgspec.json.Decoder(_ById | _ByWorkflow | _ByIdempotencyKey | ByUniq
 
 
 def is_workflow_key(body: bytes) -> bool:
-    """Returns whether a body that ``parse_target`` has accepted specifies a workflow key."""
+    """Returns whether the body specifies a workflow key. Call ``parse_target`` on it first."""
     return isinstance(_DECODER.decode(body.removeprefix(BOM_UTF8)), _ByWorkflow)
 
 

@@ -90,13 +90,13 @@ def make_invoke(
     rule: CoalescingRule | None = None,
     choose_partition_key: Callable[[str, int], int] = service_bucket_partition_key,
 ) -> Invoke:
-    """Returns the command that starts the invocation.
+    """Validates a call, and returns the ``Invoke`` command that starts its invocation.
 
-    ``rule`` is set if the handler debounces or batches its calls. ``choose_partition_key`` chooses
-    the partition key, as in ``new_invocation_id``.
+    ``rule`` is set if the handler debounces or batches its calls. For ``choose_partition_key``, see
+    ``new_invocation_id``.
 
     Raises:
-        NotFound, BadRequest, MethodNotAllowed: the first check that fails.
+        NotFound, BadRequest, MethodNotAllowed: the request is invalid.
     """
     if route is None:
         raise NotFound(f"service {call.service!r} has no handler {call.handler!r}")
@@ -150,7 +150,7 @@ def _check_coalesced(call: Call, rule: CoalescingRule, key: str | None, is_delay
 
 
 def _drop_automatic_key(key: str | None) -> str | None:
-    """Returns an idempotency key, or None if the client generated it automatically.
+    """Returns ``key`` unchanged, or None if it is an automatically generated idempotency key.
 
     A client may send such a key to an ordinary workflow if it still believes that the workflow is
     reusable.

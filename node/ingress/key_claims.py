@@ -1,4 +1,4 @@
-"""Submits a call that has both a unique key and an idempotency key of the client's choice.
+"""Submits calls that have both a unique key and a client-chosen idempotency key.
 
 ``engine/invocations/key_claims.py`` explains why the idempotency key has to be claimed first.
 """
@@ -18,7 +18,10 @@ Propose = Callable[[Command, InvocationId, Pending, Callable[[Outcome], None]], 
 
 
 def claim_and_invoke(call: Invoke, pending: PendingCall | PendingSend, propose: Propose) -> None:
-    """Submits the call, or responds with the existing invocation for its idempotency key."""
+    """Claims the call's idempotency key, and then submits the call.
+
+    If another invocation already holds the key, the client gets that invocation instead.
+    """
     assert call.idempotency_key is not None
     target = call.target
     key = idempotent_invocation_id(target.service, None, target.handler, call.idempotency_key)

@@ -11,7 +11,7 @@ from typing import Protocol
 
 
 class Phase(Enum):
-    """The stages of a node's life, in order. A node never returns to an earlier one."""
+    """A node's lifecycle phases, in order. A node never returns to an earlier phase."""
 
     STARTING = auto()
     # All ports are open, but the node may still be waiting for its workers or its cluster.
@@ -22,15 +22,15 @@ class Phase(Enum):
 
 
 class WorkerHealth(Protocol):
-    """The workers that a node supervises."""
+    """Reports the health of the workers supervised by this node."""
 
     def missing_reason(self) -> str:
-        """Returns why none of the workers is connected, or an empty string if one is."""
+        """Explains why no worker is connected. Returns an empty string if at least one is."""
         ...
 
 
 class SiblingHealth(Protocol):
-    """The other engine processes of the node's machine."""
+    """Reports the health of the other engine processes on this machine."""
 
     def are_serving(self) -> bool: ...
 
@@ -47,7 +47,7 @@ class ClusterHealth(Protocol):
     """A started node's view of its cluster."""
 
     def readiness_blockers(self) -> Iterable[str]:
-        """Returns the ways in which the node has yet to catch up with its cluster."""
+        """Returns the reasons why the node hasn't caught up with its cluster yet."""
         ...
 
     def is_leaving(self) -> bool:
@@ -73,7 +73,7 @@ class NodeHealth:
         self._progress = ""
 
     def report_progress(self, text: str) -> None:
-        """Describes a slow step of startup to readiness probes. An empty string clears it."""
+        """Sets the startup progress message shown to readiness probes. Pass "" to clear it."""
         self._progress = text
 
     def mark_started(self, cluster: ClusterHealth | None = None) -> None:
@@ -143,7 +143,7 @@ class NodeHealth:
         return self._siblings is None or self._siblings.are_serving()
 
     def sibling_not_ready_reason(self) -> str:
-        """Returns why another engine process of the machine isn't ready, or an empty string."""
+        """Returns why a sibling engine process isn't ready, or an empty string if all are."""
         return self._siblings.not_ready_reason() if self._siblings is not None else ""
 
     def unresponsive_siblings(self) -> list[str]:

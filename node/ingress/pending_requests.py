@@ -85,7 +85,7 @@ class Pending:
         self._close(responses.rejection(error, id_text), False)
 
     def reject_to_queue(self, outcome: Rejected) -> None:
-        """Responds that the queue is full, so no invocation was created."""
+        """Responds with ``QueueFull``. The response has no ID, as no invocation was created."""
         self.id = None
         self.reject(
             QueueFull(
@@ -95,7 +95,7 @@ class Pending:
         )
 
     def reject_not_running(self) -> None:
-        """Responds that the call is for a reusable workflow that isn't running."""
+        """Responds with ``NotFound``, because the target reusable workflow isn't running."""
         self.id = None
         self.reject(NotFound(NOT_RUNNING.message))
 
@@ -135,7 +135,7 @@ class Pending:
 
 
 class PendingCall(Pending):
-    """A call, which waits for its command to be applied and then for the result."""
+    """A call request. It waits first for its command to be applied, and then for the result."""
 
     __slots__ = ("_handler_kind", "_rules")
 
@@ -178,7 +178,7 @@ class PendingCall(Pending):
 
 
 class PendingSend(Pending):
-    """A send, which waits only for its command to be applied."""
+    """A send request. It completes as soon as its command has been applied."""
 
     __slots__ = ()
 
@@ -235,7 +235,7 @@ class PendingFetch(Pending):
         self._rules_of_target = rules_of_target
 
     def wait(self) -> None:
-        """Waits for the invocation to finish."""
+        """Arranges to respond once the invocation finishes. This doesn't block."""
         self._wait(self.on_result)
 
     def respond_not_found(self, invocation: InvocationId, verb: Verb) -> None:

@@ -53,7 +53,7 @@ class LatencyStatistics(msgspec.Struct, frozen=True):
 
 
 class RequestStats:
-    """Request counters, whose cardinality is bounded by the number of services."""
+    """Collects request counts and latencies. Cardinality is bounded by the number of services."""
 
     def __init__(self) -> None:
         self._counts: dict[tuple[Status, str, str], int] = {}

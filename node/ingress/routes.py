@@ -129,7 +129,7 @@ class KnownCalls:
     def add(self, target: str, call: Call) -> None:
         """Caches a call, unless it has a key, its target is too long or the cache is full.
 
-        Call ``get`` first, because that is where a change of catalogue is detected.
+        Call ``get`` first, because only ``get`` invalidates the cache when the catalogue changes.
         """
         if call.key is None and len(self._calls) < _KNOWN_CALLS_MAX and len(target) < _KNOWN_MAX:
             self._calls[target] = call

@@ -57,10 +57,10 @@ class ReadRequest(msgspec.Struct, frozen=True):
 
 
 def parse_name(target: str) -> str:
-    """Returns the stream's name in a request target.
+    """Extracts and percent-decodes the stream name from a request target.
 
     Raises:
-        BadRequest: there is no name, or it is malformed.
+        BadRequest: the name is missing or malformed.
     """
     raw = target.partition("?")[0][len(PREFIX) :].rstrip("/")
     try:
@@ -83,7 +83,7 @@ class ControlPath(msgspec.Struct, frozen=True):
 
 
 def split_control(name: str) -> ControlPath | None:
-    """Splits a name at the reserved ``__ds`` segment, or returns None if it has none."""
+    """Splits a name at the reserved ``__ds`` segment. Returns None if that segment is absent."""
     if _RESERVED not in name:
         return None
     segments = name.split("/")
@@ -94,9 +94,9 @@ def split_control(name: str) -> ControlPath | None:
 
 
 def is_for_worker(target: str) -> bool:
-    """Returns whether a request target is a route that stream consumers use without an API key.
+    """Returns whether stream consumers may request ``target`` without an API key.
 
-    These are the routes that take a consumer's token, and the public JSON Web Key Set.
+    This applies to routes authenticated by a consumer token, and to the public JSON Web Key Set.
     """
     return target.startswith(PREFIX) and _FOR_WORKERS.search(target.partition("?")[0]) is not None
 
@@ -209,7 +209,7 @@ def parse_write(name: str, headers: Headers, body: bytes) -> Write:
 
 
 def parse_type(text: str) -> str:
-    """Normalizes a content type, dropping any parameters from JSON.
+    """Normalizes a content type. Parameters are dropped if the type is JSON.
 
     Raises:
         BadRequest: the content type is malformed.

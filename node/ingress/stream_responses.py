@@ -80,7 +80,7 @@ def rejected(reply: StreamResponse) -> Response:
 
 
 def created(response: StreamResponse, location: str) -> Response:
-    """Returns the response to a request to create a stream."""
+    """Returns the response to a stream creation request."""
     result = StreamResult(response.result)
     if result is StreamResult.DELETED:  # The fork's source was deleted.
         return rejection(
@@ -126,7 +126,7 @@ def deleted(response: StreamResponse) -> Response:
 
 
 def described(response: StreamResponse) -> Response:
-    """Returns the response to HEAD."""
+    """Returns the response to a HEAD request, with the stream's metadata in the headers."""
     if not response.is_done:
         return rejected(response)
     headers = [(b"content-type", response.content_type.encode()), _next_offset(response), _NO_STORE]

@@ -51,8 +51,6 @@ _METHODS = "GET, HEAD, PUT, POST, DELETE"
 
 
 class StreamOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The stream endpoint's configuration."""
-
     # Whether callers may create streams. None allows it only if the port is bound to loopback or
     # requires authentication.
     may_create: bool | None = None
@@ -247,7 +245,7 @@ class StreamEndpoint:
             self._authorize(exchange, "read", request.origin.source, create)
 
     def _check_create(self) -> None:
-        """Checks that callers may create streams."""
+        """Raises ``RightMissing`` if this port doesn't allow callers to create streams."""
         may_create = self._options.may_create
         if may_create is None:
             may_create = self._gate.is_local or self._gate.is_closed
@@ -379,7 +377,7 @@ class StreamEndpoint:
     # --- Responses ------------------------------------------------------------------------------
 
     def reject(self, exchange: Exchange, error: PerdureError) -> None:
-        """Responds with an error."""
+        """Sends an error response, adding ``Retry-After`` for ``TooManyRequests``."""
         response = rejection(error)
         if isinstance(error, TooManyRequests):
             response.headers.append((b"retry-after", b"1"))

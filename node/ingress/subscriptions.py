@@ -79,7 +79,7 @@ class SubscriptionEndpoint:
         self._tasks = TaskSet()
 
     def on_exchange(self, exchange: Exchange, path: ControlPath, address: str) -> None:
-        """Handles a request whose absolute URL is ``address``.
+        """Handles a subscription request. ``address`` is the request's absolute URL.
 
         Raises:
             PerdureError: the request is rejected.

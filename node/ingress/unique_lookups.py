@@ -1,4 +1,4 @@
-"""Finds the invocation that a request identifies by its unique key."""
+"""Handles requests that look up an invocation by its unique key."""
 
 from collections.abc import Callable
 

@@ -1,7 +1,7 @@
-"""Incoming webhooks: verifies each request's signature and builds its command.
+"""Verifies the signatures of incoming webhook requests, and converts the requests to commands.
 
-A request with an invalid signature is never stored. The signature takes the place of an API key, so
-senders don't need one even if the port requires authentication.
+A request with an invalid signature is never stored. The signature authenticates the sender, so no
+API key is needed even if the port requires authentication.
 """
 
 from collections import Counter

@@ -1,1 +1,1 @@
-"""The invoker, which runs invocations concurrently, each with one attempt at a time."""
+"""The invoker, which runs invocations by calling services. Each has one attempt at a time."""

@@ -92,7 +92,7 @@ _CONTENT = 0x0A
 
 
 class Behavior(Enum):
-    """What the service asks the node to do with the invocation after an error."""
+    """The action that a service requests when it reports an error."""
 
     RETRY = "retry"
     PAUSE = "pause"
@@ -200,7 +200,7 @@ class Attempt:
 
     @property
     def is_replaying(self) -> bool:
-        """True while entries that existed at the start are still to be sent."""
+        """True until the journal entries that predate this attempt have all been sent."""
         return self.cursor < self.known_entries
 
     @property
@@ -215,9 +215,9 @@ class Attempt:
 
     @property
     def can_suspend(self) -> bool:
-        """True if the handler is waiting and has no running step, as far as the protocol shows.
+        """True if the handler appears to be waiting, with no step running.
 
-        Before version 7, SDKs don't report that they wait, so this only rules out steps.
+        Before protocol version 7, SDKs don't report waits, so this only checks for running steps.
         """
         if self.version < _FIRST_VERSION_WITH_FUTURES:
             return not self._runs_open
@@ -291,7 +291,7 @@ class Attempt:
     def confirm(
         self, effects: list[Effect], flags: list[bool], outcome: Recorded
     ) -> list[bytes] | None:
-        """Returns the frames that confirm the effects this attempt has just recorded.
+        """Returns the frames that confirm the attempt's newly recorded effects to the service.
 
         This is equivalent to ``on_recorded`` followed by ``send``, but avoids reading the journal.
         Returns None if other entries precede the new ones or are interleaved with them.
@@ -504,7 +504,7 @@ class Attempt:
         flags.append(False)
 
     def _merge_labels(self, changes: Labels) -> Labels:
-        """Returns the invocation's labels with ``changes`` applied, after checking their number."""
+        """Returns the invocation's labels with ``changes`` applied, enforcing the count limit."""
         if self.labels is None:
             raise CommandPrecondition(LABELS_NEED_UPGRADE)
         labels = merge_labels(self.labels, changes)
@@ -633,9 +633,10 @@ def _read_run_result(payload: bytes) -> CompleteRun:
 
 
 def _parse_awaiting_on(payload: bytes) -> tuple[pb.Future | Future, bool]:
-    """Returns the future of an AwaitingOn message, and whether a step is running.
+    """Parses an AwaitingOn message into the awaited future and whether a step is running.
 
-    Most futures are flat and are never needed, so ``awaiting_on`` decodes those on demand.
+    Flat futures are common and rarely needed, so they are left for ``awaiting_on`` to decode
+    lazily.
     """
     report = pb.AwaitingOnMessage.FromString(payload)
     message = report.awaiting_on

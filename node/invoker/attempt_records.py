@@ -1,4 +1,4 @@
-"""Describes failed and interrupted attempts for an invocation's attempt history."""
+"""Builds the attempt history entries for failed and interrupted attempts."""
 
 import os
 import socket
@@ -26,7 +26,7 @@ _ENTRIES_SEARCHED_MAX = 1_000
 
 
 def record_of_report(report: AttemptReport, worker: Worker | None) -> RecordAttempt:
-    """Returns the effect for an attempt that the SDK has reported."""
+    """Converts an SDK's attempt report to a ``RecordAttempt`` effect."""
     host, pid = report.host[:_NAME_CHARACTERS_MAX], report.pid
     if worker is not None:  # A worker without an id runs in this process.
         host, pid = (
@@ -49,7 +49,7 @@ def record_of_report(report: AttemptReport, worker: Worker | None) -> RecordAtte
 def records_of_reports(
     reports: Sequence[AttemptReport], worker: Worker | None
 ) -> Iterator[list[Effect]]:
-    """Yields the effects for reported attempts, in batches that fit one record each."""
+    """Converts attempt reports to effects, yielding one batch per log record."""
     for first in range(0, len(reports), _REPORTS_PER_RECORD):
         batch = reports[first : first + _REPORTS_PER_RECORD]
         yield [record_of_report(report, worker) for report in batch]
@@ -97,10 +97,11 @@ def restore_step_error(
 def find_interruption(
     store: PartitionStore, id: InvocationId, row: Invoked, leader_seen_at_ms: int
 ) -> RecordAttempt | None:
-    """Returns the effect that records an attempt interrupted by a leader change, if any.
+    """Returns an effect that records the attempt interrupted by a leader change, or None.
 
-    Attempt starts aren't logged, and an invoked invocation may only have been queued or backing
-    off. We infer that an attempt was running if it left a trace after the previous attempt ended.
+    Attempt starts aren't logged, and an invocation in the ``Invoked`` state may merely have been
+    queued or backing off. We assume that an attempt was running if any activity was recorded after
+    the previous attempt ended.
     """
     progress, idle_at_ms = row.progress, 0
     if event := store.events.get(id, index_suffix(max(progress.event_count - 1, 0))):
@@ -128,7 +129,7 @@ def find_interruption(
 
 
 def _find_last_entry_time(store: PartitionStore, id: InvocationId, row: Invoked) -> int:
-    """Returns when an attempt of this run last added to the journal, or 0."""
+    """Returns the time of the last journal entry written by this run's attempts, or 0."""
     length, prefix = row.progress.journal_length, row.spec.prefix
     first = max(prefix.journal_length if prefix is not None else 1, length - _ENTRIES_SEARCHED_MAX)
     for index in reversed(range(first, length)):

@@ -1,4 +1,4 @@
-"""Statistics of a partition's attempts, for metrics."""
+"""Per-partition attempt counters and durations, exported as metrics."""
 
 from enum import StrEnum
 
@@ -48,7 +48,7 @@ class AttemptStats:
         self._responses[status] = self._responses.get(status, 0) + 1
 
     def end(self, how: AttemptEnd, seconds: float) -> None:
-        """Counts the end of an attempt that took ``seconds``."""
+        """Records an attempt's outcome and duration."""
         self._ended[how] += 1
         self._duration.add(seconds)
 

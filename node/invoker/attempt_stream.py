@@ -76,7 +76,7 @@ _CALL = int(MessageType.CALL_COMMAND)
 
 
 class AttemptStream:
-    """An attempt on its request stream, and the listener for that stream's events."""
+    """Drives one attempt over an HTTP request stream, acting as the stream's listener."""
 
     # Instances are slower to create and use if they have a dictionary with over 30 keys.
     __slots__ = (
@@ -252,7 +252,7 @@ class AttemptStream:
 
     @property
     def can_suspend(self) -> bool:
-        """True if the handler is only waiting, and this node has nothing more to send it."""
+        """True if the handler is idle and waiting, and this node has nothing left to send it."""
         return (
             self._has_response
             and self.protocol.can_suspend
@@ -264,23 +264,21 @@ class AttemptStream:
     def suspend(self) -> None:
         """Asks the service to suspend before the inactivity timeout, by ending the request body.
 
-        If the service doesn't suspend, the attempt is aborted no sooner than it would have been
-        without this call.
+        If the service ignores this, the attempt keeps its original abort deadline.
         """
         self._is_suspending_early = True
         self._half_close()
 
     def permit_retry(self) -> None:
-        """Allows the service to retry one step, unless the request has ended."""
+        """Sends a permit for one step retry. Does nothing if the request has ended."""
         if not (self._is_half_closed or self._has_ended):
             self._send([encode_frame(PERMIT, b"")])
 
     def pump(self, opening: bytes = b"") -> None:
-        """Sends ``opening`` and further entries, while the stream accepts them.
+        """Sends ``opening``, followed by pending journal entries while the stream is writable.
 
-        A write costs the service far more than its bytes, so entries are combined into one write
-        per iteration of the event loop. The service can start on the first chunk while the next is
-        being collected.
+        Each write has a high fixed cost for the service, so entries are batched into one write per
+        event loop iteration. The service can process one chunk while the next is being collected.
         """
         protocol = self.protocol
         if self._is_half_closed or self._has_ended:
@@ -304,7 +302,7 @@ class AttemptStream:
         self.pump()
 
     def _add_entries(self, chunk: list[bytes], limit: int) -> bool:
-        """Adds entries below ``limit`` until the chunk is full; returns whether there are more."""
+        """Fills ``chunk`` with journal entries before ``limit``. Returns True if any remain."""
         protocol = self.protocol
         journal = self.session.ports.store.journal
         size = 0
@@ -366,11 +364,11 @@ class AttemptStream:
 
     @property
     def is_recording(self) -> bool:
-        """True if some effects of the attempt are proposed, but not yet applied."""
+        """True while any of the attempt's effects have been proposed but not yet applied."""
         return self._in_flight > 0
 
     def when_settled(self, callback: Callable[[], None]) -> None:
-        """Calls back once the attempt is settled; a later callback replaces this one."""
+        """Calls ``callback`` once ``is_settled`` is true, replacing any earlier callback."""
         if self.is_settled:
             callback()
         else:
@@ -513,10 +511,9 @@ class AttemptStream:
         self.session.on_report(report)
 
     def _take_pool_frames(self) -> None:
-        """Handles the service's requests to put pools on hold, and to permit retries of steps.
+        """Handles the service's requests for pool holds and step retry permits.
 
-        Holds are proposed first, so that they apply to retries that were requested at the same
-        time.
+        Holds are proposed first, so that they apply to retries requested at the same time.
         """
         holds, self.protocol.holds = self.protocol.holds, ()
         steps, self.protocol.permit_requests = self.protocol.permit_requests, ()
@@ -530,7 +527,7 @@ class AttemptStream:
                 self.session.request_permit(flow, step)
 
     def _publish(self, size: int) -> int:
-        """Appends the messages that the handler has published to their streams.
+        """Appends the handler's published messages to their streams.
 
         ``size`` is the number of bytes just received from the service. Returns how many of those
         bytes weren't part of these messages.
@@ -558,7 +555,10 @@ class AttemptStream:
             self._check_settled()
 
     def _propose(self, effects: list[Effect], flags: list[bool], size: int) -> bool:
-        """Proposes effects that arrived in ``size`` bytes. Returns False if they are rejected."""
+        """Proposes effects to the log. If that fails, aborts the attempt and returns False.
+
+        ``size`` is the number of response bytes that the effects were parsed from.
+        """
         self._in_flight += 1
         done = partial(self._on_recorded, effects, flags, size)
         if not self.session.propose(effects, done):

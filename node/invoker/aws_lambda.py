@@ -67,7 +67,7 @@ class AwsLambda:
         self._clients: dict[tuple[str, str | None], Any] = {}
 
     def invoke(self, function: Function, payload: bytes) -> Invoked:
-        """Calls a function and waits for its response."""
+        """Invokes a Lambda function, blocking until it responds."""
         try:
             from botocore.exceptions import BotoCoreError, ClientError
         except ImportError:

@@ -1,7 +1,7 @@
-"""The invocations of a partition that are ready to run, but have no session yet.
+"""A partition's backlog: invocations that are ready to run but have no session yet.
 
-Only the next few of each queue are in memory. The others stay in the ``invoked`` index, so a
-backlog of any size costs no memory, and a new leader doesn't have to read it.
+Only the front of each queue is kept in memory. The rest stays in the ``invoked`` index, so memory
+use doesn't grow with the backlog, and a new leader doesn't have to read all of it.
 """
 
 from collections.abc import Callable, Iterator
@@ -47,7 +47,7 @@ class Backlog:
         return len(self._windows)
 
     def load(self) -> None:
-        """Queues all invoked invocations, for a new leader."""
+        """Queues every ``Invoked`` invocation. Called when this node becomes the leader."""
         store = self._store
         if store.apply_version >= INVOKED_INDEX:
             for position in sorted(store.invoked.oldest()):
@@ -83,7 +83,7 @@ class Backlog:
         self._refill(queue, (0, _BEFORE_ALL_IDS), 1)
 
     def drop(self, queue: str) -> None:
-        """Forgets a queue until it is reopened."""
+        """Evicts a queue from memory. ``reopen`` loads it again."""
         self._windows.queues.pop(queue, None)
         self._horizons.pop(queue, None)
 
@@ -111,7 +111,7 @@ class Backlog:
         return None
 
     def counts(self) -> Iterator[tuple[str, int]]:
-        """Yields the size of each queue's backlog."""
+        """Yields ``(queue, size)`` for each queue that has a backlog."""
         is_indexed = self._store.apply_version >= INVOKED_INDEX
         for queue, window in self._windows.queues.items():
             if is_indexed:
@@ -122,7 +122,7 @@ class Backlog:
                 yield queue, len(window)
 
     def oldest(self, queue: str) -> Invoked | None:
-        """Returns the next invocation of a queue that has a backlog."""
+        """Returns the queue's oldest invocation without removing it. The queue must exist."""
         rows = filter(None, map(self._row_at, self._windows.queues[queue]))
         if (row := next(rows, None)) is not None or queue not in self._horizons:
             return row

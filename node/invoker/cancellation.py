@@ -32,7 +32,7 @@ _NUMBER = re.compile(r"[0-9a-fx:.-]*[0-9][0-9a-fx:.-]*", re.IGNORECASE | re.ASCI
 
 
 def cancelled_at(store: PartitionStore, invocation: InvocationId) -> int | None:
-    """Returns the journal index of the last cancel signal to an unfinished invocation."""
+    """Returns the journal index of an unfinished invocation's latest cancel signal, or None."""
     signal = store.notifications.get(invocation, signal_suffix(CANCEL_SIGNAL))
     return None if signal is None else unpack_notification(signal)[0]
 

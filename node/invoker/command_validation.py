@@ -38,7 +38,9 @@ _SHORT_RUN_BYTES = 64
 
 
 def check_command(type_code: int, payload: bytes, kind: int, resolver: Resolver) -> CallInfo | None:
-    """Validates a command for the given kind of handler. Returns the resolved call, if it is one.
+    """Validates a command for the given kind of handler.
+
+    Returns the resolved ``CallInfo`` if the command is a call, and None otherwise.
 
     Raises:
         AttemptError: The command is malformed or not allowed.

@@ -82,9 +82,10 @@ class QueuedStart:
 
 
 class WaitingStarts:
-    """Attempts that wait for events that may never happen, such as a worker connecting.
+    """Queues attempts until an event occurs, such as a worker connecting.
 
-    An attempt is removed as soon as it is cancelled, so cancellations don't accumulate.
+    The event may never occur, so cancelled attempts are removed immediately rather than left to
+    accumulate.
     """
 
     def __init__(self) -> None:
@@ -147,7 +148,7 @@ class ConcurrencyLimiter:
         return self._has_capacity()
 
     def enqueue(self, handler: str, start: Callable[[], None]) -> QueuedStart:
-        """Calls ``start`` when it is the attempt's turn."""
+        """Queues an attempt for ``handler``. ``start`` is called when the attempt may begin."""
         queued = QueuedStart(start)
         self._waiting.put(handler, queued)
         self._arm_timer()
@@ -174,7 +175,7 @@ class ConcurrencyLimiter:
         self._busy[attempt] = None
 
     def mark_idle(self, attempt: LimitedAttempt) -> None:
-        """Stops counting an attempt that has finished or is waiting."""
+        """Releases the slot of a finished or waiting attempt, so that a queued one can start."""
         if attempt.is_busy:
             attempt.is_busy = False
             del self._busy[attempt]
@@ -184,7 +185,7 @@ class ConcurrencyLimiter:
                 self._loop.call_soon(self._start_waiting)
 
     def add_sent(self, size: int) -> None:
-        """Counts bytes that an attempt sends."""
+        """Adds ``size`` to the estimated number of bytes that the service hasn't read yet."""
         self._unsent += size
 
     def add_response_time(self, seconds: float) -> None:

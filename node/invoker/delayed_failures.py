@@ -1,4 +1,4 @@
-"""Counts failing invocations that have given up their session and pool slots for a retry delay."""
+"""Counts failing invocations that released their session and pool slots while waiting to retry."""
 
 from collections import OrderedDict
 

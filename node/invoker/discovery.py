@@ -1,8 +1,8 @@
 """The service discovery client, which fetches endpoint manifests and retries transient failures.
 
-It also sends the other requests to endpoints that aren't attempts. Responses are interpreted by
-registry/discovery_protocol.py. Each discovery is a single admin API operation, so the client is
-stateless.
+Apart from attempts, all other requests to endpoints also go through this client. Responses are
+interpreted by registry/discovery_protocol.py. Each discovery is a single admin API operation, so
+the client is stateless.
 """
 
 import asyncio

@@ -65,7 +65,7 @@ def can_wait(effects: list[Effect], flags: list[bool], held_count: int, size: in
 
 
 def is_lone_sleep(effects: list[Effect], flags: list[bool]) -> bool:
-    """Returns whether the only effect is a Sleep command without an ack."""
+    """Returns whether the only effect is a Sleep command that needs no acknowledgement."""
     first = effects[0]
     return flags == [False] and isinstance(first, Append) and first.type_code == _SLEEP_COMMAND
 

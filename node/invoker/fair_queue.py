@@ -1,7 +1,7 @@
 """Fair scheduling between handlers: a slot pool with guaranteed shares, and a round-robin queue.
 
-These keep a handler that hangs or has a backlog from delaying the others. Fairness is per handler
-rather than per service, because handlers often call other handlers of the same service.
+These stop a hung or backlogged handler from delaying the others. Fairness is per handler rather
+than per service, because handlers often call other handlers of the same service.
 """
 
 from collections import OrderedDict

@@ -105,7 +105,7 @@ class FunctionClient(Protocol):
 
 
 class BuiltinCaller(Protocol):
-    """Opens streams to handlers that the node itself runs (node/builtin/)."""
+    """Opens streams to the node's built-in handlers. See node/builtin/."""
 
     def open(self, path: str, headers: Headers, listener: StreamListener) -> Stream: ...
 
@@ -121,7 +121,7 @@ class StreamWriters(Protocol):
     """One attempt's writers for its invocation's streams. See node/streams/attempt_writers.py."""
 
     def publish(self, publication: Publication, on_stored: Callable[[bool], None]) -> None:
-        """Appends messages, and calls ``on_stored`` with whether they were stored."""
+        """Appends messages to a stream, then calls ``on_stored`` with True on success."""
         ...
 
 
@@ -162,7 +162,7 @@ class Workers(Protocol):
     suspects: PoisonDetector
 
     def serve(self, route: Route) -> bool:
-        """Returns whether workers serve a route, rather than a service at an address."""
+        """Returns True if the route is served by workers rather than by a service endpoint."""
         ...
 
     def slots_of(self, deployment: str) -> DeploymentSlots | None:
@@ -178,9 +178,9 @@ class Workers(Protocol):
         ...
 
     async def recall_steps(self, id: str, invocation: InvocationId) -> bool | None:
-        """Asks a worker to end an attempt whose steps all wait for a slot.
+        """Asks a worker to end an attempt if all of its steps are waiting for a slot.
 
-        Returns whether it did, or None if the worker is too old to support that.
+        Returns whether the attempt was ended, or None if the worker's SDK doesn't support this.
         """
         ...
 
@@ -281,7 +281,7 @@ class Session(Protocol):
         ...
 
     def on_step_attempts(self, reports: Sequence[AttemptReport]) -> None:
-        """Adds attempts to the histories of their steps."""
+        """Records each reported attempt in its step's attempt history."""
         ...
 
     def record_retry(self) -> None:

@@ -111,7 +111,7 @@ _RECOVERED_MS = 300_000
 
 
 def _ignore(_: Outcome) -> None:
-    """Ignores the outcome of effects that aren't the attempt's last."""
+    """A no-op callback for proposals that don't end the attempt."""
 
 
 class InvocationSession:
@@ -185,7 +185,6 @@ class InvocationSession:
 
     @property
     def last_deployment_id(self) -> str | None:
-        """The deployment of the last attempt."""
         return self._route.deployment_id if self._route is not None else None
 
     @property
@@ -243,7 +242,7 @@ class InvocationSession:
 
     @property
     def lacks_capacity(self) -> bool:
-        """True if another worker would let the next attempt start."""
+        """True if the next attempt could start if another worker connected."""
         if isinstance(self.wait, AwaitingWorker):
             return not self.incompatible
         return isinstance(self.wait, (AwaitingSlot, AwaitingLimiter))
@@ -288,9 +287,9 @@ class InvocationSession:
         """Starts the next attempt, either now or when the origin's limiter allows it.
 
         Args:
-            is_admitted: Whether the limiter has already allowed it.
+            is_admitted: Whether the limiter has already admitted the attempt.
             row: The invocation's row, if the caller has just read it.
-            has_grant: Whether it has waited for a worker's slot and is next in line.
+            has_grant: Whether the attempt has queued for a worker slot and is next in line.
         """
         self.wait = None
         row = row or self.ports.store.invocations.get(self.id)
@@ -337,8 +336,9 @@ class InvocationSession:
     def _stop_if_expired(self, row: Invoked) -> bool:
         """Enforces the invocation's deadline. Returns True if no attempt may start now.
 
-        After the deadline, an invocation that never started fails immediately. Any other waits for
-        the deadline's cancel signal to be recorded, so that its next attempt delivers the signal.
+        After the deadline, an invocation that never started fails immediately. One that has started
+        waits until the deadline's cancel signal is recorded, so that its next attempt delivers the
+        signal.
         """
         store, deadline_ms = self.ports.store, row.spec.deadline_ms
         has_fired = store.timers.get(store.timers.deadline_key(self.id, row.spec)) is None
@@ -449,7 +449,7 @@ class InvocationSession:
     def open_attempt(
         self, row: Invoked, route: Route, version: int, step_report: bytes | None, worker: str = ""
     ) -> None:
-        """Opens an attempt regardless of limits, on ``worker`` if that is set."""
+        """Opens an attempt without checking limits. ``worker`` selects a specific worker."""
         if route.is_sticky and not row.progress.host:
             owners = self._owners
             if owners is None or not self._ensure_placement(owners).bind_host(route, worker):
@@ -505,7 +505,7 @@ class InvocationSession:
             self.propose([RecordRetry(self.last_start_at_ms)], _ignore)
 
     def record_interruption(self, leader_seen_at_ms: int) -> None:
-        """Records the attempt that an earlier leader was running in this session, if any."""
+        """Records the attempt that was interrupted by a leader change, if there was one."""
         store = self.ports.store
         row = store.invocations.get(self.id)
         if store.apply_version >= ATTEMPT_HISTORIES and isinstance(row, Invoked):
@@ -520,10 +520,10 @@ class InvocationSession:
         return replace(failed, failure=failure)
 
     def _with_history(self, effects: list[Effect], failed: Failed | None) -> list[Effect]:
-        """Returns ``effects`` plus an effect that adds the current attempt to the attempt history.
+        """Returns ``effects``, extended to record the current attempt in the attempt history.
 
-        Nothing is added if the attempt never reached the service, or the partition's apply version
-        has no attempt histories.
+        Nothing is added if the attempt never reached the service, or if the partition's apply
+        version predates attempt histories.
         """
         attempt = self._attempt
         is_reached = failed is None or failed.is_reached
@@ -603,14 +603,14 @@ class InvocationSession:
         self.last_start_at_ms = self.ports.clock.now_ms()
 
     def retry_now(self) -> None:
-        """Ends the wait for the next attempt, if there is one."""
+        """Retries immediately if the session is backing off, or waiting for a worker or host."""
         # A wait for a worker ends too, because another deployment may serve the handler now.
         if isinstance(self.wait, (BackingOff, AwaitingWorker, AwaitingHost)):
             self.wait.cancel()
             self._end_wait()
 
     def on_moved(self) -> None:
-        """Reroutes an attempt that is waiting for a slot after an operator changes its host."""
+        """Reroutes an attempt queued for a slot, because an operator has changed its host."""
         if self.lacks_worker_slot:
             self._stop_waiting()
             self._wait_until(0.0)
@@ -634,9 +634,10 @@ class InvocationSession:
                 self._attempt.wind_down()
 
     def journal_grew(self, journal_length: int) -> None:
-        """Sends notifications that were appended to the journal.
+        """Forwards new journal notifications to the running attempt.
 
-        A cancellation ends the wait for the next attempt, which could take an hour or longer.
+        A cancellation also cuts short the wait for the next attempt, which could otherwise last an
+        hour or more.
         """
         if self._attempt is not None:
             self._attempt.journal_grew(journal_length)
@@ -739,7 +740,7 @@ class InvocationSession:
             self._retry_when_settled(0.0)
 
     def propose(self, effects: list[Effect], done: Callable[[Outcome], None]) -> bool:
-        """Appends the running attempt's effects. Returns False if the log rejects them."""
+        """Proposes the running attempt's effects. Returns False if the log rejects them."""
         if self._placement is not None:
             self._placement.on_effects(effects)
         try:
@@ -874,7 +875,7 @@ class InvocationSession:
         return fails_as_before_cancel(self.ports.store, self.id, row.progress, failed.failure)
 
     def _end_cancelled(self, failed: Failed) -> None:
-        """Cancels the calls of the invocation, as its handler would, and ends it."""
+        """Ends a cancelled invocation and cancels its pending calls, as its handler would."""
         *first, last = end_cancelled(self.ports.store, self.id, failed.failure)
         for batch in first:
             if not self.propose(batch, _ignore):
@@ -974,7 +975,10 @@ class InvocationSession:
         return signal_index is not None and signal_index >= attempt.protocol.known_entries
 
     def _wait_until(self, due: float) -> None:
-        """Ends the backoff at ``due``, rechecking often because timers stop during system sleep."""
+        """Schedules the backoff to end at the monotonic time ``due``.
+
+        Long delays are split into several timers, because timers stop while the system is asleep.
+        """
         remaining = max(due - self.ports.clock.monotonic(), 0.0)
         if remaining > _TIMER_SECONDS_MAX:
             timer = self._loop.call_later(_TIMER_SECONDS_MAX, self._wait_until, due)
@@ -1011,10 +1015,10 @@ class InvocationSession:
 
 
 def hook_effects_at_end(store: PartitionStore, attempts: int, state: RetryState) -> list[Effect]:
-    """Returns the effects that tell hooks the attempt count of an invocation that ends or pauses.
+    """Returns the effects that report the attempt count to hooks on completion or pause.
 
     The list is empty if there are no hooks, or there was only one attempt. ``attempts`` covers this
-    session, while ``state`` also covers earlier sessions that ended for a long retry delay.
+    session, while ``state`` also covers earlier sessions that ended because of a long retry delay.
     """
     attempts = max(attempts, state.retries + 1)
     return [Attempted(attempts)] if attempts > 1 and store.ruleset.hooks else []
@@ -1036,10 +1040,10 @@ def hook_effects_at_retry(
 
 
 def _log_failure(store: PartitionStore, id: InvocationId, failed: Failed, *, is_new: bool) -> None:
-    """Logs why an attempt has failed.
+    """Logs why an attempt failed.
 
-    A command that the node rejected is logged as a warning the first time, because it appears in
-    no service's log.
+    If the node rejected a command, the first such failure is logged as a warning, because the
+    service's own log won't show it.
     """
     failure = failed.failure
     is_rejected = failure.command_type is not None and failure.error_code != HandlerFailed.code

@@ -111,7 +111,7 @@ class Invoker:
         self.delayed_failures = DelayedFailures(ports.store)
 
     def take_over(self, leader_seen_at_ms: int = 0) -> int:
-        """Resumes the invoked invocations when this node becomes the leader. Returns their number.
+        """Resumes all ``Invoked`` invocations on becoming the leader, and returns their count.
 
         Followers ignore actions, so these invocations have to be found in the tables.
         ``leader_seen_at_ms`` is the time of the previous leader's last record.
@@ -190,11 +190,11 @@ class Invoker:
         return self._backlog.is_short(self._backlog.queue_of(invocation, row))
 
     def is_host_missing(self, invocation: InvocationId, row: Invoked) -> bool:
-        """Returns whether an invocation is in the queue of a host that has no worker for it."""
+        """Returns whether an invocation is queued for a host that has no suitable worker."""
         return self._backlog.queue_of(invocation, row) in self._missing.closed
 
     def missing_hosts(self) -> Iterator[HostWait]:
-        """Yields the groups of invocations that wait for a host. A host may have several."""
+        """Yields groups of invocations that are waiting for a host, possibly several per host."""
         store = self._ports.store
         for queue, count in self._missing.counts():
             yield HostWait(split_queue(queue)[1], count, store, queue=queue)
@@ -252,13 +252,13 @@ class Invoker:
                 self._ports.propose(effects, _ignore)
 
     def journal_grew(self, invocation: InvocationId, journal_length: int) -> None:
-        """Sends notifications that were appended to the journal of a running invocation."""
+        """Forwards new journal notifications to the invocation's session, if it has one."""
         session = self._sessions.get(invocation)
         if session is not None:
             session.journal_grew(journal_length)
 
     def on_permit(self, invocation: InvocationId, pool: str) -> None:
-        """Passes on a pool's permit to retry a step, if the invocation is still waiting for it."""
+        """Delivers a pool's step retry permit, if the invocation is still waiting for one."""
         session = self._sessions.get(invocation)
         if session is not None and session.permits is not None:
             session.permits.on_granted(pool)
@@ -272,7 +272,7 @@ class Invoker:
         return list(self._sessions.values())
 
     def count_waiting(self) -> Counter[str]:
-        """Returns the number of invocations per service that are ready but waiting for capacity."""
+        """Counts the invocations that are ready but waiting for capacity, by service."""
         waiting = Counter[str]()
         for session in self._sessions.values():
             if session.lacks_capacity or (session.waiting_steps and session.waiting_steps.since_ms):
@@ -454,7 +454,7 @@ class Invoker:
         return (attempt.find_worker() or None) if attempt and not attempt.is_closed else None
 
     def _on_claimed(self, invocation: InvocationId, row: Invoked) -> None:
-        """Starts an invocation's session when a worker reports that it is still running its steps.
+        """Starts a session for an invocation whose steps a worker reports as still running.
 
         The session starts even if no slot is free. The worker retains the steps' results only for a
         limited time, after which the steps would have to run again.
@@ -474,7 +474,7 @@ class Invoker:
         return is_few or not self.lacks_worker(handler)
 
     def lacks_worker(self, handler: str) -> bool:
-        """Returns whether new calls of a handler have to wait for a worker to connect."""
+        """Returns whether new calls to a handler must wait for a worker to connect."""
         service, _, name = split_queue(handler)[0].partition("/")
         catalogue = self._ports.catalogue()
         if (route := catalogue.latest(service, name)) is None:
@@ -510,7 +510,7 @@ class Invoker:
             self._reclaimer.watch()
 
     def _count_contenders(self) -> int:
-        """Returns how many invocations wait for a slot, rather than for a worker."""
+        """Counts the invocations waiting for a slot, excluding those that lack a worker."""
         backlog = (count for name, count in self._backlog.counts() if not self.lacks_worker(name))
         return sum(backlog) + len(self._retry_queue)
 

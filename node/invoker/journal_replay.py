@@ -74,9 +74,9 @@ async def read_replay(
 async def _add_entries(
     parts: list[bytes], store: PartitionStore, target: InvocationId, indexes: range, bytes_max: int
 ) -> bool:
-    """Adds the frames of entries up to ``bytes_max``, and returns whether all of them fit.
+    """Appends encoded entries to ``parts``, up to ``bytes_max``. Returns True if all fit.
 
-    If ``parts`` is empty, the first entry is added whatever its size.
+    If ``parts`` is empty, the first entry is added regardless of its size.
     """
     size = read_bytes = 0
     for index in indexes:

@@ -61,7 +61,7 @@ class FunctionStream:
         self._is_ended = False
 
     def write(self, data: bytes) -> None:
-        """Adds a chunk of the request body."""
+        """Buffers a chunk of the request body."""
         if self.is_closed or self._is_ended:
             return
         self._size += len(data)
@@ -69,7 +69,7 @@ class FunctionStream:
             self._chunks.append(data)
 
     def end(self) -> None:
-        """Completes the request, and calls the function."""
+        """Ends the request body, and queues the Lambda call."""
         if self.is_closed or self._is_ended:
             return
         self._is_ended = True
@@ -91,7 +91,7 @@ class FunctionStream:
 
     @property
     def is_too_large(self) -> bool:
-        """True if the body exceeds the limit for requests to functions."""
+        """True if the request body exceeds the size limit for Lambda calls."""
         return self._size > FUNCTION_BODY_BYTES_MAX
 
     def deliver(self, outcome: _Outcome) -> None:

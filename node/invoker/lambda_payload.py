@@ -1,6 +1,6 @@
-"""Requests and responses in the JSON format of AWS Lambda's HTTP events, with bodies in base64.
+"""Encodes requests and decodes responses in the JSON format of AWS Lambda's HTTP events.
 
-Bodies are compressed with Zstandard if the SDK supports it.
+Bodies are base64-encoded, and compressed with Zstandard if the SDK supports it.
 """
 
 import base64
@@ -16,7 +16,7 @@ _COMPRESSION_LEVEL = 3
 
 
 class BadPayload(ValueError):
-    """The function returned something other than a response."""
+    """Raised when a Lambda function's return value isn't a valid HTTP response."""
 
 
 class FunctionResponse(msgspec.Struct, frozen=True):

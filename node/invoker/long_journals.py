@@ -1,4 +1,4 @@
-"""The warning for very long journals, and the optional limit on their length.
+"""Warns about very long journals, and enforces the optional limit on their length.
 
 Every attempt replays the whole journal, so a handler that loops forever gets slower each time it
 resumes.
@@ -17,9 +17,9 @@ _ADVICE = "call continue_as_new() in long loops"
 
 
 class LongJournals:
-    """Tracks one unfinished invocation with a long journal for each handler of a partition.
+    """Detects long journals in a partition, keeping one unfinished example per handler.
 
-    Journals shorter than ``watched_length`` need no attention.
+    Callers can skip ``check`` for journals shorter than ``watched_length``.
     """
 
     def __init__(self, entries_max: int | None = None) -> None:
@@ -50,7 +50,7 @@ class LongJournals:
         )
 
     def examples(self, store: PartitionStore) -> dict[str, str]:
-        """Returns the id of an active invocation with a long journal for each affected handler."""
+        """Maps each affected handler to the ID of an active invocation with a long journal."""
         return {
             handler: format_invocation_id(id)
             for handler, id in self._examples.items()

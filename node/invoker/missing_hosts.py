@@ -1,4 +1,4 @@
-"""Sets sticky invocations aside while the host that they are bound to has no connected worker."""
+"""Parks sticky invocations while their host has no connected worker."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -27,7 +27,7 @@ class HostWait(msgspec.Struct, frozen=True):
     id: InvocationId | None = None
 
     def read_example(self) -> tuple[InvocationId, FlowControl | None]:
-        """Returns the oldest invocation, and the scope and pools in which it holds slots."""
+        """Returns the oldest waiting invocation's ID and ``FlowControl`` (its scope and pools)."""
         id = self.id or self.store.invoked.first(self.queue)
         row = self.store.invocations.get(id)
         return id, row.spec.flow if row is not None else None
@@ -52,10 +52,10 @@ class MissingHosts:
             self.closed[queue] = workers.wait_for_host(host, partial(self._open, queue))
 
     def park(self, session: InvocationSession) -> InvocationSession | None:
-        """Adds a session to those that are waiting for their host.
+        """Parks a session until its host has a worker.
 
         Returns a session that the caller must end to save memory, or None. That is ``session``
-        itself if it has made no attempts, or the oldest session if too many are waiting.
+        itself if it has made no attempts, or the oldest session if too many are parked.
         """
         self.parked[session] = None
         if not session.attempt_count and not session.retry_state.retries:
@@ -73,7 +73,7 @@ class MissingHosts:
                 self._open(queue)
 
     def counts(self) -> Iterator[tuple[str, int]]:
-        """Yields the size of each closed queue, and forgets those that have become empty."""
+        """Yields ``(queue, size)`` for each closed queue, discarding any that are now empty."""
         for queue in [*self.closed]:
             if count := self._index.count(queue):
                 yield queue, count

@@ -1,8 +1,8 @@
-"""Decides where an invocation's next attempt runs, when not every worker will do.
+"""Chooses the worker for an attempt that has placement constraints.
 
 In order of precedence, an attempt goes to the worker that owns its running steps, to an isolated
-worker if the invocation is a suspect, or to its host if it is sticky. Most sessions need none of
-this, and never create a ``Placement``.
+worker if the invocation is suspected of crashing workers, or to its host if it is sticky. Most
+sessions have no constraints, and never create a ``Placement``.
 """
 
 from collections.abc import Callable
@@ -42,7 +42,7 @@ log = logger("invoker")
 
 
 class PlacedSession(Session, Protocol):
-    """A placement's view of its session. See ``InvocationSession`` for the members."""
+    """The part of ``InvocationSession`` that ``Placement`` uses."""
 
     handler: str
     incompatible: set[str]
@@ -95,7 +95,7 @@ class Placement:
 
     @property
     def is_waiting_suspect(self) -> bool:
-        """True if the invocation is a suspect that is waiting for its turn to run."""
+        """True if the invocation is suspected of crashing workers and has no ``RunPermit``."""
         return self._deaths is not None and self._deaths.is_suspect and self._permit is None
 
     @property
@@ -148,7 +148,7 @@ class Placement:
         return True
 
     def on_effects(self, effects: list[Effect]) -> None:
-        """Stops suspecting the invocation of crashing workers if ``effects`` complete a step."""
+        """Clears the crash history and releases the permit if ``effects`` complete a step."""
         if self._deaths is not None and any(isinstance(each, CompleteRun) for each in effects):
             self._deaths = None
             self._release_permit()
@@ -181,7 +181,7 @@ class Placement:
     def _start_on_host(
         self, row: Invoked, preferred: Route, step_report: bytes, is_admitted: bool, has_grant: bool
     ) -> None:
-        """Starts an attempt of a sticky invocation on its host, or on any if it has none yet."""
+        """Starts a sticky invocation's attempt on its host, or on any host if it is unbound."""
         session, workers = self._session, self._owners.workers
         host = row.progress.host or self._unrecorded_host
         deployments = workers.deployments_on(host)
@@ -233,7 +233,7 @@ class Placement:
         return True
 
     def _fail_by_crash(self, deaths: CrashHistory, exit: IsolatedExit) -> None:
-        """Fails an attempt that crashed its isolated worker, and so is the proven culprit."""
+        """Fails an attempt that crashed its isolated worker, which proves that it is the cause."""
         session = self._session
         step = exit.steps[0] if len(exit.steps) == 1 else None
         handler = session.handler

@@ -129,7 +129,7 @@ class _Queue:
 
 
 class PoisonDetector:
-    """Schedules the suspects of all partitions that this node leads."""
+    """Schedules suspects to run in isolation, across all partitions led by this node."""
 
     def __init__(self, isolate: Isolate) -> None:
         self.culprits: dict[InvocationId, CrashHistory] = {}  # retained between sessions

@@ -1,4 +1,4 @@
-"""The frames that let an attempt publish to streams over its existing connection."""
+"""Encodes and decodes the frames used to publish to streams over an attempt's connection."""
 
 import msgspec
 

@@ -13,7 +13,7 @@ UNFINISHED_BYTES_SMALL = 64 * KIB
 
 
 class ReceiveBudget:
-    """Tracks each session's reservation, oldest first."""
+    """Tracks the memory that each session has reserved for incomplete messages, oldest first."""
 
     def __init__(self) -> None:
         self._reserved: dict[object, int] = {}
@@ -21,13 +21,13 @@ class ReceiveBudget:
 
     @property
     def has_capacity(self) -> bool:
-        """True if aborted attempts may be retried."""
+        """True if at least half the budget is free, so aborted attempts may be retried."""
         return self._total <= UNFINISHED_BYTES_MAX // 2
 
     def reserve(self, session: object, size: int) -> bool:
-        """Sets the reservation of a session to ``size`` bytes.
+        """Sets a session's reservation to ``size`` bytes.
 
-        Returns False if its attempt must be aborted.
+        Returns False if this exceeds the budget and the session's attempt must be aborted.
         """
         reserved = self._reserved
         if size < UNFINISHED_BYTES_SMALL:

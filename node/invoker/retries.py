@@ -129,9 +129,10 @@ def back_off(
     now_ms: int,
     known_entries: int,
 ) -> BackOff | None:
-    """Returns the effect that releases an invocation's pool slots until its retry, if needed.
+    """Returns a ``BackOff`` effect that releases the invocation's pool slots, or None.
 
-    Slots are released for long retry delays, and whenever the retry must queue for a rate limit.
+    Slots are released until the retry if the delay is long, or if the retry must queue for a rate
+    limit.
     """
     needs_start = (
         failed.failure.error_code in _HANDLER_FAILURES
@@ -154,9 +155,9 @@ def _fail_invocation(failure: AttemptFailure) -> Fail:
 
 
 def retry_after_ms(value: bytes, now_ms: int) -> int | None:
-    """Returns the delay in a Retry-After header, which holds seconds or a date.
+    """Parses a ``Retry-After`` header, in seconds or as a date, into a delay in milliseconds.
 
-    Returns None for other values, and for dates in the past.
+    Returns None if the value is malformed or the date is in the past.
     """
     text = value.decode("latin-1").strip()
     if not text:

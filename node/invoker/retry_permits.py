@@ -39,7 +39,7 @@ class RetryPermits:
         return AwaitedPermit(self._step, self._pools[0], is_rated, self._since_ms)
 
     def request(self, step: str) -> None:
-        """Starts a request for a step, or withdraws the pending one if ``step`` is empty."""
+        """Requests a permit to retry ``step``. An empty ``step`` cancels a pending request."""
         self._step = step
         if not step:
             self.close()

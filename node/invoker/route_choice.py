@@ -58,7 +58,7 @@ def choose_route(
 def choose_former(
     catalogue: Catalogue, row: Invoked, has_capacity: Callable[[Route], bool]
 ) -> tuple[Route, int] | None:
-    """Returns a route to an older version, for a new call when the newest is at capacity.
+    """Returns a fallback route to an older version, for use when the newest is at capacity.
 
     Returns None if no older version has capacity, or if the invocation is already pinned.
     """
@@ -80,7 +80,7 @@ def route_to_worker(catalogue: Catalogue, row: Invoked, worker: Worker) -> tuple
 def routes_among(
     catalogue: Catalogue, row: Invoked, preferred: Route, deployments: Iterable[str]
 ) -> list[tuple[Route, int]]:
-    """Returns the routes to those deployments that are versions of the preferred route's program.
+    """Returns a route for each of ``deployments`` that runs the same program as ``preferred``.
 
     A sticky invocation has to use whichever version its host runs. The preferred route comes first,
     followed by the others from newest to oldest.

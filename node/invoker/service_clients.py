@@ -1,4 +1,4 @@
-"""The clients through which a node reaches services: HTTP, AWS Lambda and built-in ones."""
+"""Creates the clients that a node uses to call HTTP, AWS Lambda and built-in services."""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -124,7 +124,7 @@ class ServiceClients(msgspec.Struct, frozen=True):
     caller: DeploymentCaller
 
     def make_discovery(self, clock: Clock, cluster_name: str) -> "Discovery":
-        """Creates the discovery client. It is imported here so that it doesn't delay startup."""
+        """Creates the discovery client, importing its module lazily to keep startup fast."""
         from perdure.node.invoker.discovery import Discovery
 
         return Discovery(self.client, clock, cluster_name, self.signer, self.functions)

@@ -1,4 +1,4 @@
-"""The state of a session, for the admin API and queries."""
+"""Read-only snapshots of a session's state, for the admin API and SQL queries."""
 
 import msgspec
 
@@ -61,6 +61,6 @@ class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def label_text(store: PartitionStore, id: InvocationId) -> str:
-    """Returns an invocation's labels for a log event."""
+    """Formats an invocation's labels for logging."""
     row = store.invocations.get(id)
     return format_labels(row.spec.labels) if row is not None else ""

@@ -31,7 +31,7 @@ class _Queued(msgspec.Struct, frozen=True):
 
 
 class AwaitingWorker(_Queued, frozen=True):
-    """Waiting for a worker to connect whose code is compatible with the journal."""
+    """Waiting for a connection from a worker whose code is compatible with the journal."""
 
 
 class AwaitingHost(_Queued, frozen=True):
@@ -53,7 +53,7 @@ class AwaitingLeadership(_Queued, frozen=True):
 
 
 class AwaitingSteps(_Queued, frozen=True):
-    """Waiting until the attempt can't overlap a step that may still be running on a worker."""
+    """Waiting so that the attempt doesn't overlap a step that a worker may still be running."""
 
 
 class AwaitingIsolation(_Queued, frozen=True):

@@ -18,7 +18,7 @@ CONTENDED_CHECK_MS = 250
 
 
 class SlotReclaimer:
-    """Frees as many slots as the queued invocations need, starting with the longest idle."""
+    """Suspends idle attempts, longest idle first, to free enough slots for queued invocations."""
 
     def __init__(
         self,
@@ -33,7 +33,10 @@ class SlotReclaimer:
         self._timer: asyncio.TimerHandle | None = None
 
     def watch(self) -> None:
-        """Checks periodically until the queues are empty. Called when an invocation is queued."""
+        """Starts checking periodically for idle attempts. Call this when queueing an invocation.
+
+        The checks stop once the queues are empty.
+        """
         if self._timer is None:
             self._timer = self._loop.call_later(CONTENDED_CHECK_MS / 1000, self._check)
 
@@ -53,7 +56,7 @@ class SlotReclaimer:
                 attempt.suspend()
 
     def _find_idle(self) -> list[AttemptStream]:
-        """Returns the attempts that are worth suspending, longest idle first."""
+        """Returns the attempts that have been idle long enough to suspend, longest idle first."""
         now = self._loop.time()
         idle = [
             attempt

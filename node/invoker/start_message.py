@@ -103,9 +103,10 @@ def pooled_frame(flow: FlowControl, route: Route, store: PartitionStore) -> byte
 
 
 def _will_expire(store: PartitionStore, id: InvocationId, row: Started | Completed) -> bool:
-    """Returns whether the invocation has yet to be cancelled by its deadline.
+    """Returns whether the deadline can still cancel the invocation.
 
-    The SDK is told the deadline only in that case, because it will wait for the cancel signal.
+    The deadline is sent to the SDK only in that case, because the SDK will wait for the cancel
+    signal.
     """
     is_cancelling = cancellation_of(store, id, row.spec, row.progress) is not None
     return not is_cancelling and not is_expired(store, id, row.spec)

@@ -42,12 +42,12 @@ class _Owner(NamedTuple):
 
 
 class StepOwners:
-    """The owners of one partition's running steps, during one term of its leader.
+    """Tracks which worker owns each running step, for one partition and leadership term.
 
     Args:
         is_own: Returns whether an invocation belongs to this partition.
-        running_on: Returns the id of the worker that has an invocation's current attempt.
-        on_claimed: Called for an invoked invocation whose owner has claimed its steps.
+        running_on: Returns the ID of the worker running an invocation's current attempt.
+        on_claimed: Called when the owning worker claims an ``Invoked`` invocation's steps.
     """
 
     def __init__(
@@ -73,7 +73,7 @@ class StepOwners:
         self._is_leading = False
 
     def take_over(self) -> None:
-        """Asks the workers which steps they are running for earlier leaders."""
+        """Asks the workers to report any steps still running from an earlier leader's term."""
         self._is_leading = True
         self._takeover_lsn = self._store.applied_lsn
         self._awaiting_claims = []
@@ -149,7 +149,7 @@ class StepOwners:
     def on_report(
         self, invocation: InvocationId, worker: Worker, report: StepReport
     ) -> ReportSteps | None:
-        """Tracks a worker's report. Returns an effect if the report should also be logged."""
+        """Caches a worker's step report. Returns an effect if it should also be persisted."""
         steps = None
         if report != NO_STEPS:
             steps = RunningSteps(worker if report.step else None, encode_report(report))
@@ -160,7 +160,7 @@ class StepOwners:
         return ReportSteps(steps) if is_due else None
 
     def on_connection_lost(self, invocation: InvocationId, worker: Worker) -> None:
-        """Gives a worker a short grace period, in case it has steps that it hasn't reported yet."""
+        """Gives a disconnected worker time to reconnect, in case it has unreported steps."""
         row = self._store.invocations.get(invocation)
         steps = self.steps_of(invocation, row)
         if steps is None or steps.worker is None:
@@ -200,7 +200,7 @@ class StepOwners:
             self._owners[invocation] = owner._replace(steps=steps)
 
     def forget(self, invocation: InvocationId) -> None:
-        """Forgets the owner when a session ends. Anything still needed is in the stored row."""
+        """Drops the cached owner when a session ends. The stored row has all that is needed."""
         self._owners.pop(invocation, None)
 
     def stop_steps(self, worker: Worker, invocation: InvocationId, lock: bytes) -> None:

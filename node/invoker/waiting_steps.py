@@ -1,6 +1,6 @@
-"""Moves steps that are waiting for a slot in a full worker to a worker that has a free slot.
+"""Rebalances waiting steps from full workers to workers with free slots.
 
-The node queues such a step, but leaves its attempt open on the full worker, so waiting costs no
+The node queues a waiting step, but leaves its attempt open on the full worker, so waiting costs no
 replay. When another worker has a slot for the step, the node reserves it and *recalls* the step: it
 asks the full worker to end the attempt. The next attempt then starts in the reserved slot.
 """
@@ -82,7 +82,10 @@ class WaitingSteps:
         self._release_target()
 
     def take_reserved(self, slots: DeploymentSlots, host: str) -> str | None:
-        """Returns the worker with the reserved slot, if the next attempt may still use it."""
+        """Hands the reserved slot over to the next attempt, and returns its worker's ID.
+
+        If the reservation is no longer usable, releases it and returns None.
+        """
         if slots is not self._slots or not slots.is_usable(self._target, host):
             self._release_target()
             return None

@@ -117,10 +117,10 @@ def best_of(workers: list[WorkerCredit], handler: str) -> str | None:
 
 
 class DeploymentSlots:
-    """The workers of one deployment, and the invocations that wait for their slots.
+    """Assigns a deployment's worker slots, and queues invocations while none is free.
 
-    ``usable`` returns the ids of the workers that take new work on a host, or on any host if it
-    is empty.
+    ``usable(host)`` returns the IDs of the workers that accept new work on that host. An empty host
+    name matches all hosts.
     """
 
     def __init__(self, request_slots: RequestSlots, usable: Callable[[str], list[str]]) -> None:
@@ -172,7 +172,7 @@ class DeploymentSlots:
         return best_of(self._usable_workers(host), handler)
 
     def any_on(self, host: str) -> str | None:
-        """Returns a worker on a host, even if it is full."""
+        """Returns any usable worker on ``host``, even a full one, or None."""
         return next(iter(self._usable(host)), None)
 
     def is_usable(self, worker: str, host: str) -> bool:
@@ -185,7 +185,7 @@ class DeploymentSlots:
             self._review_timer.start(SLOTS_POLL_MS / 1000, self._review)
 
     def on_refused(self, worker: str, handler: str) -> None:
-        """Discards a worker's offer, which has turned out to be outdated."""
+        """Zeroes a worker's offer for ``handler``, because a refusal showed it to be stale."""
         if (credit := self.workers.get(worker)) is not None and credit.free is not None:
             credit.free[handler] = credit.smallest_offer = 0
             self._maybe_full.add(credit)

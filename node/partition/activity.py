@@ -1,4 +1,4 @@
-"""An observer of applied records that feeds the invocation history and the change feed."""
+"""Updates the invocation history and the change feed as records are applied."""
 
 from collections import Counter
 from collections.abc import Iterable
@@ -147,7 +147,7 @@ def _changed_by(command: Command) -> Iterable[InvocationId]:
 
 
 def _affected_by(actions: list[Action]) -> Iterable[InvocationId]:
-    """Returns the invocations that a record's actions affect, such as a notified caller."""
+    """Returns the invocations affected by a record's actions, such as a notified caller."""
     return (
         action.id
         for action in actions

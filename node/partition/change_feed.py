@@ -63,7 +63,8 @@ class ChangeFeed:
     """Distributes change notifications to a node's subscriptions.
 
     A busy node makes thousands of changes between two page refreshes, so only the first change to
-    each topic is published. A topic is *due* while some page needs to hear of its next change.
+    each topic is published. A topic is *due* while at least one page is waiting to be notified of
+    its next change.
     """
 
     def __init__(self) -> None:

@@ -1,7 +1,7 @@
-"""A scan that cuts long retry delays short when a new deployment may fix the failure.
+"""Ends long retry delays early when a new deployment may fix the failure.
 
 For invocations in a scope, long delays are stored in the tables (see ``BackOff``), so the invoker
-can't end them. This scan reads the queued invocations instead, and fires the retry timer of each
+can't end them. This module scans the queued invocations instead, and fires the retry timer of each
 one whose last attempt failed to reach a suitable deployment.
 """
 
@@ -39,7 +39,7 @@ Propose = Callable[[FireTimers, Callable[[Outcome], None]], None]
 
 
 class DelayScan:
-    """Runs the scans for one leader term, with at most one record in flight.
+    """Scans queued invocations during one leadership term, with at most one record in flight.
 
     ``on_row`` is called for each queued invocation that a scan reads.
     """
@@ -95,7 +95,7 @@ class DelayScan:
             self.start()
 
     def _delay_of(self, status_key: bytes) -> list[bytes]:
-        """Returns the invocation's retry timer key if it should fire now, or an empty list."""
+        """Returns ``[timer key]`` if the invocation should be retried now, and otherwise ``[]``."""
         id = split_status_key(status_key)[2]
         row = self._store.invocations.get(id)
         self._on_row(id, row)

@@ -208,7 +208,7 @@ class LocalGateway:
         return [processor.partition for processor in processors if processor.halted is not None]
 
     def check_version(self, version: int, feature: str) -> None:
-        """Fails only if the upgrade is on hold, since there are no older nodes to wait for."""
+        """Raises only if the upgrade is on hold, because a single node has no older peers."""
         self.check_hold(version, feature)
 
     def propose(

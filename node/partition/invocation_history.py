@@ -53,7 +53,7 @@ class EndedInvocation(msgspec.Struct, frozen=True):
 
 
 class Slow(msgspec.Struct, frozen=True):
-    """One of the slowest invocations of a handler."""
+    """An entry in a handler's list of slowest invocations."""
 
     duration_ms: int
     at_ms: int

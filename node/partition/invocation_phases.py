@@ -107,7 +107,7 @@ def phases_of(course: InvocationTimeline) -> list[Phase]:
 def _with_recorded(
     phases: list[Phase], course: InvocationTimeline, attempt: EndedAttempt, until_ms: int
 ) -> list[Phase]:
-    """Returns ``phases``, corrected with the times of an attempt from the attempt history.
+    """Returns ``phases``, corrected using the recorded start and end of ``attempt``.
 
     The phases between the start of ``attempt`` and the start of the next attempt are replaced.
     """
@@ -262,7 +262,7 @@ def idle_waits(course: InvocationTimeline, is_waiting: bool) -> list[Step]:
 
 
 def _name_of(message: Any) -> str:
-    """Returns a name that identifies the same step across invocations."""
+    """Returns a display name for a command, which is stable across invocations."""
     match message:
         case pb.CallCommandMessage():
             return f"{message.service_name}/{message.handler_name}"

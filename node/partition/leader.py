@@ -1,4 +1,4 @@
-"""Leads a partition: the only place where applied records have effects outside the tables.
+"""The partition leader, which performs all side effects of applied records.
 
 ``act`` passes actions to the invoker, the timers, the outbox sender, and callers that are waiting
 for a result. Actions are only hints, so losing one in a crash is harmless: a new leader finds all
@@ -215,12 +215,11 @@ class Leader:
         fence: "Fence | None" = None,
         lost_epoch: int = 0,
     ) -> None:
-        """Begins a term by proposing the announcement to the segment that this node opened.
+        """Begins a term by proposing this node's announcement to its newly opened log segment.
 
-        ``on_decided`` is called once the announcement has been applied and this node leads, or once
-        the partition has halted, in which case it doesn't. A ``fence`` is needed only if other
-        nodes can take over. ``lost_epoch`` is the epoch of the last segment that was closed with
-        data loss.
+        ``on_decided`` is called when the announcement is applied, making this node the leader, or
+        when the partition halts instead. A ``fence`` is needed only if other nodes can take over.
+        ``lost_epoch`` is the epoch of the last segment that was closed with data loss.
         """
         if self._log is not None:
             self._create_parts()
@@ -281,11 +280,11 @@ class Leader:
         self.propose(effects, partition_key_of(effects.id), on_applied)
 
     def receive(self, source: int, sequence: int, message: Outgoing) -> int:
-        """Appends a message from another partition's outbox.
+        """Appends a message from another partition's outbox to this partition's log.
 
-        A duplicate is just acknowledged again. Normally this returns 0. If earlier messages are
-        missing, it appends nothing and returns the first missing sequence number, and the source
-        resends all unacknowledged messages.
+        Returns 0 on success, and for a duplicate, which is only acknowledged again. If earlier
+        messages are missing, appends nothing and returns the first missing sequence number. The
+        source then resends all unacknowledged messages.
 
         Raises:
             PerdureError: See ``propose``. The source resends in this case too.
@@ -339,11 +338,11 @@ class Leader:
             self._received[source] = sequence
 
     def wait(self, invocation: InvocationId, waiter: Waiter) -> Callable[[], None]:
-        """Calls ``waiter`` with the invocation's result; returns a function that cancels the wait.
+        """Registers ``waiter`` for the invocation's result, and returns a cancel function.
 
         Raises:
             PartitionUnavailable: This node doesn't lead the partition, or the partition is halted.
-            InvocationPaused: The invocation can't end before its code is corrected.
+            InvocationPaused: The invocation is paused until its code is fixed.
         """
         if not self._is_leading:
             self._processor.check_available()
@@ -363,7 +362,7 @@ class Leader:
         return forget
 
     def check(self, on_checked: Callable[[PartitionUnavailable | None], None]) -> None:
-        """Checks that this node still leads, so that its tables have all acknowledged writes.
+        """Checks that this node is still the leader, and so has every acknowledged write.
 
         ``on_checked`` receives None on success, and an error otherwise. It is called immediately if
         no other node can lead. The check is needed because a node that was paused or cut off may
@@ -449,7 +448,7 @@ class Leader:
                     self.duties.act(action)
 
     def raise_apply_version(self, version: int) -> None:
-        """Appends the record that raises the apply version, unless it is already that high.
+        """Proposes raising the apply version to ``version``, if it is currently lower.
 
         All nodes must support the version. If the log is rejecting records, this does nothing, so
         call it again later.
@@ -468,9 +467,9 @@ class Leader:
             self._propose_own(PatchState(dropped.service, dropped.key, False, None, ()))
 
     def stop_accepting(self) -> None:
-        """Rejects new commands before a handover, so that callers turn to the next leader.
+        """Starts rejecting new commands before a handover, so callers retry on the next leader.
 
-        Commands that are already in progress are completed.
+        Commands that are already in progress still complete.
         """
         self._is_accepting = False
 
@@ -517,7 +516,7 @@ class Leader:
         )
 
     def waiting(self) -> int:
-        """Returns the number of invocations whose result a caller is waiting for."""
+        """Returns the number of invocations that have a caller waiting for their result."""
         return len(self.waiters)
 
     def _become_leader(self, announced: LeaderAnnounced) -> None:
@@ -594,9 +593,10 @@ def _joins_queue(store: PartitionStore, command: Command) -> bool:
 
 
 class _VersionGate:
-    """Holds back commands that replicas running an older release could not apply.
+    """Rejects commands that replicas on an older release couldn't apply.
 
-    It tracks the apply version of the next record to be appended, which may be ahead of the tables.
+    The gate tracks the apply version of the next record to be appended, which may be ahead of the
+    version in the tables.
     """
 
     def __init__(self, partition: int) -> None:
@@ -604,7 +604,7 @@ class _VersionGate:
         self._version = 1
 
     def start(self, version: int) -> None:
-        """Starts from the tables' version when this node becomes the leader."""
+        """Resets the gate to the stored apply version when this node becomes the leader."""
         self._version = version
 
     def check(self, command: Command) -> None:
@@ -620,7 +620,7 @@ class _VersionGate:
             )
 
     def raise_to(self, version: int, propose: Callable[[Command], None]) -> None:
-        """Proposes the record that raises the version, unless it is already that high.
+        """Proposes ``RaiseApplyVersion`` if the current version is below ``version``.
 
         If the log is rejecting records, this does nothing, so call it again later.
         """

@@ -40,9 +40,9 @@ class Fence:
         self._confirming: asyncio.Task[None] | None = None
 
     def on_append(self) -> None:
-        """Notes when a record is appended, so that its commit confirms leadership as of that time.
+        """Timestamps the next record, so that its commit confirms leadership as of now.
 
-        Call this just before the append. At most one time is noted per ``FENCE_SAMPLE_MS``.
+        Call this just before the append. At most one record is sampled per ``FENCE_SAMPLE_MS``.
         """
         now = self._clock.monotonic()
         if not self._appended or now - self._appended[-1][1] >= FENCE_SAMPLE_MS / 1000:
@@ -56,7 +56,7 @@ class Fence:
         return self._clock.monotonic() - self._confirmed_at < FENCE_FRESH_MS / 1000
 
     def wait(self, start: Callable[[], None]) -> QueuedStart:
-        """Calls ``start`` if and when leadership is confirmed."""
+        """Requests confirmation of leadership, and calls ``start`` if it succeeds."""
         queued = QueuedStart(start)
         self._waiting.append(queued)
         if self._confirming is None:

@@ -48,7 +48,7 @@ class LeaderTimers:
         self._queued.stop()
 
     def add(self, key: bytes) -> None:
-        """Adds a timer that was just stored."""
+        """Schedules a newly stored timer."""
         (self._queued if key[TIMER_KEY_BYTES:] else self._shared).add(key)
 
     @property

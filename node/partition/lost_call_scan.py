@@ -33,7 +33,7 @@ _SCAN_COUNT = 256
 
 
 class LostCallScan:
-    """Runs the scan for one leader term, with at most one record in flight."""
+    """Scans for lost calls during one leadership term, with at most one record in flight."""
 
     def __init__(self, store: PartitionStore, partition_count: int, propose: Propose) -> None:
         self._store = store

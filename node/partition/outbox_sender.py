@@ -102,7 +102,7 @@ class OutboxSender:
             self._send_next(partition)
 
     def on_stored(self, partition: int, sequence: int) -> None:
-        """Sends a message that was just put into the outbox."""
+        """Queues a newly stored outbox message for delivery to ``partition``."""
         channel = self._channels.get(partition)
         if channel is None:
             channel = self._channels[partition] = _Channel(sequence - 1, sequence - 1, sequence)
@@ -110,7 +110,7 @@ class OutboxSender:
         self._send_next(partition)
 
     def on_applied(self, partition: int, sequence: int) -> None:
-        """Records that ``partition`` has applied the messages up to ``sequence``."""
+        """Handles a cumulative acknowledgement from ``partition``, up to ``sequence``."""
         channel = self._channels.get(partition)
         if channel is None or self._is_stopped:
             return
@@ -182,7 +182,7 @@ class OutboxSender:
                 self._stall_timer.start(OUTBOX_STALL_MS / 1000, self._resend_stalled)
 
     def _skip_gap(self, partition: int, channel: _Channel) -> None:
-        """Continues with the first message of the next era."""
+        """Skips the sequence numbers lost with the data, resuming at the start of the next era."""
         rows = self._store.outbox.scan(outbox_key(partition, channel.sent + 1), 1)
         to, first = split_outbox_key(rows[0][0]) if rows else (partition, 0)
         invariant(
@@ -194,7 +194,7 @@ class OutboxSender:
         channel.acked = channel.sent = first - 1
 
     def _resend_stalled(self) -> None:
-        """Resends to partitions that acknowledged nothing since the last check."""
+        """Schedules a resend to each partition whose acknowledgements have stalled."""
         for partition, channel in self._channels.items():
             if channel.sent == channel.acked:
                 channel.acked_at_check = -1

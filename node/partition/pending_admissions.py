@@ -20,7 +20,7 @@ Waiter = Callable[[Result | PerdureError], None]
 
 
 class UndecidedCalls:
-    """The calls awaiting a pool's decision on one leader. Each client receives one outcome."""
+    """Holds the responses to calls that await a pool's decision. Each client gets one outcome."""
 
     def __init__(self, store: PartitionStore) -> None:
         self._store = store
@@ -50,7 +50,7 @@ class UndecidedCalls:
             on_applied(Existing(0, result, 0, _is_repeat(outcome), _joined(outcome)))
 
     def stop(self, error: PerdureError) -> None:
-        """Fails all waiting clients when the term ends. The next leader keeps the invocations."""
+        """Fails all waiting requests. Their invocations continue under the next leader."""
         held, self._held = self._held, {}
         for calls in held.values():
             for _, _, on_lost in calls:

@@ -19,7 +19,7 @@ Propose = Callable[[RefreshPools, Callable[[Outcome], None]], None]
 
 
 class PoolScan:
-    """Runs the scan for one leader term, with at most one record in flight."""
+    """Scans the pools during one leadership term, with at most one record in flight."""
 
     def __init__(self, store: PartitionStore, propose: Propose) -> None:
         self._store = store

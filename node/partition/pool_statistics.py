@@ -41,7 +41,7 @@ class PoolStatistics(msgspec.Struct, frozen=True):
 
 
 def read_pools(partitions: Sequence[LocalPartition], now_ms: int) -> tuple[PoolStatistics, ...]:
-    """Returns statistics for the pools that this node leads and whose rule has no wildcard."""
+    """Returns statistics for pools with an exact-match rule, in partitions led by this node."""
     if not partitions:
         return ()
     rules = partitions[0].processor.store.ruleset.rules

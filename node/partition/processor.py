@@ -1,9 +1,9 @@
 """Applies a partition's log to its tables in LSN order, and flushes the tables to disk.
 
-The same code path serves for replaying after a restart, for following and for leading. Only a
-leader also uses the outcomes and actions. If the memtable is full, applying waits for a flush.
+Leaders, followers and startup replay all share this code path, but only a leader uses the resulting
+outcomes and actions. If the memtable is full, the processor waits for a flush.
 
-A broken invariant halts the partition, and the offending record's changes are never flushed.
+An invariant violation halts the partition, and the offending record's changes are never flushed.
 """
 
 import asyncio
@@ -96,7 +96,7 @@ class LeaderDuties(Protocol):
 
 
 class Processor:
-    """Applies records of one partition replica.
+    """Applies log records to one partition replica's tables.
 
     Args:
         storage: The thread that writes the tables.
@@ -151,10 +151,10 @@ class Processor:
     # --- Applying -------------------------------------------------------------------------------
 
     def replay(self, records: Iterable[Record]) -> int:
-        """Applies records that were read from the log at startup, and returns their number.
+        """Replays log records at startup, and returns how many were applied.
 
-        Tables are flushed whenever the memtable is large enough. A broken invariant halts the
-        partition, as it does while the partition is led.
+        The tables are flushed whenever the memtable is large enough. An invariant violation halts
+        the partition, as it does in normal operation.
 
         Raises:
             DataDirectoryTooNew: The log has records that this release can't apply.
@@ -179,7 +179,7 @@ class Processor:
         return count
 
     def on_committed(self, epoch: int, records: list[CommittedRecord[Proposed]]) -> None:
-        """Applies committed records of this node's own segment from memory."""
+        """Applies records committed by this node as leader, without rereading the log."""
         self._committed.extend([(each.lsn, epoch, each.proposal, each.context) for each in records])
         self._drain()
 
@@ -248,14 +248,14 @@ class Processor:
             )
 
     def pause(self) -> None:
-        """Stops applying until ``resume``. In the meantime, callers wait for their outcomes.
+        """Stops applying records until ``resume`` is called. Proposers wait in the meantime.
 
         Keep the pause short, because a leader continues to accept proposals.
         """
         self._is_paused = True
 
     def resume(self) -> None:
-        """Applies the records that were committed during the pause, and continues."""
+        """Resumes applying records, starting with those committed during the pause."""
         self._is_paused = False
         self._drain()
 
@@ -329,7 +329,7 @@ class Processor:
             ) from error
 
     def halt_for_repair(self, damage: StoreUnreadable) -> None:
-        """Stops applying until the tables have been replaced and ``halted`` is cleared."""
+        """Halts the partition until its damaged tables are replaced and ``halted`` is cleared."""
         if self.halted is None:
             self._halt(InvariantViolation("the tables can be read", {"error": damage.message}))
 
@@ -409,7 +409,7 @@ class Processor:
         self._when_flushes_idle(on_idle)
 
     def release_flushes(self) -> None:
-        """Allows flushes again. A pending ``on_idle`` is dropped."""
+        """Undoes ``hold_flushes``, discarding any pending ``on_idle`` callback."""
         self._is_held = False
         self._on_flushes_idle = None
         if self._flush_waiters:

@@ -37,7 +37,7 @@ class Propose(Request[Applied], frozen=True, tag=0x0402):
 
 
 class ResultPushed(Message, frozen=True, tag=0x0418):
-    """Carries an invocation's result to the node that proposed it, without being requested.
+    """Pushes an invocation's result to the node that proposed the invocation.
 
     If ``result`` is None or this message is lost, that node falls back to ``WatchInvocation``.
     """
@@ -113,7 +113,7 @@ class Deliver(Message, frozen=True, tag=0x0408):
 
 
 class Delivered(Message, frozen=True, tag=0x0409):
-    """Acknowledges that ``target`` has applied the messages of ``source`` up to ``sequence``."""
+    """Acknowledges that ``target`` has applied messages from ``source`` up to ``sequence``."""
 
     source: int
     target: int
@@ -142,7 +142,7 @@ class CopyTables(Request[TablesChunk], frozen=True, tag=0x040C):
 
 
 class LeaderStarted(Message, frozen=True, tag=0x0412):
-    """Announces that the sender leads the partition now, so that waiting requests go to it."""
+    """Announces the sender as the partition's new leader, so waiting requests can be routed."""
 
     partition: int
     epoch: int

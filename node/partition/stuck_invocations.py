@@ -29,7 +29,7 @@ def check_waiting(store: PartitionStore, invocation: InvocationId) -> None:
 
 
 def explain(invocation: InvocationId) -> InvocationPaused:
-    """Returns the error for callers. They may be untrusted, so it omits the failure's details."""
+    """Builds the ``InvocationPaused`` error, omitting details as callers may be untrusted."""
     return InvocationPaused(
         f"{format_invocation_id(invocation)} is paused until its code is fixed: you can fetch its "
         "result after an operator resumes it"

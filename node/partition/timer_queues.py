@@ -1,13 +1,13 @@
-"""Decides which timers in the handlers' queues fire next.
+"""Fair scheduling of due timers across per-handler queues.
 
-A queue whose timer falls due gets a short turn immediately. If it has more that are due, it is
-*behind*, and takes turns with the other queues that are behind. It skips its turn while the
-invocations that it woke last are still waiting to start, so a burst stays in the table until the
-handler has capacity for it. Only the position of each queue is in memory.
+When a timer becomes due, a small batch from its queue fires immediately. A queue that still has due
+timers is then *behind*, and is served round-robin with other such queues. A queue is skipped while
+the invocations from its previous batch are waiting to start, so a burst stays in the table until
+the handler has capacity. Only each queue's position is kept in memory.
 
 Invariants:
 
-- The timers of a run fire in order, except that its deadline may overtake overdue ones.
+- A run's timers fire in order, except that its deadline may fire before overdue timers.
 - Every stored timer is at or after its queue's ``head``, or in the record that is being applied.
 """
 
@@ -40,13 +40,13 @@ _SLEEPS_PER_ATTEMPT_MAX = 256
 
 
 class Attempts(Protocol):
-    """What the queues need to know about a partition's attempts."""
+    """The timer queues' view of a partition's attempts."""
 
     def is_starting(self, id: InvocationId) -> bool:
         """Returns whether an invocation is near the front of the queue for an attempt."""
 
     def sleeps_of(self, id: InvocationId) -> Mapping[int, int]:
-        """Returns the wake-up times of all sleeps by completion id, if an attempt is running."""
+        """Maps the running attempt's sleeps, if any, from completion ID to wake-up time."""
 
 
 class Overdue(msgspec.Struct, frozen=True):
@@ -65,8 +65,8 @@ class Overdue(msgspec.Struct, frozen=True):
 class _Queue:
     """The in-memory state of one timer queue.
 
-    The queue is next read at ``visit_at_ms``. If that is None, it has a backlog of due timers, and
-    is served round-robin with the other queues that have one.
+    The queue is next read at ``visit_at_ms``. None means that the queue has a backlog of due timers
+    and is being served round-robin.
     """
 
     def __init__(self, head: bytes) -> None:
@@ -82,7 +82,7 @@ class _Queue:
 
 
 class TimerQueues:
-    """The handlers' queues during one term of a leader. ``TimerService`` fires their timers."""
+    """Selects due timers from per-handler queues for ``TimerService``, during one leader term."""
 
     def __init__(self, store: PartitionStore, attempts: Attempts) -> None:
         self._store = store
@@ -151,13 +151,13 @@ class TimerQueues:
         return sorted(sleeps.union(due))
 
     def overdue(self) -> Iterator[Overdue]:
-        """Yields the queues that are behind."""
+        """Yields statistics for each queue that has a backlog of due timers."""
         for queue in self._behind.values():
             count, has_deadlines = max(queue.counted, 1), queue.name == queue.deadlines
             yield Overdue(queue.handler, count, _time_of(queue.head), has_deadlines)
 
     def _lower_head(self, key: bytes) -> bool:
-        """Makes a timer the head of its queue if it is the earliest, and returns whether it is."""
+        """Makes a timer the head of its queue if it is the earliest. Returns True if so."""
         queue = self._queues.get(key[TIMER_KEY_BYTES:])
         if queue is None:
             queue = self._queues[key[TIMER_KEY_BYTES:]] = _Queue(key)
@@ -212,7 +212,7 @@ class TimerQueues:
         return due
 
     def _take_turn(self, queue: _Queue, now_ms: int, limit: int) -> list[bytes]:
-        """Takes the next timers of a queue that is behind, unless its handler lacks capacity."""
+        """Takes the next batch from a backlogged queue, unless its handler lacks capacity."""
         is_crowded = 2 * sum(map(self._attempts.is_starting, queue.watched)) > len(queue.watched)
         waited_ms = now_ms - queue.watched_since_ms
         if is_crowded and 0 <= waited_ms < ROOM_WAIT_MS_MAX:

@@ -30,7 +30,7 @@ Fire = Callable[[list[bytes], Callable[[], None]], None]
 
 
 class DueTimers(Protocol):
-    """Chooses the timers to fire: a ``TimerWindow``, or the handlers' ``TimerQueues``."""
+    """A source of due timers. Implemented by ``TimerWindow`` and ``TimerQueues``."""
 
     def __len__(self) -> int: ...
     def add(self, key: bytes) -> bool: ...
@@ -117,7 +117,7 @@ class TimerService:
         self._arm()
 
     def add(self, key: bytes) -> None:
-        """Adds a timer that was just stored."""
+        """Adds a newly stored timer, rescheduling the wake-up if the timer is the earliest."""
         if self._timers.add(key) and not self._is_firing:
             self._arm()
 

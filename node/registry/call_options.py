@@ -80,10 +80,10 @@ def read_declared(
 
 
 def check_declared(services: Iterable[Service]) -> None:
-    """Checks the labels and deadlines of services that are being registered.
+    """Validates the labels and deadlines declared by services that are being registered.
 
     Raises:
-        BadRequest: One of them is invalid.
+        BadRequest: A label or deadline is invalid.
     """
     for service in services:
         for name, handler in service.handlers.items():

@@ -118,7 +118,9 @@ def resolve(
 def add_options(
     command: Invoke, route: Route, headers: Mapping[str, str], body: bytes, now_ms: int
 ) -> Invoke:
-    """Adds labels, a deadline and a host to a command. Header names must be lowercase.
+    """Returns a copy of the command with its labels, deadline and host set.
+
+    Header names must be lowercase.
 
     Raises:
         BadRequest: A label, the deadline or the host is invalid.
@@ -136,7 +138,9 @@ def add_options(
 def enter_pools(
     command: Invoke, pools: HandlerPools, headers: Mapping[str, str], body: bytes
 ) -> Invoke:
-    """Assigns a command to its handler's shared pools. Header names must be lowercase.
+    """Returns a copy of the command, assigned to its handler's shared pools.
+
+    Header names must be lowercase.
 
     Raises:
         BadRequest: the priority is invalid.

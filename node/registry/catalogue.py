@@ -138,7 +138,7 @@ class Route(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_embedded(self) -> bool:
-        """True if the handler runs in this process, regardless of which host a call asks for."""
+        """True if the handler runs in this process. A call's requested host is then ignored."""
         return self.origin.host == EMBEDDED_HOST
 
     @property
@@ -246,10 +246,10 @@ class Catalogue:
         return self.shared_pools.get(f"{service}/{handler}") if self.shared_pools else None
 
     def pinned(self, deployment_id: str, service: str, handler: str) -> Route | None:
-        """Returns the route to a handler in the given deployment.
+        """Returns the route to a handler in the given deployment, or None.
 
-        Routes are created when they are first needed, because old deployments have thousands that
-        are never called.
+        Routes are built lazily, because old deployments can have thousands of handlers that are
+        never called.
         """
         key = (deployment_id, service, handler)
         route = self._routes.get(key)
@@ -260,7 +260,7 @@ class Catalogue:
     def successor(
         self, deployment_id: str, service: str, handler: str, incompatible: Container[str]
     ) -> Route | None:
-        """Returns the route on which an invocation resumes if its version has no workers left."""
+        """Returns the route for resuming an invocation whose version has no workers, or None."""
         successor = find_successor(
             self.registry, deployment_id, service, handler, self._presence, incompatible
         )
@@ -305,7 +305,7 @@ class Catalogue:
         )
 
     def service(self, name: str) -> Service | None:
-        """Returns the latest revision of a service, or a built-in one."""
+        """Returns a service's latest revision, falling back to the built-in services."""
         return self.registry.service(name) or self._builtin.get(name)
 
 

@@ -1,8 +1,8 @@
 """Content hashes for comparing service declarations.
 
-All workers with the same code and settings must produce the same digest. It therefore excludes
-defaults and examples in JSON schemas, which are often computed at import time, for example with
-``datetime.now()``.
+All workers with the same code and settings must produce the same digest. The digest therefore
+excludes JSON schema defaults and examples, which are often computed at import time, for example
+with ``datetime.now()``.
 """
 
 import json
@@ -25,11 +25,11 @@ def with_digest(service: Service) -> Service:
 
 
 def is_same_declaration(registered: Service, declared: Service) -> bool:
-    """Returns whether a manifest declares a service as it was registered.
+    """Returns whether a service's declaration is unchanged since it was registered.
 
     Args:
         registered: The stored revision, whose settings an operator may have overridden.
-        declared: The result of ``with_digest``.
+        declared: The service from the new manifest, as returned by ``with_digest``.
     """
     if registered.digest:
         return registered.digest == declared.digest
@@ -65,7 +65,7 @@ def _without_samples(members: dict[str, Any]) -> dict[str, Any]:
 
 
 def _without_overridable(service: Service) -> Service:
-    """Removes the settings that ``edits.patch_service`` may have changed."""
+    """Returns a copy without the settings that ``edits.patch_service`` can override."""
     handlers = {
         name: replace(each, options=replace(each.options, workflow_completion_retention_ms=None))
         for name, each in service.handlers.items()

@@ -93,7 +93,7 @@ class RetryDiscovery(msgspec.Struct, frozen=True):
 
 
 class ManifestFound(msgspec.Struct, frozen=True, kw_only=True):
-    """A valid manifest, and the HTTP version of its response."""
+    """A successful discovery: the parsed manifest, and the HTTP version used to fetch it."""
 
     discovered: Discovered
     http_version: str
@@ -135,7 +135,7 @@ def request_headers(endpoint: Endpoint, cluster_name: str) -> Headers:
 
 
 def common_headers(endpoint: Endpoint, cluster_name: str) -> Headers:
-    """Returns the headers for all requests to an endpoint other than invocations."""
+    """Returns the headers sent with every non-invocation request to an endpoint."""
     headers: Headers = [(b"x-restate-cluster-name", cluster_name.encode())]
     headers.extend((name.encode(), value.encode()) for name, value in endpoint.headers.items())
     return headers
@@ -216,7 +216,8 @@ def _check_http_response(
 def _reason(response: DiscoveryResponse) -> str:
     """Returns a response's body as ``": text"``, to be appended to an error message.
 
-    Returns an empty string unless the body is plain text, which excludes proxies' HTML pages.
+    Returns an empty string if the body isn't plain text, so that a proxy's HTML error page is left
+    out.
     """
     if not (response.header(b"content-type") or "").lower().startswith("text/plain"):
         return ""

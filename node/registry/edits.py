@@ -79,7 +79,7 @@ class Registered(msgspec.Struct, frozen=True):
 
 
 class Update(msgspec.Struct, frozen=True, kw_only=True):
-    """A deployment's new address or headers, and the manifest that was discovered with them."""
+    """A deployment's new address or headers, and the manifest fetched using those settings."""
 
     uri: str
     http_version: str
@@ -157,9 +157,9 @@ def check_role_arn(arn: str) -> str:
 
 
 def find_by_address(registry: Registry, address: str) -> Deployment | None:
-    """Returns the deployment with the same ARN, or with the same authority and path.
+    """Returns the deployment registered at ``address``, or None.
 
-    The scheme is ignored.
+    ARNs must match exactly. URIs are compared by authority and path, ignoring the scheme.
     """
     authority, path = _address(address)
     for deployment in registry.deployments.values():
@@ -290,7 +290,7 @@ def patch_service(registry: Registry, name: str, patch: SettingsPatch) -> tuple[
 def make_latest(
     registry: Registry, name: str, deployment_id: str, *, stands_in_for: str = ""
 ) -> Registry:
-    """Routes a service's new calls to its revision in the given deployment.
+    """Makes the given deployment's revision of a service the one that receives new calls.
 
     ``stands_in_for`` is stored in that revision. See ``Service`` for its meaning.
 

@@ -46,7 +46,7 @@ class InvocationRetryPolicy(RetryPolicy, frozen=True, kw_only=True):
 class RetryOptions(
     msgspec.Struct, frozen=True, omit_defaults=True, rename={"exponentiation_factor": "factor"}
 ):
-    """The fields of an ``InvocationRetryPolicy`` that a service or a handler sets."""
+    """A service's or handler's overrides of the ``InvocationRetryPolicy``."""
 
     initial_interval_ms: int | None = None
     exponentiation_factor: float | None = None
@@ -55,7 +55,7 @@ class RetryOptions(
     on_max_attempts: OnMaxAttempts | None = None
 
     def over(self, policy: InvocationRetryPolicy) -> InvocationRetryPolicy:
-        """Returns ``policy`` overridden with the fields that are set here."""
+        """Returns a copy of ``policy`` with these overrides applied."""
         fields = {name: value for name, value in asdict(self).items() if value is not None}
         return replace(policy, **fields)
 
@@ -94,7 +94,7 @@ class Options(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class InputRules(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The input that a handler accepts."""
+    """The constraints on a handler's input, such as its content type."""
 
     # True if the manifest declares no constraints on the input.
     is_open: bool = False
@@ -105,7 +105,7 @@ class InputRules(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class OutputRules(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The output that a handler returns."""
+    """The content type and schema of a handler's output."""
 
     content_type: str | None = None
     sets_content_type_if_empty: bool = False
@@ -214,9 +214,9 @@ class Registry(msgspec.Struct, frozen=True):
 
 
 def declaring(services: Iterable[Service], *prefixes: str) -> set[str]:
-    """Returns the handlers that have a metadata key starting with one of ``prefixes``.
+    """Returns the ``Service/handler`` names of handlers with a matching metadata key.
 
-    Each is given as ``Service/handler``.
+    A key matches if it starts with any of ``prefixes``.
     """
     return {
         f"{service.name}/{handler.name}"

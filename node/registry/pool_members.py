@@ -77,7 +77,7 @@ def as_name(text: str) -> str:
 
 
 def pools_in_effect(registry: Registry, ruleset: Ruleset) -> dict[str, HandlerPools]:
-    """Returns the shared pools by ``Service/handler``, omitting handlers that have none."""
+    """Maps each ``Service/handler`` to its shared pools. Handlers without pools are omitted."""
     by_handler: dict[str, HandlerPools] = {}
     ranks = ranks_in(ruleset.rules.items(), ruleset.memberships.values())
     for name in registry.latest:

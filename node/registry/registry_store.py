@@ -56,7 +56,7 @@ class RegistryStore(WatchedRegister[_StoredRegistry]):
 
     @property
     def registry(self) -> Registry:
-        """The registry as this node knows it."""
+        """This node's cached copy of the registry."""
         return self.catalogue.registry
 
     async def change(self, edit: Callable[[Registry], Registry]) -> Registry:

@@ -23,10 +23,10 @@ def reusable_kind(service: Service, handler: Handler) -> int:
 
 
 def check_declared(services: Iterable[Service]) -> None:
-    """Checks the metadata of services that are being registered.
+    """Validates the reusable workflow flag of services that are being registered.
 
     Raises:
-        BadRequest: The value is invalid, or isn't set on a workflow.
+        BadRequest: The value is invalid, or is set on anything other than a workflow.
     """
     for service in services:
         value = service.metadata.get(METADATA)

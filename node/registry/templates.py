@@ -105,7 +105,7 @@ class Template:
         return (key, *map(len, texts)) if self._is_ambiguous(texts) else (key,)
 
     def missing_pointers(self, values: TemplateValues) -> list[str]:
-        """Returns the pointers into the input for which the request has no value."""
+        """Returns the template's JSON Pointers that have no value in the request's input."""
         return [
             part.removeprefix("input:")
             for part, text in zip(self._parts, self._resolve(values), strict=True)
@@ -119,7 +119,7 @@ class Template:
         return texts
 
     def _is_ambiguous(self, texts: list[str]) -> bool:
-        """Returns whether a placeholder's value runs into the text between it and the next one.
+        """Returns whether any placeholder's value contains or overlaps the separator after it.
 
         For example, this is true of ``x/y`` as the first value in ``{input:/a}/{input:/b}``.
         """

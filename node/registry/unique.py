@@ -107,7 +107,7 @@ def locate_key(
 ) -> tuple[int, bytes]:
     """Returns the partition key and the digest under which a unique key is stored.
 
-    ``host`` is the result of ``host_parts``, because each named host has its own keys.
+    Unique keys are namespaced by host, so pass the result of ``host_parts`` as ``host``.
     """
     parts = ("unique", service, handler, object_key, scope, *key, *host)
     digest = blake2b(msgspec.msgpack.encode(parts), digest_size=_GROUP_BYTES).digest()

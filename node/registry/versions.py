@@ -66,7 +66,7 @@ def preferred_version(registry: Registry, service: str) -> Deployment:
 
 
 def find_former(registry: Registry, service: str, presence: Presence) -> list[str]:
-    """Returns the connected versions other than the result of ``find_version``, newest first."""
+    """Returns the IDs of connected versions, newest first, except ``find_version``'s choice."""
     newest = find_version(registry, service, presence)
     if newest is None or not is_program(registry.deployments[newest]):
         return []
@@ -80,9 +80,9 @@ def find_former(registry: Registry, service: str, presence: Presence) -> list[st
 def count_workers(
     registry: Registry, presence: Presence, worker_counts: Mapping[str, int]
 ) -> dict[str, int]:
-    """Returns the number of workers that receive new calls, for each service of a program.
+    """Maps each worker-hosted service to the number of workers that receive its new calls.
 
-    ``worker_counts`` maps deployment IDs to their numbers of workers.
+    ``worker_counts`` maps deployment IDs to worker counts.
     """
     counts = dict[str, int]()
     for service, latest in registry.latest.items():
