@@ -33,8 +33,9 @@ class InspectedArgument(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class InspectedCommand(msgspec.Struct, frozen=True, kw_only=True):
-    """A step, call, signal or completed promise or awakeable, with its recomputed arguments.
+    """A journal command, with its arguments as recomputed by the replay.
 
+    The command runs a step, makes a call, sends a signal, or completes a promise or an awakeable.
     `index` is its journal entry, or null if the handler makes a call that isn't in the journal.
     `has_changed` is true if the arguments differ from the recorded fingerprint.
     """

@@ -1,4 +1,4 @@
-"""The request and response with which a server asks a worker to inspect an invocation."""
+"""The messages that a server and a worker exchange to inspect an invocation."""
 
 from typing import Literal
 
@@ -49,9 +49,9 @@ class InspectionRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NoReport(msgspec.Struct, frozen=True):
-    """Why an invocation can't be inspected, and what to do about it.
+    """Explains why an invocation can't be inspected, and what to do about it.
 
-    Both texts are complete sentences, with commands and code in backticks.
+    ``message`` and ``next_step`` are complete sentences, with commands and code in backticks.
     """
 
     code: NoReportCode
@@ -60,7 +60,7 @@ class NoReport(msgspec.Struct, frozen=True):
 
 
 class WorkerReply(msgspec.Struct, frozen=True, kw_only=True):
-    """A worker's response, which contains either a report or the reason why there is none."""
+    """A worker's response to an ``InspectionRequest``: either a report or a refusal."""
 
     # An ``InspectionReport`` as JSON. If ``is_encoded`` is true, a codec has encoded it.
     report: bytes = b""

@@ -11,7 +11,10 @@ HOLD = 0x03F5
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Blocks all starts in ``pool`` for ``duration_ms``. The invocation must be a member."""
+    """A request to stop anything from starting in ``pool`` for ``duration_ms``.
+
+    The requesting invocation must be a member of the pool.
+    """
 
     pool: str
     duration_ms: int

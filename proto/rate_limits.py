@@ -1,7 +1,7 @@
-"""The protocol extension that applies pools' rate limits and holds to step retries.
+"""The protocol extension that delays step retries while a pool is rate limited or on hold.
 
-The server advertises it with a ``POOLED`` frame, which older SDK releases ignore. An attempt has at
-most one pending permit request.
+The worker requests a permit before each retry, and an attempt has at most one pending request. The
+server advertises the extension with a ``POOLED`` frame, which older SDK releases ignore.
 """
 
 POOLED = 0x03E4

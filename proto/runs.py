@@ -27,7 +27,7 @@ class Retained(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The run number, random seed and history of a run. An invocation's first run has none."""
+    """A run's number, random seed and history. It isn't sent for an invocation's first run."""
 
     # The number of earlier runs.
     number: int
@@ -77,7 +77,7 @@ def decode_run(content: bytes) -> Run:
 
 
 def decode_ending(content: bytes) -> Ending | None:
-    """Returns the ``Ending`` that a service has sent, or None if it is malformed."""
+    """Decodes an ``Ending`` sent by a service. Returns None if it is malformed."""
     try:
         return msgspec.msgpack.decode(content, type=Ending)
     except (msgspec.DecodeError, UnicodeDecodeError):

@@ -1,8 +1,8 @@
-"""The protocol extension with which a worker reports its running steps.
+"""The protocol extension that lets a worker report its running steps.
 
 The server advertises it to connected workers by setting ``step_report`` in the Start message. If
-the server sets ``attempts_report``, it also stores failed step attempts, which are all that
-services registered by URL report.
+the server sets ``attempts_report``, it also stores failed step attempts. Services registered by URL
+report only these attempts.
 
 Payloads are MessagePack arrays, so new fields must be appended and must have a default.
 """
@@ -37,7 +37,7 @@ class StepProgress(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StepFailure(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A step that keeps failing, and that the worker retries without ending the attempt."""
+    """A repeatedly failing step. The worker retries it without ending the invocation's attempt."""
 
     name: str
     count: int

@@ -38,7 +38,7 @@ class Reservation(msgspec.Struct, frozen=True):
 
 
 class ServiceSlots(msgspec.Struct, frozen=True):
-    """A service's running steps on one worker, and its limit."""
+    """A service's running step count and concurrency limit on one worker."""
 
     running_steps: int
     concurrency: int

@@ -329,7 +329,7 @@ class OutsideHandler(RuntimeError, AttributeError):
 
 
 class JournalMismatch(BaseException):
-    """The code has diverged from the invocation's journal. Handlers must not catch this."""
+    """Raised when the code diverges from the invocation's journal. Handlers must not catch it."""
 
 
 class AttemptOver(BaseException):

@@ -76,7 +76,7 @@ def make_options(kind: type[T], options: dict[str, Any]) -> T:
 
 @cache
 def _classes(kind: type[msgspec.Struct]) -> dict[str, tuple[type[Any], ...]]:
-    """Returns the types that each option accepts."""
+    """Maps each option's name to the types that it accepts."""
     found = dict[str, tuple[type[Any], ...]]()
     for name, hint in get_type_hints(kind).items():
         parts = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)

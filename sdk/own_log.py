@@ -7,9 +7,9 @@ from perdure.core.escaping import escape, format_traceback
 
 
 def _escape_record(record: logging.LogRecord) -> bool:
-    """Escapes arguments and traceback, so that they are safe with any handler and formatter.
+    """Escapes a log record's arguments and traceback, making them safe for any log handler.
 
-    The template and the exception stay as they are, because error trackers group records by them.
+    The format string and the exception are unchanged, because error trackers group records by them.
     """
     if isinstance(record.args, tuple):
         record.args = tuple(map(_escape_argument, record.args))
@@ -25,7 +25,7 @@ def _escape_argument(value: object) -> object:
 
 
 class _EscapedError:
-    """Wraps an exception among a log record's arguments, and escapes its text when formatted.
+    """Wraps an exception passed as a log argument, so that its text is escaped when formatted.
 
     Formatting is deferred so that, if the exception's ``__str__`` fails, ``logging`` handles the
     failure as usual.
@@ -47,7 +47,7 @@ log.addFilter(_escape_record)
 
 @cache
 def warn_unsupported(subject: str, options: str) -> None:
-    """Warns, once for each subject, that the server ignores some of its options."""
+    """Warns, once per subject, that the server is too old to support the given options."""
     log.warning(
         "%s uses %s, which this server ignores. Use perdure 0.6.0 or later on every node",
         subject,

@@ -286,9 +286,9 @@ class CallOptions(Generic[P, R]):
         return invocation, request
 
     def _check_other(self, invocation: Invocation) -> None:
-        """Raises ``RuntimeError`` if an exclusive handler calls one on its own object.
+        """Raises ``RuntimeError`` on a call between exclusive handlers of the same object.
 
-        The call couldn't start until the caller released the object's lock, so they would deadlock.
+        The call would deadlock, because it can't start until the caller releases the object's lock.
         """
         handler, caller = self._handler, invocation.handler
         if (
@@ -317,7 +317,7 @@ def _refuse_host(invocation: Invocation) -> None:
 
 
 def target_of(called: Any) -> "tuple[Handler[..., Any], str | None]":
-    """Returns the handler to call, and the key of its object or None.
+    """Returns the handler to call and its object key, which is None for an unkeyed handler.
 
     Raises:
         TypeError: The value is not a handler.

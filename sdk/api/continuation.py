@@ -39,7 +39,7 @@ def continue_as_new(*args: Any, **kwargs: Any) -> NoReturn:
 
 
 def check_is_running(handler: object, key: str | None) -> None:
-    """Checks that the given handler and key are the ones that this invocation is running."""
+    """Raises ``TypeError`` unless the current invocation has the given handler and key."""
     invocation = current()
     if handler is not invocation.handler or (key is not None and key != invocation.start.key):
         raise TypeError(

@@ -1,4 +1,4 @@
-"""The context of a running step, through which it checks for cancellation and reports progress."""
+"""The API that lets a running step check for cancellation and report progress."""
 
 import asyncio
 import json
@@ -148,7 +148,7 @@ def current_step() -> CurrentStep:
 
 
 def find_starter() -> CurrentStep | None:
-    """Returns the step that started this thread, unless it has finished in the meantime."""
+    """Returns the step that started this thread, if the step is running or was cancelled."""
     reference = starters.get(threading.current_thread())
     step = reference() if reference is not None else None
     return step if step is not None and (step.is_cancelled or not step._is_over) else None
@@ -160,7 +160,10 @@ def qualified_name(target: object) -> str:
 
 
 def check_not_stubbed(target: object) -> None:
-    """Prevents a step's process from using a real step or resource that a test has stubbed."""
+    """Raises ``PauseForPeople`` if a test has stubbed ``target`` in the parent process.
+
+    Stubs don't reach a step's process, so it would otherwise use the real step or resource.
+    """
     if stubbed_in_parent and (name := qualified_name(target)) in stubbed_in_parent:
         raise PauseForPeople(
             f"{name} is stubbed, but stubs don't reach the process of a step with process=True. "

@@ -301,7 +301,7 @@ def _find_test_blocks(connection: Any) -> list[Any]:
 
 
 def _prepare_lender(lender: Any) -> None:
-    """Patches the test's connection so that its statements wait for any step's transaction.
+    """Patches the test's connection so that its queries wait until no step is in a transaction.
 
     With ``Embedded``, steps run concurrently with the test, on the same driver connection.
     """

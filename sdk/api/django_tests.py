@@ -75,7 +75,7 @@ def check_server(url: str) -> None:
 
 
 def check_data_directory(folder: str | os.PathLike[str]) -> None:
-    """Rejects a data directory in which test invocations could mix with real ones."""
+    """Fails the test if its invocations could mix with real ones in the given data directory."""
     if not is_django_test():
         return
     path, temporary = Path(folder).resolve(), Path(tempfile.gettempdir()).resolve()
@@ -102,7 +102,7 @@ def find_real_databases() -> list[list[str]]:
 
 
 async def check_once_database(database: Any) -> None:
-    """Rejects a ``once`` step that has connected to a real database during a test."""
+    """Fails the test if a ``once`` step has connected to a real database."""
     query = _FIND_NAME.get(database.dialect)
     names = [name for name, _, _ in find_real_databases()]
     if query and names and is_django_test() and not hasattr(database, "alias"):
@@ -115,7 +115,7 @@ async def check_once_database(database: Any) -> None:
 
 
 def pack_overrides() -> bytes:
-    """Returns the settings that the running test has overridden, for ``seal_process``."""
+    """Pickles the settings overridden by the running test, to be passed to ``seal_process``."""
     from django.conf import settings
 
     names = {name for layer in _settings_layers()[:-1] for name in vars(layer) if name.isupper()}

@@ -33,7 +33,7 @@ def payloads_of(handler: "Handler[..., Any]", payloads: Payloads) -> Payloads:
 def encode_input(
     handler: "Handler[..., Any]", payloads: Payloads, content: bytes, headers: Mapping[str, str]
 ) -> tuple[bytes, Mapping[str, str]]:
-    """Returns a call's input, encoded for the server, and its headers."""
+    """Encodes a call's input with the payload codec. Returns the input and headers to send."""
     if not content or payloads_of(handler, payloads).codec is None:
         return content, headers
     gather = handler.options.gather
@@ -51,7 +51,7 @@ def encode_input(
 
 
 def decode_input(invocation: "Invocation") -> bytes:
-    """Returns the input of an invocation whose program has a codec."""
+    """Decodes an invocation's input with the program's payload codec."""
     content, payloads = invocation.journal.input, invocation.payloads
     if not content or content == b"[]":
         return content

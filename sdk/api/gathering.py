@@ -46,7 +46,7 @@ class Gather(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def gather_metadata(gather: Gather) -> dict[str, str]:
-    """Returns the settings as handler metadata."""
+    """Converts a ``Gather`` to handler metadata, omitting unset fields."""
     fields = {
         "quiet": _text(gather.quiet),
         "at-most": _text(gather.at_most),

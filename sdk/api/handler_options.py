@@ -1,4 +1,4 @@
-"""The options of services and handlers, which the server applies."""
+"""Server-side options for services and handlers."""
 
 from collections.abc import Sequence
 

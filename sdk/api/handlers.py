@@ -114,7 +114,7 @@ class Handler(Generic[P, R]):
         return self, None
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
-        """Calls the handler from another one. Await the call for its result."""
+        """Calls this handler from another handler. Await the ``Call`` to get the result."""
         return CallOptions(self, "")(*args, **kwargs)
 
     def send(self, *args: P.args, **kwargs: P.kwargs) -> Sent[R]:
@@ -378,7 +378,7 @@ class BoundHandler(Generic[P, R]):
         return self._handler, self._instance.key
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
-        """Calls the handler. Await the call for its result."""
+        """Calls the handler. Await the returned ``Call`` to get the result."""
         if self._instance._states is not None:
             handler = self._handler
             if handler.is_async:

@@ -1,7 +1,7 @@
 """Maps ``{input:/name}`` templates to a handler's arguments and their defaults.
 
-Several arguments are sent as a JSON object, but a single one is sent as its bare value. The server
-sees only the JSON, so the SDK removes that argument's name from the pointer.
+Multiple arguments are sent as a JSON object, but a single argument is sent as a bare value. The
+server sees only the JSON, so in that case the SDK removes the argument's name from the pointer.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Deserializes the input of an invocation, which an earlier version of the code may have accepted.
+"""Deserializes an invocation's input, even if the handler's signature has since changed.
 
 The server reports the handler's signature at the time of the call. This lets an input keep its
 meaning when, for example, one argument becomes two. An invalid input is only blamed on the caller
@@ -44,7 +44,7 @@ _PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
 
 
 class UnreadableInput(RetryLater):
-    """Raised when an input that earlier code accepted doesn't match the current signature.
+    """Raised when an input accepted by earlier code doesn't match the current signature.
 
     The invocation is retried rather than failed, because a later deploy may be able to read the
     input.
@@ -64,12 +64,12 @@ def declare_input(signature: Signature) -> str:
 
 @lru_cache(maxsize=4096)
 def declared_by(handler: "Handler[..., Any]") -> str:
-    """Returns the result of ``declare_input`` for a handler's signature."""
+    """Returns a handler's input declaration. See ``declare_input``."""
     return declare_input(handler.signature)
 
 
 def read_input(handler: "Handler[..., Any]", invocation: "Invocation") -> dict[str, Any]:
-    """Returns the arguments of an invocation.
+    """Deserializes an invocation's input into the handler's arguments, keyed by name.
 
     Raises:
         TerminalError: The caller's input doesn't match the handler's signature.

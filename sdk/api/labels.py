@@ -53,7 +53,7 @@ def label(labels: LabelValues | None = None, /, **named: str | int | UUID | None
 
 
 def option_metadata(labels: Mapping[str, str] | None, deadline: Duration | None) -> dict[str, str]:
-    """Returns the metadata of a handler that declares labels or a deadline."""
+    """Converts the ``labels`` and ``deadline`` options to handler metadata."""
     found = {LABEL_METADATA + name: template for name, template in (labels or {}).items()}
     if deadline is not None:
         found[DEADLINE_METADATA] = format_deadline(deadline)
@@ -79,7 +79,7 @@ def to_label_filter(labels: LabelValues) -> dict[str, str]:
 
 
 def to_labels(labels: Mapping[str, object]) -> Labels:
-    """Returns labels with their values as text. None becomes an empty string.
+    """Validates labels and converts their values to strings. None becomes an empty string.
 
     Raises:
         TypeError, ValueError: A label is invalid.

@@ -93,7 +93,7 @@ def step_middleware(function: M) -> M:
 
 
 def enter_handler(invocation: Invocation) -> None:
-    """Starts the handler middleware, and has the invocation finish it when the attempt ends."""
+    """Runs the handler middleware up to its ``yield``. The rest runs when the attempt ends."""
     stack = _Stack(Attempt(invocation))
     context = invocation.context
     assert context is not None, "the middleware has to finish in the same context"
@@ -122,7 +122,7 @@ def wrap_step(
 
 
 class _Stack:
-    """The middleware generators of one attempt that are suspended at their ``yield``."""
+    """Tracks an attempt's middleware generators while they are suspended at their ``yield``."""
 
     def __init__(self, attempt: Attempt) -> None:
         self.attempt = attempt

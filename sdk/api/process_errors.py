@@ -53,7 +53,7 @@ class PackedError(NamedTuple):
 
 
 class _Placeholder:
-    """Stands in for a value that can't be pickled, and prints like it."""
+    """A stand-in for an unpicklable value, with the same ``str`` and ``repr``."""
 
     def __init__(self, value: PackedValue) -> None:
         self._value = value
@@ -80,7 +80,7 @@ def unpack_value(value: PackedValue) -> Any:
 
 
 def make_exit_error(code: int | None) -> ChildProcessError:
-    """Returns the error for a process that has ended without a reply."""
+    """Builds the error to raise when a step's process exits without replying."""
     ending = "without a result" if code is None else f"with {describe_exit(code)}"
     error = ChildProcessError(f"the step's process ended {ending}")
     vars(error)["returncode"] = code  # as on the errors of `subprocess`
@@ -177,7 +177,7 @@ def _restore(packed: PackedError, members: list[BaseException]) -> BaseException
 
 
 def _allocate(kind: Any, packed: PackedError, members: list[BaseException]) -> BaseException:
-    """Creates an exception without calling the program's constructor."""
+    """Creates an exception instance without calling its user-defined constructor."""
     base = kind
     while base.__module__ != "builtins":
         base = base.__base__
@@ -220,7 +220,10 @@ def _find_class(described: _Class) -> type:
 
 @cache
 def _make_stand_in(described: _Class) -> type:
-    """Returns a class with the name and bases of one that exists only in the step's process."""
+    """Creates a stand-in for a class that exists only in the step's process.
+
+    The stand-in has the same name and base classes.
+    """
     members = {"__module__": described.module, "__qualname__": described.qualname}
     name = described.qualname.rpartition(".")[2]
     return type(name, tuple(map(_find_class, described.bases)), members)

@@ -60,7 +60,7 @@ def split_call(function: Any) -> partial[Any]:
 
 
 def locate(function: Callable[..., Any], step_name: str) -> Location:
-    """Returns the location of a function, for ``find``."""
+    """Returns a ``Location`` that another process can pass to ``find`` to get the function."""
     function = split_call(function).func
     with suppress(AttributeError, LookupError):
         location = Location(function.__module__, function.__qualname__)
@@ -116,7 +116,7 @@ def _make_label(function: Any) -> str:
 
 
 def _find_importing_module() -> str | None:
-    """Returns the module whose import is running, if there is one."""
+    """Returns the name of the module currently being imported, if any."""
     frame: FrameType | None = sys._getframe()
     is_in_function = False
     while frame is not None:

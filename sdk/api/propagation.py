@@ -92,7 +92,7 @@ def add_handler_context(invocation: "Invocation", headers: Mapping[str, str]) ->
 
 
 def make_context(headers: Mapping[str, str], base: Context | None = None) -> Context:
-    """Copies a context, taking the propagated variables exclusively from the headers."""
+    """Copies a context, but sets propagated variables only from ``headers``."""
     context = Context()  # start empty, because a variable can't be unset in a copy
     for variable, value in (copy_context() if base is None else base).items():
         if variable not in propagated:
@@ -102,7 +102,7 @@ def make_context(headers: Mapping[str, str], base: Context | None = None) -> Con
 
 
 def set_variables(headers: Mapping[str, str]) -> None:
-    """Sets each declared variable that has a header."""
+    """Sets each propagated context variable from its header, if present."""
     values = {name.lower(): value for name, value in headers.items()}
     for variable, header in propagated.items():
         if header in values:

@@ -1,4 +1,4 @@
-"""Resources that the steps of a process share, such as database engines and HTTP clients."""
+"""Resources shared by all steps in a process, such as database engines and HTTP clients."""
 
 import asyncio
 import atexit
@@ -134,7 +134,7 @@ if hasattr(os, "register_at_fork"):  # a client on Windows imports the program t
 
 
 def close_resources_of_test() -> None:
-    """Closes the synchronous resources after a Django test, whose settings they may have read."""
+    """Closes synchronous resources after a Django test, since they may depend on its settings."""
     global _process
     if "django.test.utils" in sys.modules:
         from perdure.sdk.api.django_tests import is_django_test
@@ -179,7 +179,7 @@ async def _wait_for_end(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def _check_caller(found: Resource[Any] | SyncResource[Any]) -> None:
-    """Rejects the use of a resource in a handler, outside its steps."""
+    """Raises if the resource is used directly in a handler rather than in a step."""
     check_not_stubbed(found)
     loop = asyncio._get_running_loop()
     if isinstance(loop, DurableLoop):

@@ -1,4 +1,4 @@
-"""Options that require perdure 0.6.0: their headers, and warnings when a server is older."""
+"""Encodes options that require perdure 0.6.0 as headers, and warns if the server is older."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -28,7 +28,7 @@ def add_option_headers(
     deadline: Duration | datetime | None,
     unique: Unique | str | None,
 ) -> dict[str, str]:
-    """Returns a call's headers with the headers for its options added.
+    """Returns a copy of ``headers``, extended with the call's labels, deadline and unique key.
 
     Raises:
         TypeError, ValueError: An option is invalid.
@@ -57,13 +57,13 @@ def check_unique_header(headers: Mapping[str, str]) -> None:
 
 
 def warn_of_call_options(handler: "Handler[..., Any]", headers: Mapping[str, str]) -> None:
-    """Warns that the server ignores the options of a call, if it has any."""
+    """Warns if a call uses options that an older server ignores."""
     if names := [name for header, name in OPTION_HEADERS.items() if header in headers]:
         warn_unsupported(f"a call of {handler!r}", ", ".join(names))
 
 
 def warn_of_declared_options(handler: "Handler[..., Any]", *, has_codec: bool) -> None:
-    """Warns that the server ignores the options of a handler, if it declares any."""
+    """Warns if a handler declares options that an older server ignores."""
     options = handler.options
     retry = options.retry or handler.service.service_options.retry
     used = {

@@ -1,4 +1,4 @@
-"""The state of objects and workflows, whose reads and writes are recorded in the journal."""
+"""Durable state for objects and workflows. Reads and writes are recorded in the journal."""
 
 from collections.abc import Callable, Iterable
 from math import inf
@@ -173,7 +173,7 @@ class States:
                 self._loaded[field.name] = await future
 
     def read(self, field: StateField[T]) -> T:
-        """Returns the value of a field. The first read is recorded."""
+        """Returns a field's value. The first read is recorded in the journal."""
         name = field.name
         if name not in self._values:
             self.invocation.check_open()
@@ -284,7 +284,7 @@ class StatesOfStep:
         self.before: dict[str, Any] = {}
 
     def read(self, field: StateField[Any]) -> Any:
-        """Returns a copy of a value. This isn't recorded."""
+        """Returns a copy of a field's value, without recording the read in the journal."""
         if field.name not in self.given:
             value = self._states.look(field)
             self.given[field.name] = copy_value(value)
@@ -361,12 +361,15 @@ def decode_state(codec: Codec, name: str, content: bytes) -> Any:
 
 
 def read_state(notification: Notification) -> bytes | None:
-    """Returns the value that the server has read, or None."""
+    """Extracts the state value from a notification. Returns None if there is no value."""
     return read_value(notification.content) if notification.kind == VALUE else None
 
 
 def states_of(instance: "Object", name: str) -> States | StatesOfStep:
-    """Returns an object's state. ``name`` is the field being accessed, for the error message."""
+    """Returns an object's state, or raises ``OutsideHandler`` if it is only a reference.
+
+    ``name`` is the field being accessed, for the error message.
+    """
     if instance._states is None:
         raise OutsideHandler(
             f"{name} belongs to another object and can't be accessed directly. Add a handler that "

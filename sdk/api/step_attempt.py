@@ -29,7 +29,7 @@ STEP_THREAD_IDLE_MS = 5_000
 
 
 class Execution(Protocol):
-    """The call of a step that an attempt belongs to."""
+    """The interface that an attempt needs from its ``StepExecution``."""
 
     name: str
     progress: bytes | None
@@ -129,7 +129,7 @@ class StepAttempt(CurrentStep):
         return self._error
 
     def describe(self) -> dict[str, Any]:
-        """Returns the attributes of a ``CurrentStep`` for this attempt in another process."""
+        """Returns the attributes needed to recreate this ``CurrentStep`` in another process."""
         return {
             "invocation_id": self.invocation_id,
             "name": self.name,
@@ -196,7 +196,7 @@ class StepAttempt(CurrentStep):
         return True
 
     def withdraw(self) -> None:
-        """Prevents a function that is queued for a thread from starting. Requires ``lock``."""
+        """Cancels a function that is still waiting for a thread. The caller must hold ``lock``."""
         self._cancel()
 
     def begin_commit(self) -> None:

@@ -1,4 +1,4 @@
-"""Executes one call of a step: retries, timeouts, threads, and encoding its result."""
+"""Executes a step call, handling retries, timeouts, threads and result encoding."""
 
 import asyncio
 import inspect
@@ -743,7 +743,7 @@ class StepExecution:
                 slots.release(in_thread, turn)
 
     def _wrap(self, function: Callable[[], Any], *, is_async: bool = False) -> Callable[[], Any]:
-        """Returns the function with the step middleware around it, if there is any."""
+        """Wraps ``function`` in any registered step middleware."""
         if not around_steps:
             return function
         assert self._attempt is not None, "an attempt has begun"
@@ -752,9 +752,9 @@ class StepExecution:
     def _queue_for_thread(
         self, threads: Limit, attempt: StepAttempt, function: Callable[[], Any]
     ) -> Callable[[], Any]:
-        """Marks the step as waiting for a thread, and returns the function to submit to the pool.
+        """Marks the step as waiting for a thread, and returns a wrapper to submit to the pool.
 
-        The returned function clears that mark when it starts, and then calls ``function``.
+        The wrapper clears the mark and then calls ``function``.
         """
         loop = asyncio.get_running_loop()
 
@@ -787,9 +787,10 @@ class StepExecution:
         self._invocation.fail_step(self.completion, error, delay_s, command)
 
     def _encode(self, value: Any) -> bytes | None:
-        """Serializes a result.
+        """Serializes the step's result.
 
-        If that fails, the invocation is paused, because a retry would repeat the side effects.
+        On failure, this pauses the invocation and returns None, because a retry would repeat the
+        side effects.
         """
         try:
             if isinstance(value, Recorded):
@@ -859,13 +860,13 @@ _on_running: Callable[[list[RunningStep]], None] | None = None
 
 
 def watch_running(on_running: Callable[[list[RunningStep]], None]) -> None:
-    """Reports this process's running steps to a callback, whenever one starts or finishes."""
+    """Registers a callback to receive the running steps whenever one starts or finishes."""
     global _on_running
     _on_running = on_running
 
 
 async def pause(seconds: float, step: "Step[Any, Any]", tries: int, error: BaseException) -> None:
-    """Waits before retrying a step that has failed ``tries`` times. Tests replace it."""
+    """Waits before retrying a step that has failed ``tries`` times. Tests patch this."""
     await asyncio.sleep(seconds)
 
 
@@ -879,7 +880,7 @@ async def run_async(work: Coroutine[Any, Any, Any]) -> Any:
 
 
 def on_try(invocation: str, step: str) -> None:
-    """Called with the invocation's ID before each attempt of a step. Tests replace it."""
+    """A test hook, called with the invocation's ID before each step attempt."""
 
 
 def are_running() -> bool:

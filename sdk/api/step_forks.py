@@ -56,7 +56,7 @@ class Fork:
         self.signal_group(signal.SIGKILL)
 
     async def start(self) -> bool:
-        """Waits until the process exists. Returns False if the prepared process has died."""
+        """Waits for the process to be forked. Returns False if the fork server has died."""
         match await self._receive():
             case Notice.FORKED, pid:
                 self.pid = pid
@@ -67,7 +67,7 @@ class Fork:
         return self.pid is not None
 
     async def wait(self) -> int | None:
-        """Waits for the exit code. Returns None if the prepared process died before sending it."""
+        """Waits for the exit code. Returns None if the fork server died before sending it."""
         notice = await self._receive()
         while notice is None and self._is_running():  # noqa: ASYNC110 - it isn't our child
             await asyncio.sleep(_POLL_S)
@@ -133,7 +133,7 @@ class _Prepared:
         self.exited.set()
 
     def request(self, descriptors: list[int]) -> bool:
-        """Asks for a fork. Returns False if the process no longer accepts requests."""
+        """Requests a fork. Returns False if the fork server no longer accepts requests."""
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors))]
         with suppress(ConnectionError):
             if not self.is_retired:
@@ -209,7 +209,10 @@ def _request(descriptors: list[int], program: Job | None) -> Iterator[_Prepared]
 
 
 def _describe_inherited(program: Job | None) -> object:
-    """Returns a value that changes if a new prepared process would differ from the last one."""
+    """Returns a snapshot of the state that a new fork server would inherit.
+
+    If the snapshot changes, the existing fork server must be replaced.
+    """
     environment = dict(getattr(os.environ, "_data", os.environ))  # raw data, to skip decoding
     state: list[object] = [sys.executable, environment, os.getpriority(os.PRIO_PROCESS, 0)]
     for file in (".", 1, 2):
@@ -231,7 +234,7 @@ def _read(path: str) -> bytes:
 
 @atexit.register
 def stop_prepared() -> None:
-    """Stops the prepared processes, and blocks until those without attempts have exited."""
+    """Stops all fork servers, and blocks until the idle ones have exited."""
     with _lock:
         stopping = [*_prepared.values()]
         _prepared.clear()

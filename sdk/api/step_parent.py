@@ -1,4 +1,4 @@
-"""The prepared process: a fork server that lets the processes of steps start quickly.
+"""The prepared process: a fork server that starts step processes quickly.
 
 It has no threads and no event loop, and never runs a step. Each request carries three file
 descriptors: the attempt's connection, a socket for ``Notice`` messages, and a *lifeline*, which
@@ -111,7 +111,10 @@ def _prepare(preparation: Preparation) -> ModuleType | None:
 
 
 def _find_lasting_threads() -> list[str]:
-    """Returns the names of other threads, including native ones, that outlast a short wait."""
+    """Waits briefly for other threads to exit, and returns the names of any that remain.
+
+    Native threads are included.
+    """
     names, has_forked = list[str](), False
     for _ in range(_THREAD_CHECKS):
         names = [each.name for each in threading.enumerate() if each is not threading.main_thread()]
@@ -257,7 +260,10 @@ def _exit_in_time(files: list["weakref.ref[Any]"]) -> NoReturn:
 
 
 def _exit(files: list["weakref.ref[Any]"]) -> NoReturn:
-    """Exits without destroying every object, which would take longer than a short step."""
+    """Runs exit handlers, flushes files and exits without tearing down the interpreter.
+
+    Destroying every object would take longer than running a short step.
+    """
     atexit._run_exitfuncs()
     _flush_files(files)
     os._exit(0)

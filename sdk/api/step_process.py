@@ -44,7 +44,10 @@ _slots = WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Semaphore]()
 async def run_in_process(
     attempt: StepAttempt, step: "Step[..., Any]", call: partial[Any], run_async: _RunAsync
 ) -> Any:
-    """Returns the result of the call, once its process and all its descendants have ended."""
+    """Runs the call in a new process and returns its result.
+
+    This waits until the process and all its descendants have exited.
+    """
     function = step.function  # `call.func` may be a copy
     test_settings = None
     if django_tests.is_django_test():

@@ -32,7 +32,10 @@ _POOL_PACKAGES = ("anyio.", "concurrent.futures.")
 
 @cache
 def track_threads() -> None:
-    """Wraps ``ThreadPoolExecutor.submit`` and ``Thread.start``, without affecting other code."""
+    """Patches ``ThreadPoolExecutor.submit`` and ``Thread.start`` to link threads to steps.
+
+    Code outside steps is unaffected.
+    """
     submit: Callable[..., Any] = ThreadPoolExecutor.submit
 
     @wraps(submit)

@@ -33,7 +33,7 @@ class StreamClosed(Exception):
 
 
 class StreamRequests:
-    """Sends one writer's messages, one request at a time.
+    """Sends one stream writer's messages over HTTP, one request at a time.
 
     ``find_address`` returns the current attempt's stream URL.
     """

@@ -126,7 +126,7 @@ def _claim(attempt: str, piece: str) -> str:
 
 
 class _Batch(NamedTuple):
-    """Messages with a sequence number, which the server uses to discard duplicates."""
+    """A batch of messages. The server uses its sequence number to discard duplicates."""
 
     sequence: int
     messages: bytes
@@ -323,7 +323,7 @@ class StreamWriter:
         self._check()
 
     def _check(self) -> None:
-        """Raises the exception of the background task that sends over HTTP, if it has failed."""
+        """Re-raises any exception from the background task that sends messages over HTTP."""
         if self._sending is not None and self._sending.done():
             self._sending.result()
 

@@ -137,7 +137,7 @@ class SyncCallOptions(Generic[P, R]):
 
 
 class SyncHandler(Handler[P, R]):
-    """A handler declared with ``sync.Service``. Calling it blocks and returns its result."""
+    """A handler declared with ``sync.Service``. Calls block until the result is ready."""
 
     _is_blocking = True
 
@@ -187,7 +187,7 @@ class SyncHandler(Handler[P, R]):
 
 
 class SyncBoundHandler(BoundHandler[P, R]):
-    """A synchronous handler of a specific object. Calling it blocks and returns its result.
+    """A synchronous handler bound to a specific object. Calls block until the result is ready.
 
     A call through ``self`` runs as an ordinary method within the current invocation.
     """
@@ -316,7 +316,7 @@ class Service(AsyncService):
 
 
 class SyncStep(steps.Step[P, R]):
-    """A step created by ``sync.step``. Calling it blocks and returns its result. See ``Step``."""
+    """A step created by ``sync.step``. Calls block until the result is ready. See ``Step``."""
 
     is_awaited = False
     _is_blocking = True

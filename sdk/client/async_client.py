@@ -552,14 +552,14 @@ class Client:
         return read_listed(await self._admin().request("GET", path, b"", {}), self, codec)
 
     async def _check_release(self, feature: str) -> None:
-        """Raises ``TerminalError`` unless the server has release 0.6.0 or later."""
+        """Raises ``TerminalError`` unless the server runs perdure 0.6.0 or later."""
         found = msgspec.json.decode(await self._admin().request("GET", "/version", b"", {}))
         release = found.get("server_version", "0.0") if found.get("server") == "perdure" else "0.0"
         if tuple(map(int, release.split(".")[:2])) < (0, 6):
             raise TerminalError(f"{feature} requires perdure 0.6 or later", code=501)
 
     def _admin(self) -> "Client":
-        """Returns the client of the admin API."""
+        """Returns the admin API client, creating it on first use."""
         if self._admin_client is None:
             self._admin_client = self._connect_admin()
         return self._admin_client
@@ -688,7 +688,7 @@ class ClientCall:
     def _encode(
         self, handler: Handler[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> tuple[bytes, dict[str, str]]:
-        """Returns the body of a call, and the headers that describe it."""
+        """Serializes a call's arguments, and returns the request body and its headers."""
         body = handler.signature.encode(args, kwargs)
         if not body:
             return body, {}
@@ -746,7 +746,7 @@ def _is_unused(response: WholeResponse | StreamFailure) -> bool:
 
 
 def _checked(response: WholeResponse | StreamFailure, payloads: Payloads) -> WholeResponse:
-    """Returns a successful response, and raises the matching exception for any other."""
+    """Returns the response if it succeeded, and otherwise raises the matching exception."""
     if isinstance(response, StreamFailure):
         raise Unreachable(response.message)
     source = dict(response.headers).get(_ERROR_SOURCE)
@@ -764,7 +764,7 @@ def _checked(response: WholeResponse | StreamFailure, payloads: Payloads) -> Who
 
 
 def _failure_in(status: int, content: bytes) -> Failure:
-    """Returns the failure in a response."""
+    """Parses an error response into a ``Failure``."""
     try:
         found = msgspec.json.decode(content)
         metadata = {str(key): str(text) for key, text in (found.get("metadata") or {}).items()}

@@ -27,7 +27,7 @@ _UNAVAILABLE = 503
 
 
 class _Reply(msgspec.Struct, rename="camel"):
-    """The body of the response to a send."""
+    """The server's JSON reply for one input: an invocation ID or an error."""
 
     invocation_id: str | None = None
     code: int = 0
@@ -92,10 +92,10 @@ class BulkSend:
             raise
 
     def check(self) -> list[str]:
-        """Returns the IDs of the invocations.
+        """Checks that every input was accepted, and returns the invocation IDs.
 
         Raises:
-            SendsRefused: The server has refused some inputs.
+            SendsRefused: The server rejected at least one input.
         """
         if self.errors:
             index = min(self.errors)

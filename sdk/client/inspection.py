@@ -92,7 +92,7 @@ class InspectionResponse(msgspec.Struct):
     warnings: tuple[str, ...] = ()
 
     def with_report(self, report: InspectionReport) -> Inspection:
-        """Combines the worker's report with what the server has added."""
+        """Builds an ``Inspection`` from the worker's report and the server's own warnings."""
         return Inspection(
             commands=report.commands,
             stacks=report.stacks,
@@ -151,7 +151,7 @@ def _format(inspection: Inspection) -> Iterator[str]:
 
 
 def format_command(command: InspectedCommand) -> Iterator[str]:
-    """Yields the lines for a step or call. The caller has to escape them."""
+    """Formats a step or call as lines of text. The caller must escape them."""
     number = "(not in the journal)" if command.index is None else f"#{command.index}"
     note = "  [differs from the recorded arguments]" if command.has_changed else ""
     yield f"  {number} {command.kind} {command.name}{note}"

@@ -1,6 +1,6 @@
-"""Redirects the clients that ``perdure.django`` provides to the pytest fixture's engine.
+"""A hook that redirects ``perdure.django`` clients to the pytest fixture's engine.
 
-This hook lives in the SDK because neither of those packages may import the other.
+It lives in the SDK because the Django integration and the fixture may not import each other.
 """
 
 from datetime import datetime

@@ -55,7 +55,7 @@ class Page(msgspec.Struct, Generic[T], frozen=True):
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """A group of invocations that a bulk operation couldn't change for the same reason.
+    """A group of invocations for which a bulk operation failed with the same reason.
 
     Attributes:
         reason: Why the operation failed.
@@ -215,7 +215,7 @@ class Selection:
         )
 
     async def _run_job(self, verb: str, **fields: object) -> BulkResult:
-        """Starts a job on the server, and waits until it has ended."""
+        """Runs a bulk operation as a server-side job, and waits for it to finish."""
         unset = [name for name, value in self._filters.items() if value is None or value == {}]
         if unset or not self._query:
             problem = f"the filter {unset[0]!r} is empty" if unset else "there is no filter"
@@ -316,7 +316,7 @@ def _to_listed(row: _Row, client: "Client", codec: Codec) -> Listed:
 
 
 def _status_of(row: _Row) -> str:
-    """Returns the outcome of a completed invocation, or the status of any other."""
+    """Returns the invocation's outcome if it has completed, and otherwise its status."""
     if row.result is None:
         return row.status
     # Older servers report the outcome only as the code of the reason.
@@ -324,7 +324,7 @@ def _status_of(row: _Row) -> str:
 
 
 def _to_query(filters: Filters, now: datetime) -> dict[str, str]:
-    """Returns filters as the query parameters of the admin API."""
+    """Converts filters to admin API query parameters."""
     service, handler = filters.get("service"), filters.get("handler")
     query = {"service": getattr(service, "service_name", service), "key": filters.get("key")}
     if handler is None or isinstance(handler, str):

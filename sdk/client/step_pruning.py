@@ -117,7 +117,10 @@ async def _delete(database: Database, ids: list[str]) -> int:
 
 
 async def _check_token(admin: Client | SyncClient) -> None:
-    """Rejects a restricted token, because invocations hidden from it would appear purged."""
+    """Raises ``AccessRefused`` if the token is limited to certain services, handlers or keys.
+
+    Invocations hidden from such a token would appear to have been purged.
+    """
     response = await resolve(admin.request("GET", "/perdure/me", b"", {}))
     grants = msgspec.json.decode(response)["grants"]
     if any(grant.get(limit) for grant in grants for limit in ("services", "handlers", "keys")):

@@ -164,7 +164,7 @@ def _bind(started: Started[R], runner: Runner) -> SyncStarted[R]:
 
 
 def _bind_listed(listed: Listed, runner: Runner) -> SyncListed:
-    """Returns a listed invocation whose methods block."""
+    """Converts a ``Listed`` to its blocking counterpart."""
     made = SyncListed(**msgspec.structs.asdict(listed))
     made.__dict__.update(started=listed, runner=runner)
     return made

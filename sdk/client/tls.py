@@ -39,7 +39,7 @@ class TlsFiles:
         """The context for blocking connections. An async pool creates one per HTTP version."""
 
     def make_context(self) -> ssl.SSLContext:
-        """Returns a context with these files, which also trusts the system's CAs."""
+        """Creates an SSL context from these files. The context also trusts the system's CAs."""
         return self._load(ssl.create_default_context())
 
     def version(self) -> object:
@@ -55,7 +55,7 @@ class TlsFiles:
 
 
 def explain_failure(failure: StreamFailure, files: TlsFiles | None) -> StreamFailure:
-    """Adds advice to the failure of an HTTPS request, if a certificate may be its cause."""
+    """Adds troubleshooting advice to an HTTPS failure that a certificate may have caused."""
     certificate = None if files is None else files.certificate_file
     if "CERTIFICATE_VERIFY_FAILED" in failure.message:
         advice = "If a private CA signed the server's certificate, pass ca_file to the client"

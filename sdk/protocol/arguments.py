@@ -52,9 +52,9 @@ class ArgumentDifference(msgspec.Struct, frozen=True, gc=False):
 
 
 class MixUp(NamedTuple):
-    """Describes arguments that a replay has passed to a different command than the original run.
+    """Describes arguments that moved to a different command during a replay.
 
-    They were recorded for command number ``recorded_command``, and now appear in number
+    They were recorded for command number ``recorded_command``, but now appear in command number
     ``command``.
     """
 
@@ -144,7 +144,7 @@ class ArgumentComparison:
     def compare(
         self, recorded: Command, now: Command, fingerprint: bytes, position: Position
     ) -> MixUp | None:
-        """Compares the arguments of a replayed command with the recorded ones."""
+        """Compares a replayed command's arguments with the recorded ones. Returns any mix-up."""
         number, location, origin = position
         is_expected = number <= self._last_retained
         if is_step := commands.is_run(now):

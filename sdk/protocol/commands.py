@@ -54,7 +54,7 @@ class Command(NamedTuple):
 
 
 class _Kind(NamedTuple):
-    """The fields that identify a command of one type, and a function that describes them."""
+    """How to identify and describe commands of one type. ``identity`` lists field numbers."""
 
     identity: tuple[int, ...]
     describe: Callable[..., str]
@@ -219,7 +219,7 @@ def timed_run(completion: int, name: str, now_ms: int) -> Command:
 
 
 def called_at_ms(command: Command) -> int:
-    """Returns the time of a ``timed_run``, or 0 for a plain run."""
+    """Returns the timestamp added by ``timed_run``, or 0 for a plain run command."""
     found: int = dict(wire.fields(command.payload)).get(_CALLED_AT, 0)
     return found
 

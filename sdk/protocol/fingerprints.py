@@ -41,7 +41,7 @@ Reader = Callable[[Any], tuple[Any, Collection[Any]]]
 
 
 def take_fingerprint(values: tuple[Any, ...], keywords: dict[str, Any]) -> bytes:
-    """Returns the fingerprint of some arguments as a protobuf varint of four bytes."""
+    """Hashes a step's arguments into a fingerprint, encoded as a four-byte protobuf varint."""
     outline = values
     if keywords:
         outline = _outline([*values, *(part for item in sorted(keywords.items()) for part in item)])
@@ -61,10 +61,10 @@ def take_fingerprint(values: tuple[Any, ...], keywords: dict[str, Any]) -> bytes
 
 
 def find_bound_values(function: Any, scope: CodeType | None) -> tuple[Any, ...]:
-    """Returns the arguments that a function carries with it.
+    """Returns the values bound to a callable, which count as additional arguments.
 
-    These are the object of a method, the arguments of a partial, and the defaults of a local
-    function along with the variables that it captures from ``scope``.
+    For a method, this is its instance, and for a ``partial``, its arguments. For a local function,
+    it is the default arguments and any variables captured from ``scope``.
     """
     kind = type(function)
     if kind is partial:
@@ -120,14 +120,14 @@ def _outline(queue: list[Any], *, is_key: bool = False) -> tuple[Any, ...]:
 
 
 def _sample(text: Any) -> tuple[Any, ...]:
-    """Returns the length of a long text, both of its ends, and evenly spaced characters."""
+    """Samples a long string, returning its length, both ends and evenly spaced characters."""
     quarter = _TEXT_MAX // 4
     return len(text), text[:quarter], text[-quarter:], text[:: len(text) // (2 * quarter)]
 
 
 @lru_cache(maxsize=4096)
 def _find_reader(kind: Any) -> Reader | None:
-    """Returns the function that reads the values of a type, or None if they are opaque."""
+    """Returns the ``Reader`` for instances of a type, or None if the type is opaque."""
     if issubclass(kind, Enum):
         # Inserting a member renumbers the others, but only a single flag always has a name.
         name = "_value_" if issubclass(kind, Flag) else "_name_"

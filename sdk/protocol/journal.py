@@ -183,7 +183,7 @@ class Journal:
     # --- From the code ----------------------------------------------------------------------------
 
     def next_completion(self) -> int:
-        """Returns the id for the result of a new command."""
+        """Allocates a completion ID for a new command's result."""
         self._completions += 1
         return self._completions
 
@@ -202,12 +202,12 @@ class Journal:
         return len(self._recorded)
 
     def next_signal(self) -> int:
-        """Returns the number of a new awakeable."""
+        """Allocates a signal number for a new awakeable."""
         self.last_signal += 1
         return self.last_signal
 
     def call_after(self, number: int, callback: Callable[[], None]) -> None:
-        """Calls back once the code has repeated the recorded command with this number."""
+        """Schedules ``callback`` to run once the command with this number has been replayed."""
         self._awaited_command, self._on_command = number, callback
 
     def add(
@@ -299,7 +299,7 @@ class Journal:
             raise self.mismatch
 
     def peek(self) -> Command | None:
-        """Returns the recorded command that the code has to repeat next, if any."""
+        """Returns the next recorded command to be replayed, if any, without consuming it."""
         return self._recorded[0] if self._recorded else None
 
     def check_complete(self, now: str) -> None:
@@ -367,16 +367,16 @@ class Journal:
             self._has_foreign_result = True
 
     def send(self, kind: int, payload: bytes = b"") -> None:
-        """Sends a message that isn't an entry."""
+        """Queues a protocol message for the server, without adding it to the journal."""
         self._output.append(encode_frame(int(kind), payload))
 
     def end(self, kind: int, payload: bytes = b"") -> None:
-        """Sends the last message of the attempt."""
+        """Queues the attempt's final message, after which no commands can be added."""
         self.send(kind, payload)
         self.is_ended = True
 
     def take_output(self) -> bytes:
-        """Returns and removes the bytes to send."""
+        """Drains the output buffer, and returns the bytes to send to the server."""
         output, self.has_unsent_value, self._unsent_bytes = self._output, False, 0
         if not output:
             return b""

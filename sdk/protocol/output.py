@@ -1,4 +1,4 @@
-"""Where an attempt writes its messages: the response to the server's request."""
+"""The interface for writing an attempt's messages to the response that the server reads."""
 
 from typing import Protocol
 
@@ -14,7 +14,7 @@ class Output(Protocol):
 
 
 class ClosedOutput:
-    """Replaces the output of an attempt that has ended."""
+    """A no-op ``Output``, used once an attempt has ended."""
 
     def write(self, data: bytes) -> None:
         """Drops the data: nothing may follow the last message."""

@@ -25,7 +25,7 @@ _FIRST_NUMBER = 1 << 3  # the tag of field 1 as a varint
 
 
 class InvalidMessage(Exception):
-    """The bytes are not a valid protocol message."""
+    """Raised when the received bytes aren't a valid protocol message."""
 
 
 def varint(number: int) -> bytes:
@@ -100,7 +100,7 @@ def numbers(field: int, values: Iterable[int]) -> bytes:
 
 
 def fields(message: bytes) -> Fields:
-    """Returns the number and value of each field: an integer or bytes.
+    """Parses a message into ``(field number, value)`` pairs. Values are integers or bytes.
 
     Raises:
         InvalidMessage: The message is malformed.
@@ -141,7 +141,7 @@ def fields(message: bytes) -> Fields:
 
 
 def unpack(packed: bytes) -> Iterator[int]:
-    """Yields the numbers of a packed list."""
+    """Yields the integers in a packed repeated varint field."""
     at = 0
     while at < len(packed):
         found, at = _read_varint(packed, at)

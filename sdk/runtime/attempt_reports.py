@@ -1,4 +1,4 @@
-"""Describes attempts of steps and handlers for the server's attempt history."""
+"""Builds the reports that make up the server's history of step and handler attempts."""
 
 import os
 import socket
@@ -20,7 +20,7 @@ _STACKTRACE_BYTES_MAX = 10_000  # so that the server needn't truncate it, even i
 
 
 def send_handler_report(invocation: "Invocation", error: BaseException | None = None) -> None:
-    """Sends the attempt's log lines ahead of its failure.
+    """Sends the attempt's captured log lines to the server before the failure is reported.
 
     The lines are sent separately because the server passes the failure itself on to callers and
     hooks. Pass ``error`` if the failure is terminal.

@@ -69,7 +69,7 @@ class _Watched(_AwaitTracker, DurableFuture[Any]):
 
 
 class _Guarded(PendingFuture, _Watched):
-    """A future created by a synchronous handler, which raises if it is used as a value."""
+    """A future that raises if a synchronous handler uses it as if it were the result."""
 
     is_work = False  # a step or call, rather than a value such as a signal
     is_discarded = False  # the handler treated it as a blocking call and didn't store it
@@ -108,7 +108,7 @@ def _watched(kind: type[DurableFuture[Any]], mixin: type = _Watched) -> type[Dur
 
 
 def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = False) -> None:
-    """Watches the future of a step or call, which the handler is expected to await."""
+    """Tracks a step's or call's future, to warn if the handler never awaits it."""
     if future.durable_loop.is_paused:
         advice = f"Write `sync.wait({name}(...))`, or declare {name} with `perdure.sync`"
         text = f"{future.place} calls {name} without waiting for it. {advice}"
@@ -128,7 +128,7 @@ def watch_future(future: DurableFuture[Any], name: str, *, can_be_sent: bool = F
 
 
 def watch_value(future: DurableFuture[Any], name: str) -> None:
-    """Watches the future of a value such as a signal, which the handler is expected to await."""
+    """Tracks the future for a value such as a signal, to warn if the handler never awaits it."""
     if future.durable_loop.is_paused:
         guard_future(future, name)
         text = f"{find_user_code()} requests {name} without waiting for it. Use `sync.wait(...)`"
@@ -141,7 +141,7 @@ def watch_value(future: DurableFuture[Any], name: str) -> None:
 
 
 def guard_future(future: DurableFuture[Any], subject: str, **attributes: object) -> None:
-    """Keeps a synchronous handler from using a future that it has just created as a value."""
+    """Makes a new future raise if a synchronous handler uses it as if it were the result."""
     if future.durable_loop.is_paused:
         future.__class__ = _watched(type(future), _Guarded)
         for name, value in {**attributes, "_subject": subject}.items():

@@ -1,7 +1,7 @@
-"""Classifies exceptions as terminal, which ends a handler or step, or as retryable.
+"""Classifies exceptions as terminal or retryable.
 
-Task groups wrap errors in exception groups, and libraries raise their own errors from them, so the
-classification has to look inside.
+A terminal error ends the handler or step. Task groups wrap errors in exception groups, and
+libraries chain their own errors to them, so grouped and chained exceptions are examined too.
 """
 
 from asyncio import CancelledError, Task
@@ -24,13 +24,13 @@ def find_result(
     *,
     is_replayed: bool,
 ) -> TerminalError | None:
-    """Returns the terminal error that an exception amounts to, or None if it is retryable.
+    """Converts an exception to a ``TerminalError``, or returns None if it is retryable.
 
-    A group is terminal if all of its errors are, and then counts as the first of them.
+    An exception group is terminal if all of its errors are, in which case the first one is used.
 
-    ``is_replayed`` is true for handlers. There, an error that follows from a recorded failure or a
-    timer is terminal too, because every replay would raise it again. A step, in contrast, really
-    does run again.
+    ``is_replayed`` is true for handlers. In a handler, an error caused by a recorded failure or a
+    timer is also terminal, because every replay would raise it again. This doesn't apply to steps,
+    which are executed again rather than replayed.
     """
     seen = set[int]()
     while error is not None and id(error) not in seen:
@@ -57,7 +57,7 @@ def without_results(
     *,
     is_replayed: bool,
 ) -> BaseException:
-    """Removes the terminal errors from a group. Any other exception is returned unchanged."""
+    """Removes terminal errors from an exception group. Other exceptions are returned as is."""
 
     def is_retryable(each: BaseException) -> bool:
         if isinstance(each, BaseExceptionGroup):
@@ -68,7 +68,10 @@ def without_results(
 
 
 def find_fault(error: BaseException) -> BaseException:
-    """Returns the error itself or, for a group, its first error that isn't terminal."""
+    """Returns the first non-terminal error in an exception group, or else its first error.
+
+    An exception that isn't a group is returned unchanged.
+    """
     found = [*_errors_in(error)]
     results = (TerminalError, CancelledError)
     return next((each for each in found if not isinstance(each, results)), found[0])

@@ -1,6 +1,6 @@
-"""Lets steps and calls pass as coroutines, which is their declared type.
+"""Makes step and call futures look like coroutines, to match their type annotations.
 
-anyio's task groups accept only coroutines. asyncio must still see them as futures, because
+anyio's task groups accept only coroutines. asyncio must still see these objects as futures, because
 ``asyncio.wait`` rejects coroutines.
 """
 

@@ -1,7 +1,7 @@
-"""Detects that the result of a call is discarded on the spot, as in the statement ``charge()``.
+"""Detects when a call's result is discarded immediately, as in the statement ``charge()``.
 
-The answer depends only on the caller's bytecode, so every replay gets the same one. Reference
-counts wouldn't do, because debuggers and tracebacks change them.
+The check depends only on the caller's bytecode, so every replay gets the same answer. Reference
+counts would be unreliable, because debuggers and tracebacks change them.
 """
 
 import dis
@@ -13,9 +13,9 @@ _MAPPERS = ("map", "starmap")
 
 
 def is_discarded(frame: FrameType | None) -> bool:
-    """Returns whether the code that has called the SDK discards the result without storing it.
+    """Returns whether the SDK's caller discards the result without storing it.
 
-    If that code just returns the result, as a decorator does, the check moves on to its caller.
+    If the caller just returns the result, as a decorator does, the next frame up is checked.
     """
     while frame is not None and frame.f_globals.get("__name__", "").startswith("perdure."):
         frame = frame.f_back

@@ -40,7 +40,7 @@ _MISSING_WAITS = {
 
 
 class CommandPlace(NamedTuple):
-    """Identifies the command that failed by its index, name and type."""
+    """Identifies a failed command by its index, name and type."""
 
     number: int
     name: str
@@ -85,7 +85,10 @@ def encode_error(
 def encode_description(
     error: BaseException, payloads: Payloads, characters_max: int | None = None
 ) -> str:
-    """Encodes an error's description. Its class and source location always stay readable."""
+    """Applies the payload codec to an error's description.
+
+    The exception's class and source location always stay readable.
+    """
     primary, message = find_fault(error), describe_error(error)[:characters_max]
     if not payloads.covers_text or isinstance(primary, UndecodablePayload):
         return message

@@ -209,7 +209,7 @@ def _opens_for_user() -> bool:
 
 
 def _is_constant(path: str) -> bool:
-    """Returns whether a file changes only on installation, so that every replay reads the same."""
+    """Returns whether a file changes only on installation, so replays can safely read it."""
     zones = getattr(sys.modules.get("zoneinfo"), "TZPATH", ())
     return not is_users(path) or path.startswith((*zones, *_resources, os.devnull))
 

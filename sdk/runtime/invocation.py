@@ -190,9 +190,9 @@ class Invocation:
 
     @property
     def has_attempt_history(self) -> bool:
-        """True if the server stores a history of attempts.
+        """True if the server stores attempt history, which it does from apply version 7 onward.
 
-        It does from apply version 7 on, which is also when it started to store retry times.
+        The same version introduced stored retry times.
         """
         return self.keeps_retry_times
 
@@ -328,7 +328,7 @@ class Invocation:
             self._flush()
 
     def on_step_error(self, error: BaseException) -> None:
-        """Asks the server to hold back a pool, if a step has raised ``RetryLater(hold=...)``."""
+        """Asks the server to put a pool on hold if a step raised ``RetryLater(hold=...)``."""
         if self.loop.is_paused:
             self._postponed.append(partial(self.on_step_error, error))
         elif hold_pool(self.journal, error):
@@ -382,7 +382,7 @@ class Invocation:
         return not self.steps.are_running and self.threads > 0 and not self.is_over
 
     def report_steps(self) -> None:
-        """Sends a report now, if the steps have changed."""
+        """Reports the running steps to the server immediately, if their state has changed."""
         self._add_report()
         if not self.loop.is_paused:
             self._flush()
@@ -452,7 +452,7 @@ class Invocation:
             self._report_counts()
 
     def on_steps_stopped(self) -> None:
-        """Called when all cancelled steps have ended, to send the output that waited for them."""
+        """Sends the withheld output once all cancelled steps have ended."""
         if self.loop.is_paused:
             self._postponed.append(self.on_steps_stopped)
             return
@@ -475,7 +475,7 @@ class Invocation:
         self._is_writing_paused = True
 
     def resume_writing(self) -> None:
-        """Continues once the server has caught up with the output."""
+        """Releases backpressure and resumes the handler, once the server has caught up."""
         if self._is_writing_paused:
             self._is_writing_paused = False
             if self.journal.is_complete and not self.loop.is_paused:
@@ -532,7 +532,7 @@ class Invocation:
         self._results[future.completion] = partial(future.settle, read)
 
     def expect_signal_into(self, future: "DurableFuture[Any]", read: Read) -> None:
-        """Resolves a future with the next signal that has its name."""
+        """Arranges for ``future`` to be resolved by the next signal matching ``future.signal``."""
         name = future.signal
         assert name is not None
         early = self._early_signals.get(name)
@@ -543,7 +543,7 @@ class Invocation:
             self._signals.setdefault(name, deque()).append(future)
 
     def listen(self, completion: int, receive: Callable[[Notification], None]) -> None:
-        """Calls ``receive`` with the result of a command."""
+        """Registers ``receive`` to be called when a command's result arrives."""
         self._results[completion] = receive
 
     def forget_result(self, completion: int) -> None:
@@ -766,7 +766,7 @@ class Invocation:
             live.detach(self, is_finished=self.has_ended)
 
     def _begin_steps(self) -> bool:
-        """Starts any new steps, and returns whether there were some. Quick ones finish inline."""
+        """Starts pending steps, and returns True if there were any. Quick steps finish inline."""
         if not self.runs_steps or self._is_writing_paused or self.steps.are_stopping:
             return False
         if self.next_declaration is not None:

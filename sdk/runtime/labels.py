@@ -1,7 +1,7 @@
-"""The labels of a running invocation, and when changes to them are sent to the server.
+"""Tracks a running invocation's labels, and sends changes to the server.
 
 Changes aren't journal entries. They accumulate while the handler replays, and only the difference
-from the stored labels is sent: before the next new command, or when the handler waits.
+from the stored labels is sent. This happens before the next new command, or when the handler waits.
 """
 
 from collections.abc import Iterable

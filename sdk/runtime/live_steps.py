@@ -48,9 +48,9 @@ class LiveStep(Protocol):
 
     @property
     def blocked_limits(self) -> list[Limit]:
-        """The concurrency limits in which the step occupies a slot while awaiting an invocation.
+        """The concurrency limits whose slots the step holds while awaiting another invocation.
 
-        The list is empty if the step isn't waiting for another invocation.
+        The list is empty if the step isn't waiting for an invocation.
         """
         ...
 
@@ -69,7 +69,7 @@ class LiveStep(Protocol):
 
 
 class Attempt(Protocol):
-    """The attempt that an invocation's steps currently belong to."""
+    """The interface of the attempt that currently owns an invocation's steps."""
 
     @property
     def can_be_recalled(self) -> bool: ...
@@ -88,7 +88,7 @@ Registry = dict[bytes, "LiveSteps"]
 
 
 class LiveSteps:
-    """The steps of one invocation that are running, stopping or have unrecorded results.
+    """Tracks an invocation's steps that are running, are stopping, or have unrecorded results.
 
     It adds itself to the registry, and removes itself once it has neither an attempt nor any steps.
     """
@@ -156,7 +156,10 @@ class LiveSteps:
             self._leave_if_empty()
 
     def stop_all(self, done: Callable[[], None]) -> None:
-        """Cancels all steps, and calls back once they have ended or been abandoned."""
+        """Cancels all steps and stops the attempt.
+
+        ``done`` is called once the steps have ended or been abandoned.
+        """
         for step in [*self.steps.values(), *self.unattended]:
             step.cancel()
         if self.attempt is not None:

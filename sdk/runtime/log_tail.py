@@ -1,4 +1,4 @@
-"""A bounded buffer of an attempt's latest log lines, which are sent to the server if it fails."""
+"""Buffers an attempt's latest log lines, to be sent to the server if the attempt fails."""
 
 import threading
 from collections import deque

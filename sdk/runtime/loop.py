@@ -61,12 +61,15 @@ class Timers(Protocol):
     def forget_timer(self, timer: asyncio.TimerHandle) -> None: ...
 
     def read_clock(self) -> float | None:
-        """Records and returns the time in seconds, or None if the journal has no entry for it."""
+        """Records the current time in the journal, and returns it in seconds.
+
+        Returns None if the attempt is over, or if a replayed journal has no clock reading here.
+        """
         ...
 
 
 class DurableTask(asyncio.Task[T]):
-    """A task whose hash is its number within the invocation."""
+    """A task with a deterministic hash: its sequence number within the invocation."""
 
     def __init__(
         self,
@@ -88,7 +91,7 @@ class DurableTask(asyncio.Task[T]):
 
 
 class NumberedFuture(asyncio.Future[T]):
-    """A future whose hash is its number within the invocation."""
+    """A future with a deterministic hash: its sequence number within the invocation."""
 
     is_for_children = False  # a task group uses it to wait for its tasks
 
@@ -170,7 +173,7 @@ class _Handle(asyncio.Handle):
 
 
 class HandlerExecutor(Executor):
-    """Runs functions in the handler itself, for libraries that insist on an executor."""
+    """An executor that runs functions inline in the handler, for libraries that require one."""
 
     def run(self, work: Callable[[], T]) -> "asyncio.Future[T]":
         """Runs a function immediately, and returns a future with its result."""
@@ -464,7 +467,10 @@ class DurableLoop(asyncio.AbstractEventLoop):
         return executor.run(partial(func, *args))
 
     def run_until_complete(self, future: Any) -> NoReturn:
-        """Rejects a nested run of the loop, which libraries attempt in their synchronous APIs."""
+        """Raises ``OutsideStep``, because the loop can't be re-entered.
+
+        Libraries call this from their synchronous APIs.
+        """
         if asyncio.iscoroutine(future):
             future.close()
         self.refuse(

@@ -1,4 +1,4 @@
-"""The interface through which an inspection follows a replay."""
+"""The callbacks that let an inspection observe a replay."""
 
 import asyncio
 from typing import Any, Literal, Protocol
@@ -31,7 +31,7 @@ class Observer(Protocol):
         arguments: dict[str, Any],
         has_secret: bool = False,
     ) -> None:
-        """Called just before a signal, or the result of a promise or awakeable, is compared.
+        """Called just before a signal, resolve or reject command is compared with the journal.
 
         ``has_secret`` is true if the declared type of the value has a secret field.
         """

@@ -1,4 +1,4 @@
-"""Applies a program's payload codec to what it sends and receives: values, errors and streams."""
+"""Applies the program's payload codec to values, errors and stream messages."""
 
 import asyncio
 import json
@@ -72,7 +72,10 @@ class Payloads:
             return None
 
     def encode_error(self, error: TerminalError) -> Failure:
-        """Returns the failure to store. Only its code and the name of its class are readable."""
+        """Converts an error to a ``Failure`` for the server to store.
+
+        If ``covers_text`` is true, only the error's code and class name remain readable.
+        """
         failure = to_failure(error)
         if not self.covers_text:
             return failure

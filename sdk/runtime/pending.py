@@ -1,7 +1,7 @@
 """Stops a synchronous handler from using a pending result as if it were the value.
 
-Such a handler has no ``await`` that could be missing, so ``if is_duplicate():`` looks correct even
-when the step returns a future, which is always true.
+Synchronous code never uses ``await``, so ``if is_duplicate():`` looks correct even when the step
+returns a future, which is always truthy.
 """
 
 import asyncio
@@ -156,7 +156,7 @@ def _guarded_gather(kind: type) -> type:
 
 
 def guard_gather(creator: FrameType) -> None:
-    """Keeps a synchronous handler from using the future from ``asyncio.gather`` as a value.
+    """Guards a future created by ``asyncio.gather`` against use as a value in sync handlers.
 
     ``creator`` is the frame that is constructing a future. Any other kind of future is left alone.
     """
@@ -186,12 +186,12 @@ class _PendingCoroutine(PendingResult, Coroutine[Any, Any, Any]):
 
 
 def guard_coroutine(coroutine: Coroutine[Any, Any, Any], subject: str) -> Coroutine[Any, Any, Any]:
-    """Returns a coroutine that a synchronous handler can't mistake for its result."""
+    """Wraps a coroutine so that a synchronous handler can't mistake it for its result."""
     return _PendingCoroutine(coroutine, subject) if is_in_sync_handler() else coroutine
 
 
 def guarded(function: F) -> F:
-    """Decorator that applies ``guard_coroutine`` to the calls of an async function."""
+    """Decorator that applies ``guard_coroutine`` to each coroutine that the function returns."""
 
     @wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:

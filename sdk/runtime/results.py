@@ -1,4 +1,4 @@
-"""Decodes the results in notifications."""
+"""Decodes the server's notifications into return values and exceptions."""
 
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -24,7 +24,7 @@ class _Source(Protocol):
 
 
 def read_result(codec: Codec, notification: Notification, payloads: Payloads | None = None) -> Any:
-    """Returns the value of a handler or step, or raises the error that it failed with.
+    """Decodes a handler's or step's result, raising its error if it failed.
 
     Pass ``payloads`` if the value wasn't encoded with the invocation's own codec.
     """

@@ -1,4 +1,4 @@
-"""Makes the retries of an attempt's steps wait for permits from the invocation's pools."""
+"""Delays step retries until the invocation's pools grant a permit."""
 
 import asyncio
 from collections.abc import Callable

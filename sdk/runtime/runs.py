@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 
 
 class ContinueAsNew(BaseException):
-    """Unwinds a handler that continues as new. ``content`` is the input of the next run."""
+    """Raised by ``continue_as_new`` to unwind the handler. ``content`` is the next run's input."""
 
     def __init__(self, content: bytes) -> None:
         self.content = content
 
 
 def find_continuation(error: BaseException | None) -> ContinueAsNew | None:
-    """Returns the request to continue as new, even if a ``TaskGroup`` has wrapped it."""
+    """Returns the ``ContinueAsNew`` in ``error``, if any, even if a ``TaskGroup`` wrapped it."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error if isinstance(error, ContinueAsNew) else None

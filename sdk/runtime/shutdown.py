@@ -69,7 +69,7 @@ async def has_caused(error: BaseException, earlier_signals: int) -> bool:
 
 
 async def wait_for_signal(earlier_signals: int, timeout_ms: int) -> bool:
-    """Returns whether another stop signal has arrived, or arrives within the timeout."""
+    """Waits for ``signal_count`` to exceed ``earlier_signals``. Returns False on timeout."""
     await _poll(lambda: signal_count > earlier_signals, timeout_ms)
     return signal_count > earlier_signals
 

@@ -11,10 +11,10 @@ CONCURRENCY_VARIABLE = "PERDURE_CONCURRENCY"
 
 
 def configured_concurrency() -> int | None:
-    """Returns the limit that ``--concurrency`` or the environment has set for this process.
+    """Returns the limit set by ``--concurrency`` or the environment, or None if it is unset.
 
     Raises:
-        ValueError: It isn't a positive integer.
+        ValueError: The value isn't a positive integer.
     """
     text = os.environ.get(CONCURRENCY_VARIABLE)
     if not text:

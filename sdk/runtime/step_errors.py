@@ -42,7 +42,7 @@ def encode_step_error(error: TerminalError, payloads: Payloads) -> Failure:
 
 
 def restore_step_error(error: TerminalError, payloads: Payloads) -> TerminalError:
-    """Returns the error that a handler receives for the recorded failure of a step."""
+    """Converts a step's recorded failure into the exception to raise in the handler."""
     classes, location, message, trace = (
         error.metadata.pop(key, "") for key in (CLASSES, LOCATION, MESSAGE, TRACEBACK)
     )

@@ -1,4 +1,4 @@
-"""Tracks the steps of one attempt, from being called until their results are recorded."""
+"""Tracks each of an attempt's steps from when it is called until its result is recorded."""
 
 from collections.abc import Iterable
 from itertools import islice
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Step(Protocol):
-    """One call of a step, whose result is recorded.
+    """The interface that ``StepTable`` needs from a step call.
 
     ``start`` eventually calls ``Invocation.end_step`` or ``fail_step``. ``place`` is the source
     location of the call, and ``result`` is the future that the handler awaits. If the attempt is
@@ -90,7 +90,7 @@ class StepTable:
 
     @property
     def are_being_recorded(self) -> bool:
-        """True while the server hasn't acknowledged a result."""
+        """True while any step result is awaiting the server's acknowledgement."""
         return bool(self._unrecorded)
 
     @property

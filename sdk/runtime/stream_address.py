@@ -14,7 +14,7 @@ local_servers: dict[str, InProcessServer] = {}
 
 
 class Writer(Protocol):
-    """A writer that a step has opened."""
+    """A stream writer opened by a step."""
 
     async def close(self) -> None:
         """Waits until all messages are stored."""

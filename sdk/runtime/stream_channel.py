@@ -97,7 +97,7 @@ class StreamChannel:
             user.on_stored(stored.sequence)
 
     def end(self) -> None:
-        """Closes the channel, so that writers resend their unconfirmed messages another way."""
+        """Closes the channel and notifies its writers, which resend any unconfirmed messages."""
         users, self._users = self._users, {}
         for user in users.values():
             user.on_channel_end()
@@ -120,7 +120,10 @@ class AttemptStreams:
         self._offer, self.loop = (journal, write, batcher), asyncio.get_running_loop()
 
     def open_channel(self) -> StreamChannel | None:
-        """Returns the channel, unless the attempt has none or is over."""
+        """Returns the channel, creating it on first use.
+
+        Returns None if no channel was offered or the attempt is over.
+        """
         if self._channel is None and self._offer is not None:
             journal, write, batcher = self._offer
             self._channel = StreamChannel(write, batcher)
@@ -133,7 +136,7 @@ class AttemptStreams:
             self._channel.push()
 
     def end(self) -> None:
-        """Called when the attempt ends, or can no longer receive confirmations."""
+        """Closes the channel when the attempt ends or can no longer receive confirmations."""
         self._offer, channel, self._channel = None, self._channel, None
         if channel is not None:
             channel.end()

@@ -48,7 +48,7 @@ class HandlerThread:
         self._turn: asyncio.Future[Awaitable[Any] | _Outcome]
 
     async def run(self) -> Any:
-        """Runs the function in a thread, and awaits on its behalf whatever it waits for."""
+        """Runs the function in a thread, and awaits everything that it passes to ``wait``."""
         self._invocation.threads += 1
         try:
             self._hand_over(self._start, copy_context())
@@ -178,7 +178,7 @@ def _threads() -> ThreadPoolExecutor:
 
 
 def _forget_threads() -> None:
-    """Resets the pool after a fork, where it would wait forever for the parent's threads."""
+    """Resets the thread pool after a fork, so it doesn't wait forever for the parent's threads."""
     _threads.cache_clear()
     _computing.clear()
 

@@ -1,7 +1,7 @@
-"""OpenTelemetry spans of attempts and steps, if the program itself uses OpenTelemetry.
+"""Creates OpenTelemetry spans for attempts and steps, if the program uses OpenTelemetry.
 
-Each attempt has a span under the server's span, and each step that runs has one under that.
-Replayed steps have no span, and spans that a handler opens while it is replaying aren't recorded.
+An attempt's span is a child of the server's span, and a step's span is a child of the attempt's.
+Replayed steps have no span, and spans opened by a handler during a replay aren't recorded.
 """
 
 import sys
@@ -96,7 +96,7 @@ async def trace_attempt(invocation: "Invocation", name: str, run: Callable[[], A
 
 
 async def trace_step(name: str, run: Callable[[], Awaitable[T]]) -> T:
-    """Runs one attempt of a step in a span below the handler's."""
+    """Runs one attempt of a step in a child of the handler's span."""
     from opentelemetry import context, trace
 
     span = trace.get_tracer(_NAME).start_span(f"step {name}")

@@ -170,7 +170,7 @@ def _waiters(future: "asyncio.Future[Any]") -> list[Any]:
 
 
 def _outer_of(callback: Any) -> "asyncio.Future[Any] | None":
-    """Returns the future that a callback of ``gather`` or ``shield`` sets."""
+    """Returns the outer future if ``callback`` belongs to ``gather`` or ``shield``, else None."""
     code = getattr(callback, "__code__", None)
     if code is None or code.co_filename != _TASKS or "outer" not in code.co_freevars:
         return None
@@ -263,7 +263,7 @@ def _dependent_of(callback: Any) -> object:
 
 
 def _future_of(completion: int, receiver: Any) -> object:
-    """Returns the future that the receiver of a completion settles, if there is one."""
+    """Returns the future that ``receiver`` resolves when the completion arrives, if any."""
     future = getattr(getattr(receiver, "func", receiver), "__self__", None)
     return future if getattr(future, "completion", None) == completion else None
 

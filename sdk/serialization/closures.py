@@ -71,7 +71,7 @@ def copy_function(
 
 
 def find_variables(before: Any, after: Any) -> Iterator[Variable]:
-    """Yields the variables that two copies of a function don't share."""
+    """Yields the before and after values of each variable that was copied with a function."""
     seen, pairs = set[int](), [(before, after)]
     while pairs:
         before, after = pairs.pop()

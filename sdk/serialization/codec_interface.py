@@ -46,12 +46,12 @@ class _Refused(ValueError):
 
 
 class Unreadable(_Refused):
-    """A value doesn't match the declared type."""
+    """Raised when a value doesn't match its declared type."""
 
 
 class Ambiguous(_Refused):
-    """A value would be decoded as another member of its union type."""
+    """Raised when a value would be decoded as a different member of its union type."""
 
 
 class Untyped(_Refused):
-    """A value would be decoded as plain JSON because no type is declared. Strict mode only."""
+    """Raised in strict mode when a value has no declared type, so it would decode as plain JSON."""

@@ -18,7 +18,7 @@ _BASE64_TEXT = re.compile(r"(?:[\w+/-]{4})*(?:[\w+/-]{4}|[\w+/-]{3}=|[\w+/-]{2}=
 
 
 def accept_raw_bytes(codec: Codec, hint: Any) -> Codec:
-    """Lets a codec for ``bytes | None`` also read what was stored as plain ``bytes``."""
+    """Wraps a ``bytes | None`` codec so that it also reads values stored as plain ``bytes``."""
     members = members_of(hint)
     if bytes not in members or NoneType not in members or len(members) != 2:
         return codec
@@ -35,7 +35,7 @@ def accept_raw_bytes(codec: Codec, hint: Any) -> Codec:
 
 
 def reject_misread(codec: Codec, hint: Any, *, check_renames: bool) -> Codec:
-    """Returns a codec that rejects stored values that a changed type would silently misread.
+    """Wraps a codec so that it raises instead of misreading a value whose type has changed.
 
     If a field has changed from ``bytes`` to ``str``, it would receive base64 text. If a field has
     been renamed, it would get its default instead of the stored value. The second case is only
@@ -162,7 +162,7 @@ def _names_in(schema: Any) -> Iterator[str]:
 
 
 def _resolve(schema: Any, definitions: dict[str, Any]) -> dict[str, Any]:
-    """Follows references, and unwraps optional types."""
+    """Follows ``$ref`` links in a JSON Schema, and unwraps optional types."""
     for _ in range(len(definitions) + 2):
         if not isinstance(schema, dict):
             return {}

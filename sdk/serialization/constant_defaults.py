@@ -26,7 +26,7 @@ _TINY_FLOAT = b"0.0000"
 def with_constant_defaults(
     general: Codec, schema: Any, write: Callable[..., bytes], read: Callable[[bytes], Any]
 ) -> Codec:
-    """Returns ``general`` with the fast path, if the type allows it."""
+    """Adds the fast path to the ``general`` codec, if the type allows it."""
     if has_part(schema, _depends_on_given_fields) or not (constants := _find_constants(schema)):
         return general
     editor = _Editor(constants)
@@ -115,7 +115,7 @@ def _find_constants(schema: Any) -> set[tuple[str, bytes]]:
 
 
 def _constant_json(field: dict[str, Any], config: Any) -> bytes | None:
-    """Returns a default as JSON, or None unless it round-trips to an identical value."""
+    """Returns a field's default as JSON, or None if it wouldn't round-trip exactly."""
     factory = field.get("default_factory")
     default = factory() if factory in (list, dict) else field.get("default", ...)
     if default is None:

@@ -106,7 +106,7 @@ def has_values(function: Any) -> bool:
 
 
 def is_copied(kind: Any) -> bool:
-    """Returns whether a step receives copies of the values of a type."""
+    """Returns whether values of this type are copied when they are passed to a step."""
     return _copier(kind) is not None
 
 

@@ -1,4 +1,4 @@
-"""Types that a program registers, with functions that convert them to a supported type."""
+"""Lets programs serialize their own types by registering conversions to a supported type."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar, get_origin, overload
@@ -96,7 +96,7 @@ def find_custom_type(hint: Any) -> CustomType | None:
 
 
 def has_custom_type(hint: Any) -> bool:
-    """Returns whether a registered type occurs anywhere in a type."""
+    """Returns whether a type annotation contains a registered type at any depth."""
     return bool(_registered) and has_part(
         hint, lambda part: any(map(find_custom_type, members_of(part))), types_of_fields
     )

@@ -110,7 +110,7 @@ def _rebuild(
 
 
 def _encode(value: Any, hint: Any) -> bytes:
-    """Returns a value as JSON."""
+    """Serializes an error attribute as JSON, ignoring ``hint`` if the value doesn't match it."""
     try:
         return codec_for(hint, Use.FIELD).encode(value)
     except (TypeError, ValueError):  # the attribute doesn't have the annotated type

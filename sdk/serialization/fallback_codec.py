@@ -49,7 +49,10 @@ _QUALIFIERS = (Annotated, Final, Required, NotRequired)
 
 
 def needs_fallback(hint: Any) -> bool:
-    """Returns whether a type contains a path or a union of dataclasses, and is supported here."""
+    """Returns whether a type needs this codec and is fully supported by it.
+
+    A type needs it if it contains a path or a union of dataclasses.
+    """
     builder = _Builder(is_binary=False)
     try:
         builder.build(hint)

@@ -1,4 +1,7 @@
-"""Converts between values and plain JSON types by pydantic's rules, one class per kind of type."""
+"""Converts values to and from plain JSON types, following pydantic's rules.
+
+Each kind of type, such as a tuple or a union, has its own ``Converter`` subclass.
+"""
 
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -58,11 +61,11 @@ class Converter:
         return True
 
     def dump(self, value: Any) -> Any:
-        """Returns a value as plain JSON types, even if it doesn't have this type."""
+        """Converts a value to plain JSON types, even if it doesn't match this converter's type."""
         return to_document(value, self.is_binary)
 
     def load(self, document: Any, score: Score) -> Any:
-        """Returns the value for a document and updates ``score``, or raises ``ValueError``."""
+        """Converts parsed JSON to this type and updates ``score``, or raises ``ValueError``."""
         score.add(Exactness.STRICT)
         return document
 
@@ -106,7 +109,7 @@ class Scalar(Converter):
 
 
 class Choice(Converter):
-    """An enum or a ``Literal``."""
+    """The converter for an enum or a ``Literal``."""
 
     def __init__(self, is_binary: bool, values: Iterable[Any], enum: type[Enum] | None) -> None:
         super().__init__(is_binary)
@@ -157,7 +160,7 @@ class Registered(Converter):
 
 
 class Array(Converter):
-    """A collection of any length, with one type for all items."""
+    """The converter for a variable-length collection whose items all have the same type."""
 
     def __init__(self, is_binary: bool, kind: Any, item: Converter) -> None:
         super().__init__(is_binary)
@@ -190,7 +193,7 @@ class Array(Converter):
 
 
 class Tuple(Converter):
-    """A tuple or named tuple, with a type for each item."""
+    """The converter for a tuple or named tuple with a separate type for each item."""
 
     def __init__(self, is_binary: bool, kind: Any, items: list[Converter]) -> None:
         super().__init__(is_binary)
@@ -267,7 +270,10 @@ class Field(NamedTuple):
 
 
 class Record(Converter):
-    """A dataclass or a ``TypedDict``. Its fields are added later, because they may refer to it."""
+    """The converter for a dataclass or a ``TypedDict``.
+
+    ``fields`` is filled in after construction, because the type may be recursive.
+    """
 
     def __init__(self, is_binary: bool, kind: Any) -> None:
         super().__init__(is_binary)
@@ -341,7 +347,10 @@ class Record(Converter):
 
 
 class Alias(Converter):
-    """A ``type`` statement. Its target is set later, because it may refer to the alias."""
+    """The converter for an alias defined by a ``type`` statement.
+
+    ``target`` is set after construction, because the alias may be recursive.
+    """
 
     target: Converter
 
@@ -366,9 +375,9 @@ class Alias(Converter):
 
 
 class OneOf(Converter):
-    """A union, which chooses its member like pydantic's smart mode.
+    """The converter for a union. It chooses a member as pydantic's smart mode does.
 
-    The member that reads the most fields wins, then the most exact one, and then the first.
+    The member that reads the most fields wins. Ties are broken by exactness, then by order.
     """
 
     def __init__(self, is_binary: bool, choices: list[Converter], is_optional: bool) -> None:
@@ -437,7 +446,7 @@ def _refer(
     definitions: Definitions,
     describe: Callable[[Definitions], Schema],
 ) -> Schema:
-    """Returns a reference to a type's schema, and defines the schema on first use."""
+    """Returns a ``$ref`` to a type's schema, adding it to ``definitions`` on first use."""
     if converter not in definitions:
         if any(name == taken for taken, _ in definitions.values()):
             name += str(len(definitions))

@@ -46,7 +46,7 @@ class _UnusualFloat(float):
 
 
 def write_document(document: Any) -> bytes:
-    """Returns the JSON text for a result of ``to_document``."""
+    """Serializes the output of ``to_document`` as JSON."""
     try:
         return _ENCODE(document)
     except OverflowError:  # NaN or infinity
@@ -89,7 +89,7 @@ def to_document(value: Any, is_binary: bool) -> Any:
 
 
 def to_object(pairs: list[tuple[Any, Any]]) -> dict[str, Any]:
-    """Returns a JSON object. Raises ``ValueError`` if two keys become the same string."""
+    """Builds a dict with string keys. Raises ``ValueError`` if two keys become the same string."""
     members = dict[str, Any]()
     for key, member in pairs:
         name = str(key).lower() if isinstance(key, bool) else str(key)

@@ -23,7 +23,7 @@ _DEPTH_MAX = 8  # limits the search, because a library's models can nest thousan
 
 
 class LostField(TypeError):
-    """Serializing this type would lose a field, or the type of a field."""
+    """Raised when serializing a type would drop a field or lose the field's type."""
 
 
 def annotations_of(owner: Any) -> dict[str, Any]:
@@ -91,7 +91,7 @@ def has_part(
     is_sought: Callable[[Any], bool],
     fields_of: Callable[[type[Any]], Mapping[str, Any]] = annotations_of,
 ) -> bool:
-    """Returns whether ``is_sought`` is true for a type, or for any of its arguments or fields."""
+    """Returns whether ``is_sought`` is true for a type or any nested argument or field type."""
     parts, known = [hint], set[type[Any]]()
     for _ in range(_DEPTH_MAX):
         if any(map(is_sought, parts)):

@@ -88,7 +88,7 @@ def with_all_numbers(value: Any, content: bytes) -> bytes:
 
 
 def decode_all_numbers(hint: Any, data: bytes, failure: msgspec.DecodeError) -> Any:
-    """Decodes JSON in which NaN and infinity may occur."""
+    """Decodes JSON that msgspec rejected with ``failure``, this time allowing NaN and infinity."""
     try:
         return msgspec.convert(json.loads(data), hint, str_keys=True, dec_hook=decode_custom)
     except msgspec.ValidationError as error:
@@ -102,7 +102,7 @@ def dump_json(document: Any) -> bytes:
 
 
 def split_object(data: bytes) -> dict[str, bytes]:
-    """Returns the fields of a JSON object, each as JSON.
+    """Splits a JSON object into a mapping from field names to their serialized values.
 
     Raises:
         ValueError: The data isn't a JSON object.

@@ -47,7 +47,7 @@ def add_marker(content: bytes, marker: bytes) -> bytes:
 
 
 def marker_of(content: bytes) -> bytes | None:
-    """Returns the marker for ``bytes`` in a JSON value, or None if it has none."""
+    """Returns the marker that records how a JSON value's ``bytes`` were written, if any."""
     at = content[:1] in _BRACKETS
     found = content[at : at + 2]
     return found if found in (BASE64, TEXT, URL_SAFE) else None

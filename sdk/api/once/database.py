@@ -1,4 +1,4 @@
-"""The base class for database adapters, and the error that rejects a ``once`` step."""
+"""The interface between ``once`` steps and database libraries."""
 
 import inspect
 from collections.abc import Callable
@@ -78,11 +78,11 @@ class Database:
         raise NotImplementedError
 
     def execute(self, statement: str, *values: Any) -> Any:
-        """Runs a statement with ``{}`` placeholders for the values, and returns a ``Result``."""
+        """Runs a SQL statement with ``{}`` placeholders for ``values``. Returns a ``Result``."""
         raise NotImplementedError
 
     def watch(self, guard: "Guard") -> AbstractContextManager[object]:
-        """Returns a context manager that passes statements to the guard.
+        """Returns a context manager that passes each SQL statement to the guard for checking.
 
         Adapters that use global hooks don't need to override this.
         """

@@ -221,12 +221,12 @@ def check_enqueue(path: str) -> None:
 
 
 def check_message(description: str) -> None:
-    """Like ``check_enqueue``, for a client's send or signal."""
+    """Like ``check_enqueue``, but for a client's send or signal."""
     _refuse_other_library(_SENDS.format(description))
 
 
 def find_step_connection() -> Any:
-    """Returns the Django connection of the running ``once`` step, or None if there is none."""
+    """Returns the running ``once`` step's Django connection, if any."""
     guard = current_guard()
     if guard is None or not isinstance(guard.database, DjangoDatabase):
         return None

@@ -1,4 +1,4 @@
-"""Protects a ``once`` step's transaction by checking each statement before it runs.
+"""Protects a ``once`` step's transaction by checking each SQL statement before it runs.
 
 A check at the end would be too late for a ``COMMIT`` or a write to another database. The guard
 catches mistakes, and is not a sandbox.
@@ -66,7 +66,7 @@ class TransactionLost(Refused):
 
 
 class Guard:
-    """Rejects statements that would end a step's transaction or write outside it.
+    """Rejects SQL statements that would end a step's transaction or write outside it.
 
     The guard remembers the error, so the step is rolled back even if the function catches it.
     """
@@ -79,7 +79,7 @@ class Guard:
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Checks the block's statements, and that the transaction is still open at its end."""
+        """Checks all SQL run in the block, then verifies that the transaction is still open."""
         _install_hooks()
         token, self.is_active = _current.set(self), True
         try:
@@ -98,7 +98,7 @@ class Guard:
             raise self._refusal
 
     def check(self, sql: str) -> None:
-        """Checks a statement on the step's connection."""
+        """Raises ``Refused`` if ``sql`` isn't safe to run in the step's transaction."""
         self.check_open()
         dialect = self.database.dialect
         for statement in statements.split(sql, dialect):
@@ -110,7 +110,7 @@ class Guard:
                 self._check_engine(*target)
 
     def check_other(self, sql: str, dialect: str, place: str) -> None:
-        """Checks a statement on any other connection, which may only read."""
+        """Raises ``Refused`` if ``sql``, running on another connection, is an unsafe write."""
         if any(map(statements.is_write, statements.split(sql, dialect))) and not is_repeatable():
             self.check_open()
             self.refuse(ELSEWHERE.format(place))

@@ -35,7 +35,7 @@ _log = logging.getLogger("perdure.handlers")
 
 
 class WrongConnection(Refused, TypeError):
-    """The ``once`` function returned something that the step can't use."""
+    """Raised when the ``once`` function doesn't return a connection that the step can use."""
 
 
 class Opener(NamedTuple):
@@ -127,7 +127,7 @@ async def transact(database: Database, work: Callable[[], Awaitable[T]], *, comm
 
 
 def run_blocking(work: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine that never suspends, because its library is synchronous."""
+    """Runs a coroutine without an event loop. Raises ``TypeError`` if it suspends."""
     try:
         work.send(None)
     except StopIteration as stop:

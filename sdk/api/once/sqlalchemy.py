@@ -145,7 +145,10 @@ def enter(session: Any) -> Any:
 
 
 def define_table(metadata: Any, index: str, schema: str | None) -> Any:
-    """Adds the table that ``create_step_table`` would create to the metadata, and returns it."""
+    """Adds the ``perdure_steps`` table to ``metadata`` and returns it.
+
+    The definition matches the one used by ``create_step_table``.
+    """
     from sqlalchemy.dialects.mysql import LONGBLOB  # importing a dialect is slow
 
     schema = schema or metadata.schema

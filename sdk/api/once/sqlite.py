@@ -70,9 +70,10 @@ def enter(connection: Any) -> Any:
 
 
 def begin_writing(database: Database, connection: Any) -> None:
-    """Begins a real transaction in SQLite, whichever library has opened the connection.
+    """Begins a SQLite write transaction, regardless of which library opened the connection.
 
-    It takes the write lock, because a transaction that reads first may fail at its first write.
+    The write lock is acquired immediately, because a transaction that reads first may fail at its
+    first write.
     """
     if not connection.in_transaction:
         database.execute("begin immediate")

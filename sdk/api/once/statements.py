@@ -40,7 +40,7 @@ _TARGET = re.compile(
 
 
 def to_text(query: Any, connection: Any) -> str:
-    """Returns the SQL of a query in any of the forms that psycopg and psycopg2 accept."""
+    """Converts any query object accepted by psycopg or psycopg2 to a SQL string."""
     if hasattr(query, "as_string"):
         query = query.as_string(connection)
     elif hasattr(query, "strings"):  # a template string
@@ -49,7 +49,7 @@ def to_text(query: Any, connection: Any) -> str:
 
 
 def split(sql: str, dialect: str) -> Iterator[str]:
-    """Yields the statements in a string, without their comments and string literals."""
+    """Splits ``sql`` into statements, stripping comments and string literals."""
     literals = _MYSQL_LITERALS if dialect == "mysql" else _LITERALS
     bare = literals.sub(lambda found: (found["name"] or " ").replace(";", ""), sql)
     is_in_body = False  # END in a trigger, function or block doesn't end the transaction
@@ -63,7 +63,10 @@ def split(sql: str, dialect: str) -> Iterator[str]:
 
 
 def find_control(statement: str, dialect: str) -> str | None:
-    """Returns the keyword of a statement that begins or ends a transaction, even implicitly."""
+    """Returns the statement's first keyword if it begins or ends a transaction, or else None.
+
+    This includes statements that cause an implicit commit in MySQL.
+    """
     statement = statement.lower()
     if _CONTROL.match(statement) or (
         dialect == "mysql" and _MYSQL_IMPLICIT_COMMIT.match(statement)

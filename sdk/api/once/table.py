@@ -47,7 +47,7 @@ def create_step_table(connect: Connect) -> Any:
 
 
 def step_table(metadata: Any, *, schema: str | None = None) -> Any:
-    """Adds the ``perdure_steps`` table that ``once`` steps need to your SQLAlchemy metadata.
+    """Adds the ``perdure_steps`` table, which ``once`` steps need, to your SQLAlchemy metadata.
 
     Alembic and ``metadata.create_all`` then manage it like your own tables:
 
