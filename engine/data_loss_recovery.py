@@ -163,7 +163,7 @@ def partitions_to_query(store: PartitionStore, partition_count: int) -> dict[int
 
 
 def request_results(context: ApplyContext, command: RequestResults) -> None:
-    """Requests the missing results of a batch of invocations from the affected partitions."""
+    """Asks the affected partitions for any results that the given invocations still await."""
     partitions = partitions_to_query(context.store, context.partition_count)
     for caller in command.ids:
         for message in _requests_of(context, caller):
@@ -176,7 +176,7 @@ def request_results(context: ApplyContext, command: RequestResults) -> None:
 
 
 def _requests_of(context: ApplyContext, caller: InvocationId) -> Iterable[RequestResult | Attach]:
-    """Returns requests for all results that an invocation or a schedule waits for."""
+    """Returns a request for each result that an invocation or schedule is waiting for."""
     if is_schedule_address(caller):
         return request_run_results(context, caller)
     row = context.store.invocations.get(caller)
@@ -249,7 +249,7 @@ def _is_run_of_another(spec: Spec, request: RequestResult) -> bool:
 def _missing_results(
     context: ApplyContext, caller: InvocationId, spec: Spec
 ) -> Iterator[RequestResult | Attach]:
-    """Yields requests for all results that the invocation waits for."""
+    """Yields a request for each result that ``caller`` is still waiting for."""
     for _, entry in context.store.journal.scan(caller):
         for request in (
             _result_request(context, caller, spec, entry),

@@ -80,12 +80,12 @@ def is_selected(spec: Spec, selector: bytes, label: str) -> bool:
 
 
 def caller_of(spec: Spec) -> InvocationId | None:
-    """Returns the calling invocation, if any. Its journal contains a copy of the input."""
+    """Returns the caller's id, if any. The caller's journal contains a copy of the input."""
     return spec.source.invocation if spec.source.kind in FROM_SERVICES else None
 
 
 def calls_of(store: PartitionStore, target: InvocationId) -> dict[bytes, CallerSink]:
-    """Returns the calls that share an unfinished invocation, by their suffix in ``attachers``."""
+    """Returns the calls sharing an unfinished invocation, keyed by their ``attachers`` suffix."""
     return {
         suffix: sink
         for suffix, sink in store.attachers.scan(target)
@@ -108,7 +108,7 @@ def completed_promises(store: PartitionStore, target: InvocationId) -> list[str]
 
 
 def has_workflow_started(store: PartitionStore, spec: Spec) -> bool:
-    """Returns whether the workflow that an invocation calls may have read its promises."""
+    """Returns whether the target workflow has started, and so may have read its promises."""
     group = object_of(spec)
     return any(
         row.spec.target.kind == HandlerKind.WORKFLOW_RUN
@@ -273,7 +273,7 @@ def _forward(
 
 
 def _erase_promises(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
-    """Deletes the promises that a call has completed, unless the workflow may depend on them."""
+    """Deletes the promises completed by an invocation, unless the workflow may depend on them."""
     names = completed_promises(context.store, target)
     if not names or is_superseded(context.store, target, spec):
         return

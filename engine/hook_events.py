@@ -102,7 +102,10 @@ def describe(
 
 
 def with_payload(details: EventDetails, name: str, payload: bytes) -> EventDetails:
-    """Adds the ``input`` or ``result`` payload to an event, unless it is too large."""
+    """Returns a copy of ``details`` with the ``input`` or ``result`` payload added.
+
+    An oversized payload is omitted, and its name is listed in ``left_out``.
+    """
     if len(payload) > HOOK_PAYLOAD_BYTES_MAX:
         return msgspec.structs.replace(details, left_out=(*details.left_out, name))
     try:

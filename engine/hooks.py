@@ -125,12 +125,12 @@ def make_call(
 
 
 def event_headers(name: str) -> list[tuple[str, str]]:
-    """Returns the headers of a hook's calls."""
+    """Returns the headers to send with each call to the named hook."""
     return [("content-type", "application/cloudevents+json"), (HOOK_HEADER, name)]
 
 
 def encode_event(event: CloudEvent) -> bytes:
-    """Returns an event as JSON."""
+    """Encodes an event as JSON."""
     return msgspec.json.encode(event)
 
 

@@ -1,4 +1,4 @@
-"""The state of virtual objects and workflows, and workflow promises."""
+"""Reads and writes virtual object state, workflow state and workflow promises."""
 
 import base64
 import hashlib
@@ -139,7 +139,10 @@ def complete_promise(context: ApplyContext, group: bytes, name: str, result: Res
 
 
 def complete_pending_promise(context: ApplyContext, command: CompletePromise) -> OperatorResult:
-    """Completes a promise for an operator, provided that the workflow has requested it."""
+    """Completes a promise at an operator's request.
+
+    Returns ``NOT_FOUND`` if the workflow hasn't asked for the promise yet.
+    """
     group = object_group(command.service, command.key)
     if context.store.promises.get(group, text_suffix(command.name)) is None:
         return OperatorResult.NOT_FOUND
@@ -148,7 +151,7 @@ def complete_pending_promise(context: ApplyContext, command: CompletePromise) ->
 
 
 def drop_object(store: PartitionStore, group: bytes) -> None:
-    """Deletes the state of an object or workflow, its promises and their listeners."""
+    """Deletes an object's or workflow's state, promises and promise listeners."""
     store.state.clear(group)
     for suffix, promise in store.promises.scan(group):
         if promise.result is None:

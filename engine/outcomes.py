@@ -86,7 +86,7 @@ def cancellation_of(
 def is_expired(store: PartitionStore, invocation: InvocationId, spec: Spec) -> bool:
     """Returns whether an unfinished invocation's deadline has passed.
 
-    The deadline's timer exists from acceptance until it fires or the invocation ends.
+    The deadline timer is set when the invocation is accepted, so a missing timer must have fired.
     """
     if not spec.deadline_ms:
         return False

@@ -173,7 +173,7 @@ def is_current(row: Schedule, plan: SchedulePlan) -> bool:
 
 
 def has_run(row: Schedule, planned_ms: int) -> bool:
-    """Returns whether the schedule has already had its run for the time ``planned_ms``.
+    """Returns whether the run planned for ``planned_ms`` has already happened.
 
     This can be true of a future time if an earlier leader's clock was ahead.
     """
@@ -206,7 +206,7 @@ def end_run(context: ApplyContext, command: Complete) -> None:
 
 
 def request_run_results(context: ApplyContext, address: InvocationId) -> list[RequestResult]:
-    """Returns requests for the results of a schedule's active runs after data loss.
+    """Builds a result request for each of a schedule's active runs, to recover from data loss.
 
     A run that was lost counts as failed.
     """
@@ -328,7 +328,7 @@ class Runs:
         return tuple(spans)
 
     def pause(self, reason: str) -> None:
-        """Stops planning new runs and starting queued ones."""
+        """Pauses the schedule, so that no runs are planned and no queued runs start."""
         self._set_times(self._row.planned_until_ms, 0, 0, "")
         self._row = msgspec.structs.replace(
             self._row, paused_at_ms=self._context.now_ms, pause_reason=reason

@@ -1,11 +1,12 @@
 """Exactly-once ingestion from external sources, such as Kafka topics.
 
-A single log record both starts the invocations and advances the part's read position. It takes
-effect only if the stored position is still the one that the reader started from (F-4), so late or
-duplicate proposals and proposals from a former leader are ignored.
+A single log record both starts the invocations and advances the source partition's read position.
+It takes effect only if the stored position is still the one that the reader started from (F-4), so
+late or duplicate proposals and proposals from a former leader are ignored.
 
 Backpressure is based on sampling. Some invocations, the *samples*, report their completion to the
-part, and the leader uses them to estimate how many invocations are still unfinished.
+source partition's row, and the leader uses them to estimate how many invocations are still
+unfinished.
 """
 
 import msgspec
@@ -86,7 +87,7 @@ def _count_samples(command: Ingest, era: int) -> int:
 
 
 def is_stopped(row: SourcePartition, subscription: Subscription) -> bool:
-    """Returns whether reading has stopped until an operator changes the subscription."""
+    """Returns whether reading has stopped. It resumes when an operator changes the subscription."""
     return row.stop_version == subscription.version
 
 

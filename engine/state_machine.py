@@ -205,7 +205,7 @@ def _reject_order(store: PartitionStore, lsn: int, epoch: int) -> None:
 
 
 def _start_waiting(context: ApplyContext, tree: PoolTree) -> None:
-    """Starts the invocations that pools now have slots for, and applies any resulting messages."""
+    """Starts any queued invocations that can now get a slot, and applies the resulting messages."""
     messages = context.local_messages
     applied = len(messages)
     pools.start_waiting(context, tree)

@@ -120,7 +120,7 @@ ATTEMPT_HISTORIES = 7
 
 
 def version_of_release(release: str) -> int:
-    """Returns the latest version that a release such as "0.5.1" supports, or 1 if unknown."""
+    """Returns the latest apply version supported by a release such as "0.5.1", or 1 if unknown."""
     numbers = _minor_release(release)
     return max((v for v, first in VERSIONS.items() if _minor_release(first) <= numbers), default=1)
 

@@ -1,7 +1,7 @@
 """The minimum apply version that each command requires.
 
-A command must not be logged earlier, because older releases would fail to decode it or would ignore
-its newer fields.
+A command must not be logged until the partition has reached that version, because older releases
+would fail to decode the command or would ignore its newer fields.
 """
 
 from collections.abc import Iterable

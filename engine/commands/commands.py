@@ -33,7 +33,10 @@ RECORD_KIND_COMMAND = 2
 
 
 class Announce(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """The first record of a segment. Its writer becomes the leader on applying it."""
+    """Announces a new leader in the first record of a log segment.
+
+    The node that wrote the record becomes the leader once it has applied the record.
+    """
 
     epoch: int
     node: int
@@ -85,7 +88,7 @@ class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
 
 
 class Effects(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """An attempt's effects, in order. ``pin`` is stored with the first journal entry."""
+    """Applies an attempt's effects in order. ``pin`` is stored with the first journal entry."""
 
     id: InvocationId
     session: int
@@ -174,7 +177,7 @@ class Cancel(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
 
 
 class Kill(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
-    """Ends an invocation and the invocations that it called."""
+    """Forcibly ends an invocation and its callees."""
 
     id: InvocationId
 
@@ -204,7 +207,7 @@ class PatchState(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False)
 
 
 class TrimOutbox(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
-    """Deletes outbox messages that another partition has applied, up to ``sequence``."""
+    """Deletes the outbox messages up to ``sequence``, once ``partition`` has applied them."""
 
     partition: int
     sequence: int
@@ -311,7 +314,7 @@ class SkipMessages(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=Fals
 
 
 class RequestResults(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=False):
-    """Requests the missing results of a batch of invocations after data loss."""
+    """Requests any results that the given invocations are still waiting for after data loss."""
 
     ids: tuple[InvocationId, ...]
     # In the final batch, the LSN since which all invocations have been processed. Otherwise 0.
@@ -344,7 +347,7 @@ class CompareTables(msgspec.Struct, frozen=True, array_like=True, tag=22, gc=Fal
 
 
 class CompletePromise(msgspec.Struct, frozen=True, array_like=True, tag=23, gc=False):
-    """Completes a workflow's pending promise for an operator. Requires apply version 2."""
+    """Completes a pending workflow promise at an operator's request. Requires apply version 2."""
 
     service: str
     key: str
@@ -365,7 +368,7 @@ class AdoptRules(msgspec.Struct, frozen=True, array_like=True, tag=32, gc=False)
 
 
 class PlannedRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A planned time of a schedule, and the call to make at that time."""
+    """One occurrence of a schedule: when it is due, and the call to make."""
 
     planned_ms: int
     # None if the time was missed, or if the call couldn't be built.
@@ -451,7 +454,7 @@ class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=52, gc=False):
 
 
 class LeaveInvocation(msgspec.Struct, frozen=True, array_like=True, tag=54, gc=False):
-    """Removes a caller's calls from a shared invocation, which ends if no others remain."""
+    """Detaches a caller from a shared invocation. The invocation ends if no other calls remain."""
 
     id: InvocationId
     caller: InvocationId

@@ -10,7 +10,7 @@ from perdure.engine.tables.journal import AttemptFailure, CallInfo
 
 
 class Append(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """The service has sent a command. ``call`` is set for Call and OneWayCall."""
+    """Appends a service's command to the journal. ``call`` is set for Call and OneWayCall."""
 
     type_code: int
     payload: bytes
@@ -111,7 +111,7 @@ class BindHost(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
 
 
 class SetLabels(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
-    """The handler has changed its labels. An empty value removes one."""
+    """The handler has changed its labels. An empty value removes the label."""
 
     changes: Labels
 
@@ -141,7 +141,7 @@ class RecordAttempt(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=Fal
 
 
 class RecordRetry(msgspec.Struct, frozen=True, array_like=True, tag=18, gc=False):
-    """Records in the handler's attempt history when its last failed attempt was retried."""
+    """Adds the retry time to the last failed attempt in the handler's attempt history."""
 
     started_at_ms: int
 

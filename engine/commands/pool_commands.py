@@ -83,7 +83,7 @@ class AcquirePermit(msgspec.Struct, frozen=True, array_like=True, tag=72, gc=Fal
 
 
 class GrantPermit(msgspec.Struct, frozen=True, array_like=True, tag=73, gc=False):
-    """The response to ``AcquirePermit``, once the pool's rate limit and holds allow the retry."""
+    """The response to ``AcquirePermit``, sent once no rate limit or hold blocks the retry."""
 
     id: InvocationId
     pool: str

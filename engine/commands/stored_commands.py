@@ -1,7 +1,7 @@
 """Encodes commands that are stored in rows, such as messages in the outbox.
 
-Replicas must store identical bytes, but a newer release appends fields to its structs. Until the
-apply version is raised, it therefore leaves out the fields that older releases don't have.
+Replicas must store identical bytes, but a newer release may have appended fields to a command. The
+encoder therefore omits the new fields until the apply version is raised.
 """
 
 import msgspec
@@ -24,7 +24,7 @@ _LAST_FIELDS: dict[type, dict[int, str]] = {
 
 
 def encode_stored_command(command: Command, apply_version: int) -> bytes:
-    """Encodes a command with the fields that it has in an apply version."""
+    """Encodes a command, omitting any fields added after ``apply_version``."""
     if apply_version == APPLY_VERSION:
         return encode_command(command)
     return msgspec.msgpack.encode(_as_of(command, apply_version))

@@ -37,7 +37,7 @@ class Producer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Opening(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The name and content type of a stream that is created by an invocation's first append."""
+    """The name and content type used to create a stream on an invocation's first append."""
 
     name: str
     content_type: str

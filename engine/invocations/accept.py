@@ -1,7 +1,7 @@
-"""The entry point of every call, and of every delayed call once it is due.
+"""Entry points for accepting a new call and for starting a delayed call once it is due.
 
-Most calls become an invocation of their own. A call with a unique key, or to a handler that
-debounces or batches, may share an invocation with other calls instead.
+Most calls get their own invocation. A call may instead share an invocation with other calls if it
+has a unique key, or if its handler uses debouncing or batching.
 """
 
 from msgspec.structs import replace

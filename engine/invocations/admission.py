@@ -41,7 +41,7 @@ from perdure.proto.frames import MessageType
 
 
 def accept(context: ApplyContext, command: Invoke) -> Accepted | Existing | Rejected:
-    """Creates the invocation, or returns the existing one with its id.
+    """Creates an invocation for a call, or returns ``Existing`` if the id is already in use.
 
     A call from a client is rejected if it would have to wait in a full queue.
     """
@@ -118,9 +118,9 @@ def start_or_queue(
     has_attachers: bool,
     before: Status | None = None,
 ) -> None:
-    """Starts the invocation, or queues it if another one holds its key's lock.
+    """Starts the invocation, or queues it if its key is locked by another invocation.
 
-    ``before`` is its previous status, or None if it is new.
+    ``before`` is the previous status, or None for a new invocation.
     """
     if spec.flow is not None and spec.flow.scope:
         _start_or_queue_in_scope(context, target, spec, has_attachers, before)
@@ -171,9 +171,9 @@ def start(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Starts an invocation that already holds its lock and its slots in its scope.
+    """Starts an invocation that has already acquired its key's lock and its scope's slots.
 
-    If it belongs to shared pools, it first requests slots from them.
+    If the invocation belongs to any shared pools, it must first request a slot from each.
     """
     if spec.flow is not None and spec.flow.pools:
         context.store.invocations.put(target, Inboxed(spec, has_attachers, 0, context.now_ms))
@@ -224,7 +224,7 @@ def add_early_notification(
 
 
 def first_progress(spec: Spec, has_attachers: bool, now_ms: int) -> Progress:
-    """Returns the progress of an invocation that starts now."""
+    """Returns the initial ``Progress`` for an invocation starting at ``now_ms``."""
     prefix = spec.prefix
     length, commands, pin = (
         (1, 1, None)
@@ -279,9 +279,9 @@ def _rerun_to_attach_to(
 ) -> InvocationId | None:
     """Returns the rerun that a duplicate call should attach to instead of ``known``, if any.
 
-    If ``known`` has failed and been rerun, a call that comes from a rerun too attaches to the
-    latest rerun of ``known``. Otherwise, a handler that uses a fixed idempotency key would get the
-    original failure every time it was rerun.
+    If ``known`` has failed and the duplicate call itself comes from a rerun, the call attaches to
+    the latest rerun of ``known``. Without this, a handler that uses a fixed idempotency key would
+    get the original failure every time it was rerun.
     """
     latest, row = None, known
     while command.source.lineage and isinstance(row, Completed) and not row.is_success:

@@ -80,7 +80,7 @@ _RUN_COMPLETION = int(MessageType.RUN_COMPLETION)
 
 
 def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale | NoOutput:
-    """Records the effects of an attempt if it belongs to the current session."""
+    """Applies an attempt's effects, or returns ``Stale`` if the attempt's session has ended."""
     row = context.store.invocations.get(command.id)
     # Effects can still arrive after their session has ended, for example after a kill.
     if not isinstance(row, Invoked) or row.session != command.session:

@@ -52,7 +52,7 @@ class Arrival(msgspec.Struct, frozen=True):
 
 
 class _ResumeNow(Exception):
-    """Raised if an indeterminate outcome matters, so that the SDK has to decide."""
+    """Raised when the result depends on an indeterminate node, which only the SDK can resolve."""
 
 
 _TakePending = Callable[[Future, list[State]], _Leaves]

@@ -34,7 +34,7 @@ def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]
 
 
 def keep_late(context: ApplyContext, target: InvocationId, row: Completed, signal: Signal) -> None:
-    """Stores an awakeable's result that arrived after its invocation ended, for a later rerun.
+    """Stores an awakeable result received after the invocation ended, so a rerun can use it.
 
     Only the first result for each awakeable is stored, and only if the journal still exists.
     """

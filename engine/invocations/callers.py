@@ -51,9 +51,9 @@ def send_result(end: Termination) -> None:
 
 
 def keep_if_waiting(rerun: RerunHandover) -> None:
-    """Clears the caller and the idempotency key for the rerun of a completed invocation.
+    """Clears the caller and the idempotency key when a completed invocation is rerun.
 
-    The rerun of an unfinished invocation keeps both, because its caller is still waiting.
+    An unfinished invocation keeps both, because its caller is still waiting.
     """
     if isinstance(rerun.row, Completed):
         rerun.set_spec(sink=None, idempotency_key=None)

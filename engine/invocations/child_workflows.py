@@ -25,7 +25,7 @@ _Call = pb.CallCommandMessage | pb.OneWayCallCommandMessage
 def identify_start(
     store: PartitionStore, caller: InvocationId, spec: Spec, start: Append
 ) -> Append:
-    """Returns a workflow call with its final id. Call this before journaling the call."""
+    """Returns ``start`` with the child workflow's final id. Must run before it is journaled."""
     call, message = start.call, _parse(start.type_code, start.payload)
     assert call is not None
     if message.HasField("idempotency_key"):

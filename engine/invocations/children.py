@@ -28,7 +28,7 @@ from perdure.proto.frames import MessageType as T
 def children(
     context: ApplyContext, target: InvocationId, progress: Progress
 ) -> Iterator[InvocationId]:
-    """Yields all invocations that were called, including one-way calls.
+    """Yields the id of each invocation called by ``target``, including through one-way calls.
 
     Debounced and batched calls are omitted, because their invocations may have other callers.
     """
@@ -46,7 +46,7 @@ def joined_invocations(context: ApplyContext, target: InvocationId) -> list[Invo
 
 
 def callees(entries: Iterable[Entry]) -> dict[int, InvocationId]:
-    """Returns the called invocations, by the id of the completion that reported them."""
+    """Returns the callee ids reported in the given journal entries, keyed by completion id."""
     reports = (entry for entry in entries if entry.type == T.CALL_INVOCATION_ID_COMPLETION)
     messages = (pb.NotificationMessage.FromString(entry.payload) for entry in reports)
     return {

@@ -1,8 +1,8 @@
-"""Lets callers leave an invocation that they share with others.
+"""Detaches individual callers from a shared invocation.
 
-When a handler is cancelled, its SDK sends the cancel signal to the invocation id of each of its
-calls. Debounced, batched and unique calls share that id with other callers. The cancelled handler
-therefore only leaves the shared invocation, which ends when its last caller has left.
+When a handler is cancelled, its SDK sends the cancel signal to every callee. A debounced, batched
+or unique callee may have other callers too. The cancelled handler therefore only leaves the shared
+invocation, which ends when its last caller has left.
 """
 
 from perdure.core.ids import InvocationId, parse_invocation_id

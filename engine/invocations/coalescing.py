@@ -80,7 +80,7 @@ def join_inputs(context: ApplyContext, shared: InvocationId) -> None:
 
 
 def forget_group(context: ApplyContext, shared: InvocationId, row: Scheduled) -> None:
-    """Deletes the group and the pending inputs of an invocation that starts or is cancelled."""
+    """Deletes a shared invocation's group and pending inputs when it starts or is cancelled."""
     context.store.coalescing_groups.delete(row.group)
     context.store.coalesced_inputs.clear(shared)
 

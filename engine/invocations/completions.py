@@ -99,7 +99,7 @@ def _receive_signal(
 
 
 def attach(context: ApplyContext, command: Attach) -> None:
-    """Sends the result of an invocation to a caller, now or when it ends."""
+    """Sends an invocation's result to a caller, either immediately or once the invocation ends."""
     row = context.store.invocations.get(command.id)
     sink = command.sink
     match row:
@@ -117,7 +117,7 @@ def attach(context: ApplyContext, command: Attach) -> None:
 
 
 def attach_workflow(context: ApplyContext, command: AttachWorkflow) -> None:
-    """Like ``attach``, for the invocation that a workflow's key refers to."""
+    """Like ``attach``, but looks up the invocation by workflow key."""
     target = resolve_key(context.store, command.key_id)
     if target is None:
         context.send(command.sink.caller, encode_completion(command.sink, NOT_FOUND))
@@ -173,7 +173,7 @@ def _wake(
 
 
 def is_adopted(spec: Spec, sink: CallerSink) -> bool:
-    """Returns whether a result is for a command that the current run kept from an earlier one."""
+    """Returns whether ``sink`` refers to a command inherited from an earlier run."""
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return any(sink.accepted_lsn == lsn and sink.completion_id <= last for lsn, last in adopted)
 

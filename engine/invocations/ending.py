@@ -77,7 +77,7 @@ def progress_of(context: ApplyContext, row: Scheduled | Inboxed | Started) -> Pr
 
 
 def purge(context: ApplyContext, target: InvocationId) -> OperatorResult:
-    """Deletes a completed invocation and, for a workflow's run, its state and promises."""
+    """Deletes a completed invocation. Purging a workflow also deletes its state and promises."""
     row = context.store.invocations.get(target)
     if not isinstance(row, Completed):
         return OperatorResult.NOT_FOUND if row is None else OperatorResult.NOT_COMPLETED

@@ -1,4 +1,4 @@
-"""Delivers signals with an idempotency key at most once to each invocation."""
+"""Deduplicates signals by idempotency key, so an invocation receives each at most once."""
 
 from perdure.engine.apply_context import ApplyContext
 from perdure.engine.commands.commands import SignalOnce

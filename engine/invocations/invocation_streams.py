@@ -1,4 +1,4 @@
-"""Streams that belong to an invocation, which are written by its attempts and closed when it ends.
+"""Streams owned by an invocation. They are written by its attempts and closed when it ends.
 
 The first append creates the stream and sets the invocation's ``has_attachers`` flag. An invocation
 that publishes nothing therefore needs no rows, and usually no scan for streams when it ends.
@@ -151,9 +151,10 @@ def _rewind(context: ApplyContext, key: bytes, messages: KeptMessages) -> None:
 
 
 def _copy(rerun: RerunHandover, messages: KeptMessages) -> None:
-    """Copies the kept messages to the new invocation.
+    """Copies the retained messages to the new invocation's stream.
 
-    A fork would keep the discarded messages stored even after the original has been erased.
+    The stream isn't forked, because a fork would keep the discarded messages in storage even after
+    the original invocation has been erased.
     """
     context, source = rerun.context, messages.stream
     writers = context.store.stream_writers
@@ -177,7 +178,7 @@ def _copy(rerun: RerunHandover, messages: KeptMessages) -> None:
 
 
 def _refuse_calls(rerun: RerunHandover, calls: list[str]) -> None:
-    """Prevents ``perdure.Streams`` calls that a rerun has discarded from appending later.
+    """Blocks late appends from the ``perdure.Streams`` calls discarded by a rerun.
 
     The calls are marked on the invocation's main stream, which is created if necessary. The marks
     apply to all of the invocation's streams.
@@ -214,7 +215,7 @@ def delete_unless_expired(removal: Removal) -> None:
 
 
 def delete(removal: Removal) -> None:
-    """Deletes the streams, which may have outlived the invocation's record."""
+    """Deletes an invocation's streams, even if its record is already gone."""
     drop_streams(removal.context, removal.id)
 
 

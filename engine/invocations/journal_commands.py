@@ -68,7 +68,7 @@ PROMISE_COMPLETED = Failure(409, "promise was already completed")
 
 
 class CommandContext(msgspec.Struct):
-    """The invocation whose commands are being applied."""
+    """The state needed to apply one invocation's journal commands."""
 
     context: ApplyContext
     id: InvocationId
@@ -85,7 +85,7 @@ class CommandContext(msgspec.Struct):
         return self.object_group
 
     def sink(self, completion_id: int, type_code: int) -> CallerSink:
-        """Returns the address for the result of an asynchronous command."""
+        """Returns the reply address for an asynchronous command's result."""
         return CallerSink(self.id, self.spec.accepted_lsn, completion_id, type_code)
 
 
@@ -358,10 +358,10 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
 
 
 def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: bool) -> bool:
-    """Cancels the invocation ``target``, or leaves it if other calls may share it.
+    """Cancels ``target``, or only detaches from it if other calls may share it.
 
-    Before apply version 7, only leaving is handled here. In the other case, this returns False, and
-    the caller must send the cancel signal itself.
+    Before apply version 7, this returns False for an unshared target, and the caller must send the
+    cancel signal itself.
     """
     context, suffix = invocation.context, joined_suffix(target)
     cancel_count = context.store.notifications.get(invocation.id, suffix)

@@ -165,7 +165,10 @@ class JournalWriter:
         )
 
     def set_pin(self, pin: Pin, *, is_requested: bool = False) -> None:
-        """Pins the invocation to a deployment. ``is_requested`` means that an operator chose it."""
+        """Pins the invocation to a deployment, and records the move if the deployment has changed.
+
+        ``is_requested`` is true if an operator chose the deployment.
+        """
         former = self.pin
         if (
             former is not None
@@ -186,7 +189,7 @@ def deliver_notification(
     entry: tuple[int, bytes],
     key: tuple[bytes, bool],
 ) -> None:
-    """Appends a notification, and resumes the invocation if it was waiting for it.
+    """Appends a notification, and resumes the invocation if this ends its wait.
 
     See ``JournalWriter.notify`` for ``entry`` and ``key``.
     """
@@ -252,9 +255,9 @@ def enter_shared_pools(
     counters: tuple[int, int] = (0, 0),
     needs_start: bool = False,
 ) -> None:
-    """Starts the session of an invocation that already holds any slots it needs in its scope.
+    """Requests slots from an invocation's shared pools, or starts its session if none are needed.
 
-    If it belongs to shared pools, it first requests slots from them.
+    The invocation must already hold any slots that it needs in its scope.
     """
     flow = row.spec.flow
     if flow is None or not flow.pools:
@@ -328,7 +331,7 @@ def relabel(store: PartitionStore, target: InvocationId, spec: Spec, labels: Lab
 
 
 def build_invoked_index(store: PartitionStore) -> None:
-    """Indexes the invocations that were invoked before apply version ``INVOKED_INDEX``."""
+    """Backfills the ``invoked`` index when the apply version reaches ``INVOKED_INDEX``."""
     lower = b""
     while rows := store.scan_statuses(Status.INVOKED, Status.INVOKED, lower, _SCAN_COUNT):
         for key, session in rows:
@@ -351,11 +354,11 @@ def _arrival(suffix: bytes, failed: bool) -> Arrival:
 
 
 def notification_lookup(store: PartitionStore, target: InvocationId, delivered: int) -> Lookup:
-    """Returns functions that look up notifications of an invocation.
+    """Returns a ``Lookup`` over an invocation's stored notifications.
 
-    Signals count only from journal index ``delivered`` onwards. The same signal may arrive several
-    times, and the attempt has already consumed those that it was sent. Counting them would make an
-    invocation that is waiting for the next signal resume in an endless loop.
+    Signals before journal index ``delivered`` are ignored. The same signal may arrive several
+    times, and the attempt has already consumed the earlier ones. If they counted, an invocation
+    waiting for the next signal would resume in an endless loop.
     """
     rows = store.notifications
 
@@ -378,7 +381,7 @@ def notification_lookup(store: PartitionStore, target: InvocationId, delivered: 
 
 
 def _truncated(failure: AttemptFailure) -> AttemptFailure:
-    """Returns the failure with its texts truncated to the size limit for events."""
+    """Truncates a failure's message, stack trace and command name to the limit for events."""
     limit = EVENT_TEXT_CHARACTERS_MAX
     name = failure.command_name
     longest = max(len(failure.message), len(failure.stacktrace), len(name or ""))

@@ -79,7 +79,7 @@ def retain(
 def retain_completed(
     journal: list[Entry], length: int, keeps_awakeables: bool
 ) -> list[Entry] | None:
-    """Returns the first ``length`` entries, and later completions of their commands.
+    """Returns the first ``length`` entries, plus any later entries that complete them.
 
     Returns None if a completion never arrived.
     """
@@ -152,7 +152,8 @@ def write_journal(
 ) -> None:
     """Writes a run's initial journal entries, and indexes the notifications among them.
 
-    Killing the new run also kills the calls in these entries only if ``owns_children`` is true.
+    If ``owns_children`` is true, killing the new run also kills the invocations called by these
+    entries.
     """
     gathered: set[int] = set()
     for index, entry in enumerate(entries):

@@ -1,8 +1,8 @@
 """Decides which stream messages a rerun retains.
 
-An item's chunk name normally identifies the step or call that published it. The exceptions are
-steps from other SDKs, and calls and unnamed chunks from release 0.6.0. Such calls are matched by
-content. Such steps are classified by position, and their messages are retained when in doubt.
+An item's chunk name normally identifies the step or call that published it. There are two
+exceptions. Calls from release 0.6.0 are matched by content. Unnamed chunks from that release and
+steps from other SDKs are classified by position, and are retained when in doubt.
 """
 
 from collections import deque
@@ -107,7 +107,7 @@ class KeptMessages:
         return not is_kept
 
     def kept_items(self) -> Iterator[StreamItem]:
-        """Yields the items that the rerun keeps, for a copy of the stream."""
+        """Yields the retained items, ready to be copied to the rerun's stream."""
         for position, item in scan_items(self._store, self.stream, 0):
             if position < self.stream.spec.settled or not self.is_discarded(position, item):
                 chunk = self._call_chunks.get(position)
@@ -180,7 +180,7 @@ def _calls(journal: list[Entry], cut: int) -> Iterator[tuple[str, _Call]]:
 
 
 def _payload_of(call: _Call) -> bytes:
-    """Returns the payload of the item that a call has appended."""
+    """Reconstructs the payload appended by a call. The result is empty if the input is invalid."""
     try:
         return b",".join(map(bytes, msgspec.json.decode(call.input, type=_AppendInput).messages))
     except (msgspec.DecodeError, RecursionError):

@@ -38,7 +38,7 @@ def take_key(rerun: RerunHandover) -> None:
 
 
 def release_key(end: Termination) -> None:
-    """Releases an ending invocation's unique key, and starts any invocation that waits for it."""
+    """Releases an invocation's unique key when it ends, and starts its successor, if any."""
     context, store, key = end.context, end.context.store, end.spec.unique
     holder = store.unique.get(key)
     invariant(holder is not None, "an unfinished invocation has its unique key", id=end.id)

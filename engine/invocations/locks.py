@@ -1,4 +1,4 @@
-"""Releases an invocation's object lock, or withdraws it from the queue that it is waiting in."""
+"""Releases object locks, and removes waiting invocations from their queues."""
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import invariant

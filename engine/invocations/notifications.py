@@ -23,18 +23,18 @@ _CONTENT_IN_VALUE = pb.Value.CONTENT_FIELD_NUMBER << 3 | 2
 
 
 def void(completion_id: int) -> bytes:
-    """Returns a completion without a value."""
+    """Encodes a completion without a value."""
     return pb.NotificationMessage(completion_id=completion_id, void=pb.Void()).SerializeToString()
 
 
 def value(completion_id: int, content: bytes) -> bytes:
-    """Returns a completion with a value."""
+    """Encodes a completion with the given value."""
     message = pb.NotificationMessage(completion_id=completion_id, value=pb.Value(content=content))
     return message.SerializeToString()
 
 
 def result(completion_id: int, outcome: Result) -> bytes:
-    """Returns a completion with the result of an invocation or promise, without stack traces."""
+    """Encodes an invocation's or promise's result as a completion, omitting stack traces."""
     if isinstance(outcome, Success):
         return value(completion_id, outcome.value)
     message = pb.NotificationMessage(completion_id=completion_id, failure=encode_failure(outcome))
@@ -47,13 +47,13 @@ def result_for(sink: CallerSink, outcome: Result) -> bytes:
 
 
 def invocation_id(completion_id: int, text: str) -> bytes:
-    """Returns the completion with the id of a called invocation."""
+    """Encodes the completion that reports a callee's invocation id."""
     message = pb.NotificationMessage(completion_id=completion_id, invocation_id=text)
     return message.SerializeToString()
 
 
 def state_keys(completion_id: int, keys: list[bytes]) -> bytes:
-    """Returns a completion with the given state keys. The field is set even if it's empty."""
+    """Encodes a completion that lists state keys. ``state_keys`` is set even for an empty list."""
     message = pb.NotificationMessage(
         completion_id=completion_id, state_keys=pb.StateKeys(keys=keys)
     )
@@ -119,7 +119,7 @@ def output_result(payload: bytes) -> Result | None:
 
 
 def output_ending(payload: bytes) -> Ending | None:
-    """Returns the ``Ending`` in an Output entry, or None if it has no valid one."""
+    """Decodes an Output entry's ``Ending``. Returns None if it is missing or invalid."""
     if not payload.startswith(ENDING_TAG):
         return None
     return decode_ending(pb.OutputCommandMessage.FromString(payload).ending)

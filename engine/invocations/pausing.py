@@ -68,7 +68,10 @@ def set_paused(
     failure: AttemptFailure | None,
     before: Status = Status.INVOKED,
 ) -> None:
-    """Changes the status to paused, and stores the reason as an event."""
+    """Marks an invocation as paused, and records the reason as an event.
+
+    If the invocation was running, its pool slots are released.
+    """
     journal.add_event(EventKind.PAUSED, failure)
     context.store.invocations.put(target, Paused(spec, journal.progress()))
     update_indexes(context.store, target, spec, before, Status.PAUSED)

@@ -115,9 +115,9 @@ def leave_queue(context: ApplyContext, target: InvocationId, row: Inboxed | Queu
 
 
 def start_waiting(context: ApplyContext, tree: PoolTree) -> None:
-    """Starts the queued invocations that can now run. Call this at the end of a record.
+    """Starts any queued invocations that can now run. Must be called at the end of a record.
 
-    If this sends messages within the partition, call it again after applying them.
+    If this function sends messages to its own partition, apply them and then call it again.
     """
     while tree.freed_locks:
         _pass_lock(context, tree, tree.freed_locks.pop(0))
@@ -134,7 +134,7 @@ def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
 def take_granted(
     context: ApplyContext, target: InvocationId, row: Inboxed | Queued, ticket: PoolTicket
 ) -> None:
-    """Handles a slot granted by a shared pool: requests the next slot, or starts running."""
+    """Handles a shared pool's grant by requesting the next slot or starting the invocation."""
     if request_next_slot(context, target, row.spec, ticket, is_new=isinstance(row, Inboxed)):
         return
     if isinstance(row, Inboxed):

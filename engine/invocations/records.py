@@ -109,7 +109,7 @@ def replace_journal(handover: Handover) -> None:
 
 
 def delete_journal(removal: Removal) -> None:
-    """Deletes the journal and its events and attempts."""
+    """Deletes an invocation's journal, diagnostic events and attempt histories."""
     removal.context.store.journal.clear(removal.id)
     removal.context.store.events.clear(removal.id)
     if removal.record is not None and removal.record.progress.has_attempt_history:

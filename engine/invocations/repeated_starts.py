@@ -22,7 +22,7 @@ def attach_or_refuse(
     call: Source,
     sink: CallerSink,
 ) -> None:
-    """Responds to a call that would start an existing workflow."""
+    """Attaches a duplicate start to the existing workflow, or fails the call."""
     reruns = call.lineage.reruns() if call.lineage is not None else ()
     _examine(context, workflow, sink, reruns, started_by.caller_lineage(), 0)
 

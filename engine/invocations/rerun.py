@@ -66,7 +66,7 @@ def rerun(context: ApplyContext, command: Rerun) -> Accepted | OperatorResult:
 
 
 def restart(context: ApplyContext, command: Restart) -> Accepted | OperatorResult:
-    """Restarts a completed invocation under a new id, or returns the reason why it can't."""
+    """Restarts a completed invocation under a new id, or returns why the restart was rejected."""
     store = context.store
     row = store.invocations.get(command.id)
     if row is None:

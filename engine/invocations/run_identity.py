@@ -47,7 +47,7 @@ def renew_after_kept_commands(rerun: RerunHandover) -> None:
 
 
 def next_run(context: ApplyContext, new_id: InvocationId, before: Run, last_command: int) -> Run:
-    """Returns the identity of a run that retains the commands up to ``last_command``."""
+    """Builds the ``Run`` that follows ``before``, retaining commands up to ``last_command``."""
     retained: list[Retained] = []
     covered = 0
     for part in (*before.retained, Retained(last_command, before.seed, before.last_awakeable)):

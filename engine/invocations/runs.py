@@ -1,4 +1,4 @@
-"""Starts every run of an invocation after the first.
+"""Starts an invocation's next run, for both reruns and ``continue_as_new``.
 
 ``continuation.py`` and ``rerun.py`` choose the new run's journal entries. The table in
 ``transitions.py`` determines everything else that carries over from one run to the next.

@@ -157,7 +157,7 @@ def is_superseded(store: PartitionStore, invocation: InvocationId, spec: Spec) -
 
 
 def hand_over(rerun: RerunHandover) -> None:
-    """Updates the rows that bulk retries rely on when an invocation is rerun.
+    """Updates the call records when an invocation is rerun. Bulk retries rely on these records.
 
     A rerun under the same id records the calls that it will make again. A rerun under a new id
     becomes the latest invocation with its unique key, if it has one.
@@ -209,7 +209,10 @@ def _expire_after(context: ApplyContext, call: InvocationId, delay_ms: int) -> N
 def _set_latest(
     context: ApplyContext, invocation: InvocationId, unique_key: bytes, is_replacing: bool
 ) -> InvocationId | None:
-    """Records the latest invocation with a unique key. Returns the one that it supersedes."""
+    """Records the latest invocation for a unique key, and returns the previous one, if any.
+
+    Only the ``replace`` policy is tracked. With any other policy, the key's entry is deleted.
+    """
     joined, key = context.store.joined, _latest_key(invocation, unique_key)
     previous = joined.get(key)
     if is_replacing:

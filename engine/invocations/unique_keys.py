@@ -30,7 +30,11 @@ CALLS_ITSELF = Failure(409, "an invocation can't wait for a call with its own un
 def accept_unique_call(
     context: ApplyContext, command: Invoke, options: CoalescingOptions
 ) -> Accepted | Existing | Rejected:
-    """Accepts a call with a unique key: it takes the key, or joins or replaces its holder."""
+    """Accepts a call with a unique key.
+
+    If the key is free, the call acquires it. Otherwise, the call joins or replaces the key's
+    holder.
+    """
     store = context.store
     known = find_joined(store, command.id)
     if known is None and store.invocations.get(command.id) is not None:

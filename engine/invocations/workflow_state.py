@@ -48,7 +48,7 @@ def save_initial_values(
 
 
 def commit(handover: ContinueHandover) -> None:
-    """Makes the current state and promises the earliest point that a rerun can go back to."""
+    """Discards a workflow's saved initial state, so reruns can't roll back past this point."""
     if handover.spec.target.kind == HandlerKind.WORKFLOW_RUN and handover.run.continued_lsn:
         handover.context.store.initial_state.clear(handover.id)
 
@@ -85,7 +85,7 @@ def delete(removal: Removal) -> None:
 
 
 def drop_workflow(context: ApplyContext, target: InvocationId, spec: Spec) -> None:
-    """Deletes the state and promises that belong to an invocation, if it is a workflow's run."""
+    """Deletes a workflow's state and promises. Does nothing for other kinds of invocation."""
     if spec.target.kind == HandlerKind.WORKFLOW_RUN:
         if not is_superseded(context.store, target, spec):
             objects.drop_object(context.store, context.object_of(spec))
@@ -133,7 +133,7 @@ def roll_back_state(
 def roll_back_promises(
     context: ApplyContext, group: bytes, journal: list[Entry], cut: int, continued_lsn: int
 ) -> None:
-    """Deletes the results of promises that the run used only from journal index ``cut`` onwards.
+    """Deletes the result of each promise first used at or after journal index ``cut``.
 
     Results from before the workflow continued as new belong to its earlier runs, and are kept.
     """

@@ -37,7 +37,7 @@ NO_OBJECT = object_group("", "")
 
 
 def resolve_key(store: PartitionStore, key_id: InvocationId) -> InvocationId | None:
-    """Returns the id of the latest workflow with a key, or None if there is none.
+    """Returns the id of the latest workflow with the given key, or None.
 
     ``key_id`` is the result of ``key_id_of`` for that key.
     """
@@ -48,7 +48,7 @@ def resolve_key(store: PartitionStore, key_id: InvocationId) -> InvocationId | N
 
 
 def key_id_of(target: Target, flow: FlowControl | None) -> InvocationId:
-    """Returns the id that is derived from the key of a workflow."""
+    """Derives an invocation id from a workflow's service, key and scope."""
     scope = flow.scope if flow is not None else ""
     return workflow_invocation_id(target.service, target.key or "", scope or None)
 
@@ -74,9 +74,10 @@ def is_superseded(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
 
 
 def group_in_latest_use(store: PartitionStore, key_id: InvocationId, group: bytes) -> bytes:
-    """Makes the digest of a unique key or coalescing group specific to a key's latest workflow.
+    """Scopes a unique key or coalescing group to the latest workflow with the given key.
 
-    This stops a call from joining an invocation that belongs to an earlier workflow with that key.
+    Returns the digest to use instead of ``group``. This stops a call from joining an invocation
+    that belongs to an earlier workflow with the same key.
     """
     use = store.workflow_uses.get(latest_key(key_id))
     if use is None or not use.lsn:  # an adopted use keeps the groups that it already has
@@ -90,7 +91,7 @@ def is_reserved(store: PartitionStore, spec: Spec) -> bool:
 
 
 def adopt(store: PartitionStore, key_id: InvocationId) -> None:
-    """Creates the missing ``Use`` rows for a completed workflow from before reuse was enabled."""
+    """Backfills the ``Use`` rows of a completed workflow that predates key reuse."""
     latest = resolve_key(store, key_id)
     if latest == key_id and isinstance(store.invocations.get(key_id), Completed):
         use = Use(key_id, 0)
@@ -145,7 +146,7 @@ def has_use_ended(store: PartitionStore, id: InvocationId, spec: Spec) -> bool:
 
 
 def reject_pending_promises(context: ApplyContext, group: bytes) -> None:
-    """Fails all waits for promises that can no longer be completed."""
+    """Deletes a workflow's pending promises, and fails their waiters with ``NOT_RUNNING``."""
     store = context.store
     for suffix, promise in store.promises.scan(group):
         if promise.result is None:

@@ -85,7 +85,7 @@ class PoolTree:
         return True
 
     def keep_slot(self, pools: tuple[bytes, ...]) -> None:
-        """Counts an invocation that is already running, even if this exceeds a limit."""
+        """Takes slots for an invocation that is already running, even if this exceeds a limit."""
         for pool in pools:
             self._occupy(pool, self._store.pools.get(pool) or EMPTY, is_new=False)
             self.refresh(pool)
@@ -147,7 +147,7 @@ class PoolTree:
         return not is_new or _is_free(store, lock_of_queue(queue))
 
     def _occupy(self, pool: bytes, row: Pool, is_new: bool, slots: int = 1) -> None:
-        """Takes ``slots`` slots in a pool and, if ``is_new``, counts towards its rate limit.
+        """Takes slots in a pool. If ``is_new`` is true, also charges one start to the rate limit.
 
         ``slots`` is 0 for a step retry, because the invocation already has a slot.
         """
@@ -221,9 +221,9 @@ class PoolTree:
             self.refresh(queue)
 
     def refresh(self, key: bytes) -> None:
-        """Adds a branch to its parent's FIFOs or removes it, depending on what it can start now.
+        """Updates a branch's entries in its parent's FIFOs to match the work that it can start now.
 
-        If that changes anything, the parent is refreshed too, and so on up to the root.
+        Any change is propagated up to the root.
         """
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
@@ -250,7 +250,7 @@ class PoolTree:
         self.refresh(pool)
 
     def forget(self, pool: bytes) -> None:
-        """Deletes a pool's rate limiter state and hold, unless invocations run or wait in it."""
+        """Resets a pool's rate limiter and lifts any hold, provided that the pool is idle."""
         row = self._store.pools.get(pool)
         if row is None or row.usage or row.waiting:
             return
@@ -350,9 +350,10 @@ class PoolTree:
         return None
 
     def _startable(self, key: bytes, row: Pool) -> tuple[int, ...]:
-        """Returns the numbers of the parent's FIFOs that a branch should be queued in.
+        """Returns which of its parent's FIFOs a branch should be queued in.
 
-        There is one for each priority and kind of work that the branch could start now.
+        Each FIFO number identifies a priority level and a kind of work that the branch could start
+        now.
         """
         if not row.lines or row.held_until_ms:
             return ()
@@ -537,7 +538,7 @@ def _is_free(store: PartitionStore, lock: bytes | None) -> bool:
 
 
 def _held(row: Pool) -> tuple[int, ...]:
-    """Returns the numbers of the parent's FIFOs that a branch is currently queued in."""
+    """Returns which of its parent's FIFOs a branch is currently queued in. See ``_startable``."""
     if not row.turns:
         return (PRIORITY_DEFAULT,) if row.turn else ()
     numbers = [number for number, _ in row.turns]
@@ -545,7 +546,10 @@ def _held(row: Pool) -> tuple[int, ...]:
 
 
 def _next_line(row: Pool, priority: int, numbers: tuple[int, ...]) -> FifoRange:
-    """Returns the FIFO with the oldest first entry, among ``numbers`` that have this priority."""
+    """Returns the FIFO whose first entry has waited longest.
+
+    Only FIFOs that have the given priority and are listed in ``numbers`` are considered.
+    """
     lines = [
         line
         for line in row.lines

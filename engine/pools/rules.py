@@ -36,12 +36,12 @@ def limit_of(ruleset: RuleTable, pool: bytes) -> int | None:
 
 
 def is_rate_limited(ruleset: RuleTable, flow: FlowControl) -> bool:
-    """Returns whether any pool of an invocation has a rate limit."""
+    """Returns whether any of an invocation's pools has a rate limit."""
     return any(has_rate_limit(ruleset, pool) for pool in innermost_pools(flow))
 
 
 def has_rate_limit(ruleset: RuleTable, pool: str) -> bool:
-    """Returns whether a pool, or one that contains it, has a rate limit."""
+    """Returns whether a pool or any of its ancestors has a rate limit."""
     matches = (rule_of(ruleset, each) for each in path_of(pool))
     return any(matched is not None and matched[1].rate is not None for matched in matches)
 

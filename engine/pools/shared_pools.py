@@ -216,7 +216,7 @@ def remove_member(context: ApplyContext, key: bytes, member: PoolMember) -> None
 
 
 def grant_slot(context: ApplyContext, root: bytes, id: InvocationId) -> None:
-    """Gives a slot to an invocation that has just left its queue in a shared pool."""
+    """Marks a dequeued pool member as running, and sends it a ``SlotDecision``."""
     key = member_key(root, id)
     member = context.store.pool_members.get(key)
     assert member is not None

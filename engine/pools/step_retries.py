@@ -1,8 +1,8 @@
-"""Applies pools' rate limits and holds to step retries within a running invocation.
+"""Throttles step retries when an invocation's pool is rate-limited or on hold.
 
 Before a worker retries a step, it requests a *permit* from the pool. The invocation already has its
 slots, so the permit is granted once the rate limit allows it and the pool isn't on hold. An
-invocation has at most one request in each pool, which is dropped when it leaves the pool. Repeating
+invocation has at most one request in each pool, and leaving the pool drops that request. Repeating
 a request that is still queued has no effect.
 """
 

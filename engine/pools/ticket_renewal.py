@@ -58,7 +58,7 @@ def continue_renewal(context: ApplyContext, target: InvocationId, reason: int, l
 
 
 def forget_members(context: ApplyContext, command: ForgetMembers) -> None:
-    """Removes all members that belong to a partition, which will then register them again."""
+    """Removes all pool members from the given partition, so that it can register them again."""
     members, lower = context.store.pool_members, b""
     while rows := members.scan(lower, POOLS_PER_RECORD_MAX):
         for key, member in rows:

@@ -33,7 +33,7 @@ _PAGE_ROWS = 16_384
 def next_break(
     context: ApplyContext, breaks: tuple[StreamRewrite, ...], position: int
 ) -> StreamRewrite:
-    """Returns a marker (a break) saying that a stream's content changes at ``position``.
+    """Creates a break, which tells readers that the content from ``position`` on has changed.
 
     The break's number is unique among all streams that ever had this name. It is based on the time,
     so it remains unique across partitions and after data loss. The LSN distinguishes records within
@@ -44,7 +44,7 @@ def next_break(
 
 
 def note_loss(context: ApplyContext, stream: Stream) -> Stream:
-    """Marks a stream as rewritten from its current end, before its first write after data loss.
+    """Returns the stream with a break added at its end, for the first write after data loss.
 
     Readers may have seen content that was lost, and new content will reuse its positions.
     """
@@ -55,9 +55,9 @@ def note_loss(context: ApplyContext, stream: Stream) -> Stream:
 
 
 def standing(stream: Stream, at: StreamRewrite) -> int:
-    """Returns the position up to which the content that a reader has seen is still valid.
+    """Returns the position up to which a reader's view of the stream is still valid.
 
-    ``at`` is the reader's offset. The result is less than ``at.position`` if content before it has
+    ``at`` is the reader's offset. The result is less than ``at.position`` if earlier content has
     since been removed, and is 0 if the offset belongs to an earlier stream with the same name.
     """
     position = at.position

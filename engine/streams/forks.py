@@ -39,7 +39,7 @@ from perdure.engine.tables.streams import (
 
 
 def fork(context: ApplyContext, command: ForkStream) -> None:
-    """Registers a fork with its source, and responds with the ranges that it inherits."""
+    """Registers a fork with its source, and sends the fork its inherited ranges or a rejection."""
     key = stream_key(command.origin.source)
     source = context.store.streams.get(key)
     result = _check(source, command)
@@ -67,7 +67,7 @@ def fork(context: ApplyContext, command: ForkStream) -> None:
 
 
 def fork_end(source: Stream, command: ForkStream) -> int:
-    """Returns the position up to which a fork inherits."""
+    """Returns the position in the source at which the fork's inherited content ends."""
     at = command.origin.at
     return (source.tail if at is None else at.position) + command.origin.further
 

@@ -121,8 +121,7 @@ def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
 def publish(context: ApplyContext, command: Publish, open_stream: OpenStream) -> Published:
     """Applies a batch of appends, each of which succeeds or fails independently.
 
-    Callers pass ``invocation_streams.open_stream`` as ``open_stream``. That module imports this
-    one.
+    ``open_stream`` is ``invocation_streams.open_stream``, passed in to avoid a circular import.
     """
     changed: dict[bytes, None] = {}
     outcomes: list[StreamOutcome] = []
@@ -199,7 +198,7 @@ def _append(context: ApplyContext, append: StreamAppend, open_stream: OpenStream
 
 
 def _call_of(context: ApplyContext, append: StreamAppend) -> str:
-    """Returns the id of the call to ``perdure.Streams`` that an append comes from, or ""."""
+    """Returns the id of the ``perdure.Streams`` call that made an append, or an empty string."""
     if append.edition != CALL_EDITION or append.accepted_lsn or append.producer is None:
         return ""
     return append.producer.name if context.store.apply_version >= LIFECYCLE else ""
@@ -335,7 +334,7 @@ def remove(context: ApplyContext, key: bytes, stream: Stream) -> None:
 
 
 def trim(context: ApplyContext, command: TrimStream) -> StreamOutcome:
-    """Drops the oldest items of a stream."""
+    """Deletes the stream items that end at or before ``command.position``."""
     key = stream_key(command.name)
     stream = context.store.streams.get(key)
     if stream is None or stream.spec.number != command.number:

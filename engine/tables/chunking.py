@@ -32,7 +32,7 @@ _CHILDREN_MAX = 60
 
 
 def split_value(value: bytes) -> tuple[bytes, dict[bytes, bytes]]:
-    """Returns the id of the root chunk of a non-empty value, and all its chunks by id.
+    """Splits a non-empty value into chunks. Returns the root's id and all chunks, keyed by id.
 
     An id is the chunk's height in the tree (one byte, 0 for a leaf) followed by its digest.
     """
@@ -62,7 +62,7 @@ def is_leaf(id: bytes) -> bool:
 
 
 def children_of(id: bytes, chunk: bytes) -> list[bytes]:
-    """Returns the ids of the children of an inner chunk, in order."""
+    """Returns an inner chunk's child ids, in order."""
     prefix = bytes([id[0] - 1])
     return [prefix + chunk[at : at + DIGEST_BYTES] for at in range(0, len(chunk), DIGEST_BYTES)]
 
@@ -76,7 +76,7 @@ def _leaves(value: bytes) -> Iterator[bytes]:
 
 
 def _leaf_end(value: bytes, start: int) -> int:
-    """Returns the offset at which the leaf chunk that begins at ``start`` ends.
+    """Returns the end offset of the leaf chunk that begins at ``start``.
 
     This is the first content-defined boundary after the minimum leaf size. If there is none, the
     leaf ends at its maximum size or at the end of the value.

@@ -6,7 +6,7 @@ import msgspec
 
 
 class Combinator(IntEnum):
-    """Determines when a node of the tree completes. The values match protocol version 7."""
+    """Determines when an await tree node completes. The values match protocol version 7."""
 
     UNKNOWN = 0
     FIRST_COMPLETED = 1
@@ -16,7 +16,7 @@ class Combinator(IntEnum):
 
 
 class Future(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A node of the tree. Leaves are completion ids, signal indices and signal names."""
+    """A node in an await tree. Leaves are completion ids, signal indices and signal names."""
 
     combinator: int
     completions: tuple[int, ...] = ()

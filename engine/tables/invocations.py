@@ -123,7 +123,7 @@ class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_cleanup: bool = False
 
     def caller_lineage(self) -> Lineage | None:
-        """Returns the run that made the call, or None if it didn't come from a handler."""
+        """Returns the calling run's lineage, or None if the caller isn't a handler."""
         if self.lineage is None and self.kind in FROM_SERVICES and self.invocation is not None:
             return Lineage(self.invocation, 0)
         return self.lineage
@@ -253,7 +253,7 @@ class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RunningSteps(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The worker that is running an invocation's steps, if any, and its encoded ``StepReport``."""
+    """An encoded ``StepReport``, and the worker running the reported steps, if any."""
 
     worker: Worker | None
     report: bytes
@@ -292,7 +292,7 @@ class Cancellation(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A change of an invocation's pinned deployment, after journal entry ``after_index``.
+    """Records that an invocation moved to another deployment after journal entry ``after_index``.
 
     ``is_requested`` is true if an operator resumed the invocation on the other deployment.
     """
@@ -304,7 +304,7 @@ class CodeMove(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The progress of an invocation that has started."""
+    """The state that changes as an invocation runs, such as its journal counters and pin."""
 
     # The number of journal entries of all types.
     journal_length: int
@@ -519,7 +519,7 @@ def split_filed_service(name: str) -> tuple[str, str | None]:
 
 
 def object_of(spec: Spec) -> bytes:
-    """Returns the key prefix for the rows of the object or workflow that an invocation calls."""
+    """Returns the row key prefix for an invocation's target object or workflow."""
     return object_group(filed_service(spec.target.service, spec.flow), spec.target.key or "")
 
 
@@ -533,7 +533,7 @@ def lock_of(spec: Spec) -> bytes:
 
 
 def origin_of(invocation: InvocationId, spec: Spec) -> InvocationId:
-    """Returns the invocation that a chain of reruns began with, which may be this one."""
+    """Returns the id of the original invocation in a chain of reruns, which may be this one."""
     return InvocationId(spec.run.origin) if spec.run is not None and spec.run.origin else invocation
 
 

@@ -40,7 +40,7 @@ def queue_name(handler: str, host: str) -> str:
 
 
 def split_queue(queue: str) -> tuple[str, str]:
-    """Returns the handler and the host, which may be empty."""
+    """Splits a queue name into its handler and host. The host may be empty."""
     handler, _, host = queue.partition("@")
     return handler, host
 
@@ -59,13 +59,13 @@ class InvokedIndex:
         self._store.active.unindexed[id] = spec, session, host
 
     def host_of(self, id: InvocationId) -> str:
-        """Returns the host of the queue that an invocation is in, or an empty string."""
+        """Returns the host that an invocation is queued for, or an empty string."""
         if (noted := self._store.active.unindexed.get(id)) is not None:
             return noted[2]
         return self._hosts.get(id) or ""
 
     def remove(self, spec: Spec, id: InvocationId) -> None:
-        """Removes an invocation. Call this before its row in ``statuses`` changes."""
+        """Dequeues an invocation. Call this before its row in ``statuses`` changes."""
         if self._store.active.unindexed.pop(id, None) is not None:
             return
         session = self._statuses.get(status_key(Status.INVOKED, spec.created_at_ms, id))
@@ -99,11 +99,11 @@ class InvokedIndex:
         return [_position_of(key) for key, _ in rows if key.startswith(group)]
 
     def first(self, queue: str) -> InvocationId:
-        """Returns the oldest invocation of a queue, which must not be empty."""
+        """Returns the oldest invocation in a non-empty queue."""
         return self.read(queue, (0, InvocationId(b"")), 1)[0][1]
 
     def oldest(self) -> list[Position]:
-        """Returns the first invocation of each queue."""
+        """Returns the position of the oldest invocation in each queue."""
         self.write_rows()
         positions: list[Position] = []
         lower = b""

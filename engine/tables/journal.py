@@ -26,7 +26,7 @@ _JOINED = b"r"
 
 
 class CallInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A call's child invocation and options, which are resolved once when it is recorded."""
+    """A call's child invocation and options, resolved once when the call is journaled."""
 
     child: InvocationId
     kind: int
@@ -92,32 +92,32 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def completion_suffix(completion_id: int) -> bytes:
-    """Returns the suffix of a completion in ``notifications``."""
+    """Returns the ``notifications`` key suffix for a completion."""
     return b"c" + completion_id.to_bytes(4)
 
 
 def signal_suffix(index: int) -> bytes:
-    """Returns the suffix of a numbered signal in ``notifications``."""
+    """Returns the ``notifications`` key suffix for a numbered signal."""
     return b"s" + index.to_bytes(4)
 
 
 def named_signal_suffix(name: str) -> bytes:
-    """Returns the suffix of a named signal in ``notifications``."""
+    """Returns the ``notifications`` key suffix for a named signal."""
     return b"n" + text_suffix(name)
 
 
 def joined_suffix(shared: InvocationId) -> bytes:
-    """Returns the suffix of a shared invocation in ``notifications``."""
+    """Returns the ``notifications`` key suffix that marks a shared invocation as joined."""
     return _JOINED + shared
 
 
 def start_count_suffix(digest: bytes) -> bytes:
-    """Returns the suffix of a count of workflow starts in ``notifications``."""
+    """Returns the ``notifications`` key suffix for a reusable workflow's start counter."""
     return b"w" + digest
 
 
 def parse_joined_suffix(suffix: bytes) -> InvocationId | None:
-    """Returns the shared invocation that a row of ``notifications`` refers to, or None."""
+    """Extracts the invocation id from a ``joined_suffix``. Returns None for any other suffix."""
     return InvocationId(suffix[len(_JOINED) :]) if suffix.startswith(_JOINED) else None
 
 
@@ -127,5 +127,5 @@ def pack_notification(index: int, failed: bool) -> int:
 
 
 def unpack_notification(row: int) -> tuple[int, bool]:
-    """Returns the journal index, and whether the notification is a failure."""
+    """Unpacks a ``notifications`` row into its journal index and failure flag."""
     return row >> 1, bool(row & 1)

@@ -51,7 +51,7 @@ class _EntryView(msgspec.Struct, array_like=True):
 
 
 class JournalTable:
-    """Journal entries by invocation and index suffix."""
+    """The journal table, keyed by invocation id and encoded entry index."""
 
     __slots__ = ("_chunks", "_counts", "_entries", "_roots", "_store")
 
@@ -89,7 +89,10 @@ class JournalTable:
         ]
 
     def put(self, invocation: bytes, suffix: bytes, entry: Entry) -> None:
-        """Writes an entry. Only an Input may be overwritten, because it never has chunks."""
+        """Writes an entry, splitting a large state value into shared chunks.
+
+        Only an Input entry may be overwritten, because it never has chunks.
+        """
         size = len(entry.payload)
         if (
             size < _CHUNKED_BYTES_MIN
@@ -116,7 +119,7 @@ class JournalTable:
         self._roots.clear(invocation)
 
     def _retain(self, prefix: bytes, id: bytes, chunks: dict[bytes, bytes]) -> None:
-        """Adds a reference to a chunk. A new chunk is stored, and references its children."""
+        """Increments a chunk's reference count, storing any new chunks recursively."""
         key = prefix + id
         count = self._counts.get(key) or 0
         self._counts.put(key, count + 1)

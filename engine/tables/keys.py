@@ -63,7 +63,7 @@ def is_hashed_group(group: bytes) -> bool:
 
 
 def group_length(key: bytes) -> int:
-    """Returns the length of the group that an object's key begins with."""
+    """Returns the length of the object group at the start of a row key."""
     position = -1
     terminators = 0
     while terminators < 2:
@@ -77,7 +77,7 @@ def group_length(key: bytes) -> int:
 
 
 def service_prefix(service: str) -> bytes:
-    """Returns the common prefix of the groups of a service's objects."""
+    """Returns the key prefix shared by all of a service's objects."""
     encoded = _escape(service)
     capacity = GROUP_BYTES_MAX - len(_HASHED) - _HASH_BYTES
     # If a group is cut right after the terminator, ``object_group`` strips the terminator.
@@ -93,7 +93,7 @@ def service_of_group(key: bytes) -> str | None:
 
 
 def scoped_prefix(service: str) -> bytes:
-    """Returns the common prefix of the groups of a service's objects in all scopes.
+    """Returns the key prefix shared by a service's scoped objects, across all scopes.
 
     See ``invocations.filed_service`` for how scoped service names are formed.
     """
@@ -103,7 +103,7 @@ def scoped_prefix(service: str) -> bytes:
 
 
 def key_range(service: str, prefix: str) -> tuple[bytes, bytes]:
-    """Returns the range of groups for a service's object keys that start with ``prefix``.
+    """Returns the scan bounds for a service's objects whose keys start with ``prefix``.
 
     A long prefix is truncated, so the range may include keys that don't match.
     """
@@ -171,7 +171,7 @@ def outbox_key(target_partition: int, sequence: int) -> bytes:
 
 
 def split_outbox_key(key: bytes) -> tuple[int, int]:
-    """Returns the target partition and the sequence number of an outbox message."""
+    """Splits an outbox key into the target partition and the sequence number."""
     return int.from_bytes(key[:4]), int.from_bytes(key[4:12])
 
 

@@ -15,7 +15,7 @@ LABEL_PREFIX_BYTES = 16
 
 
 def label_prefix(name: str, value: str) -> bytes:
-    """Returns the common prefix of the keys of all invocations with a label."""
+    """Returns the index key prefix shared by all invocations with the given label."""
     return blake2b(f"{name}={value}".encode(), digest_size=LABEL_PREFIX_BYTES).digest()
 
 

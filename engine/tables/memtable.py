@@ -45,7 +45,7 @@ class Memtable:
     def sorted_keys_back(
         self, table: int, lower: bytes, upper: bytes, encode_key: Callable[[bytes], bytes]
     ) -> Iterator[bytes]:
-        """Yields the encoded keys in ``[lower, upper)`` of a plain table in descending order."""
+        """Yields a plain table's encoded keys within ``[lower, upper)``, in descending order."""
         keys = self._sorted_keys(table, encode_key)
         return reversed(keys[bisect_left(keys, lower) : bisect_left(keys, upper)])
 

@@ -63,7 +63,7 @@ class StateEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class InitialValue(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The value that a state key had when a workflow last continued as new, if it had one."""
+    """A state key's value as of the workflow's last ``continue_as_new``, or None if unset."""
 
     key: bytes
     value: bytes | None
@@ -85,8 +85,8 @@ class ObjectNames(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def listeners_group(group: bytes, promise_suffix: bytes) -> bytes:
-    """Returns the group of the callers that wait for a promise.
+    """Returns the key prefix for a promise's rows in ``listeners``.
 
-    The hash has a fixed length, so no such group is a prefix of another one.
+    It ends in a fixed-length hash, so one promise's prefix never matches another promise's rows.
     """
     return group + hashlib.sha256(promise_suffix).digest()

@@ -195,7 +195,7 @@ class PartitionStore(Layers):
         self.apply_release = meta.apply_release
 
     def next_object(self, lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the first group in ``[lower, upper)`` with state or with invocations."""
+        """Returns the first object group in ``[lower, upper)`` that has state or invocations."""
         while (group := self._next_of((TableId.TARGETS, TableId.STATE), lower, upper)) is not None:
             has_calls = next(self.targets.keys_back(group, after_prefix(group)), None) is not None
             if has_calls or not self.state.is_empty(group):
@@ -238,7 +238,7 @@ class PartitionStore(Layers):
         return self.applied_lsn > self.durable_lsn and self.frozen is None
 
     def freeze(self) -> Flush:
-        """Starts a flush. Further writes go to a new memtable."""
+        """Swaps in an empty memtable, and returns the ``Flush`` that writes the old one."""
         invariant(self.frozen is None, "one flush at a time", partition=self.opened_meta.partition)
         self.invoked.write_rows()
         self.frozen = self.active
@@ -258,7 +258,7 @@ class PartitionStore(Layers):
         return Flush(self.kv_store, self.frozen, meta)
 
     def finish(self, flush: Flush) -> None:
-        """Drops the frozen memtable after its flush was committed."""
+        """Drops the frozen memtable and advances ``durable_lsn`` once a flush has committed."""
         invariant(
             flush.meta.applied_lsn >= self.durable_lsn,
             "the durable LSN only grows",

@@ -137,7 +137,7 @@ EMPTY = Pool()
 
 @lru_cache(maxsize=4096)
 def pools_of(flow: FlowControl) -> tuple[bytes, ...]:
-    """Returns the keys of an invocation's pools in its scope, outermost first."""
+    """Returns the nested pool keys for an invocation's scope and limit key, outermost first."""
     return path_of(f"{flow.scope}/{flow.limit_key}" if flow.limit_key else flow.scope)
 
 
@@ -165,7 +165,7 @@ def home_key(pool: str) -> int:
 
 
 def shared_queue(pool: str, service: str) -> bytes:
-    """Returns the key of the queue in which calls of a service wait for a shared pool."""
+    """Returns the key of a service's queue within a shared pool."""
     return pool.encode() + _QUEUE_MARK + service.encode()
 
 
@@ -175,7 +175,7 @@ def member_key(root: bytes, invocation: bytes) -> bytes:
 
 
 def permit_key(root: bytes, invocation: bytes) -> bytes:
-    """Returns the key in ``pool_members`` of an invocation's request to retry a step."""
+    """Returns the ``pool_members`` key for an invocation's request to retry a step."""
     return root + _QUEUE_MARK + invocation
 
 
@@ -210,7 +210,7 @@ def queue_and_line_of(row: Inboxed | Queued) -> tuple[bytes, int]:
 
 
 def branch_line(line: int) -> int:
-    """Converts the number of a queue's FIFO to the number that the queue's ancestors use.
+    """Converts a queue's FIFO number to the matching FIFO number in the queue's ancestors.
 
     See ``line_of`` and ``STARTED`` for the two numbering schemes.
     """
@@ -243,12 +243,12 @@ def is_pool(key: bytes) -> bool:
 
 
 def pool_of_queue(key: bytes) -> bytes:
-    """Returns the key of the innermost pool of a queue."""
+    """Returns the key of the innermost pool containing the given queue."""
     return key.partition(_QUEUE_MARK)[0]
 
 
 def lock_of_queue(key: bytes) -> bytes | None:
-    """Returns the group of the object whose exclusive calls wait in a queue, or None."""
+    """Returns the ``locks`` key for a queue of exclusive calls, or None for any other queue."""
     name = key.partition(_QUEUE_MARK)[2]
     return name if b"\0" in name else None
 
@@ -259,10 +259,10 @@ def root_of(key: bytes) -> bytes:
 
 
 def turn_key(key: bytes, line: int, position: int) -> bytes:
-    """Returns the key of a position in ``pool_turns``."""
+    """Returns the ``pool_turns`` key for the given position in one of a node's FIFOs."""
     return key + line.to_bytes(1) + position.to_bytes(8)
 
 
 def time_key(at_ms: int, pool: bytes) -> bytes:
-    """Returns the key of a pool in ``pool_times``, which sorts by time."""
+    """Returns the ``pool_times`` key for a pool's wake-up. These keys sort by time."""
     return at_ms.to_bytes(8) + pool

@@ -36,7 +36,7 @@ class RuleTable:
         self.load()
 
     def load(self) -> None:
-        """Reads all rows, after the tables were opened or replaced."""
+        """Loads all rules into the cache. Call this after opening or replacing the tables."""
         self.clear()
         rows = {key.decode(): row for key, row in self._rows.scan(b"", _ROWS_MAX)}
         self._replace(rows, list(rows.values()))
@@ -62,7 +62,7 @@ class RuleTable:
     def adopt(
         self, version: int, put: tuple[tuple[str, RuleRow], ...], removed: tuple[str, ...]
     ) -> None:
-        """Applies the changes for a newer version of the rules."""
+        """Applies a rule update to both the table and the cache, and records its version."""
         rows, changed = dict(self.rows), list[RuleRow]()
         for key in removed:
             row = rows.pop(key, None)

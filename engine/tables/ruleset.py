@@ -155,13 +155,13 @@ def hook_key(name: str) -> str:
 
 
 def rules_in(rows: dict[str, RuleRow]) -> dict[str, Rule]:
-    """Returns the rules among the rows, by pattern."""
+    """Returns the ``Rule`` rows, keyed by pattern."""
     start = len(rule_key(""))
     return {key[start:]: row for key, row in rows.items() if isinstance(row, Rule)}
 
 
 def hooks_in(rows: dict[str, RuleRow]) -> dict[str, Hook]:
-    """Returns the hooks among the rows, by name."""
+    """Returns the ``Hook`` rows, keyed by name."""
     start = len(hook_key(""))
     return {key[start:]: row for key, row in rows.items() if isinstance(row, Hook)}
 
@@ -171,7 +171,7 @@ def webhook_key(name: str) -> str:
 
 
 def webhooks_in(rows: dict[str, RuleRow]) -> dict[str, Webhook]:
-    """Returns the webhooks among the rows, by name."""
+    """Returns the ``Webhook`` rows, keyed by name."""
     start = len(webhook_key(""))
     return {key[start:]: row for key, row in rows.items() if isinstance(row, Webhook)}
 
@@ -181,7 +181,7 @@ def membership_key(name: str) -> str:
 
 
 def memberships_in(rows: dict[str, RuleRow]) -> dict[str, Membership]:
-    """Returns the memberships among the rows, by name."""
+    """Returns the ``Membership`` rows, keyed by name."""
     start = len(membership_key(""))
     return {key[start:]: row for key, row in rows.items() if isinstance(row, Membership)}
 
@@ -204,7 +204,7 @@ def connection_key(address: str) -> str:
 
 
 def connections_in(rows: dict[str, RuleRow]) -> dict[str, Connection]:
-    """Returns the connections among the rows, by address."""
+    """Returns the ``Connection`` rows, keyed by address."""
     start = len(connection_key(""))
     return {key[start:]: row for key, row in rows.items() if isinstance(row, Connection)}
 
@@ -214,7 +214,7 @@ def subscription_key(id: str) -> str:
 
 
 def subscriptions_in(rows: dict[str, RuleRow]) -> dict[str, Subscription]:
-    """Returns the subscriptions among the rows, by id."""
+    """Returns the ``Subscription`` rows, keyed by id."""
     start = len(subscription_key(""))
     return {key[start:]: row for key, row in rows.items() if isinstance(row, Subscription)}
 
@@ -224,6 +224,6 @@ def coalescing_key(handler: str) -> str:
 
 
 def coalescing_rows_in(rows: dict[str, RuleRow]) -> dict[str, CoalescingRow]:
-    """Returns the debouncing and batching settings among the rows, by handler."""
+    """Returns the debouncing and batching settings in ``rows``, keyed by handler."""
     start = len(coalescing_key(""))
     return {key[start:]: row for key, row in rows.items() if isinstance(row, CoalescingRow)}

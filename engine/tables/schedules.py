@@ -50,7 +50,7 @@ class RunStatus(IntEnum):
 
     @property
     def is_open(self) -> bool:
-        """True if the run has not ended."""
+        """True if the run has been accepted but hasn't ended."""
         return RunStatus.QUEUED <= self <= RunStatus.CANCELING
 
 
@@ -151,22 +151,22 @@ SCHEDULE_COUNTER = b"schedules"
 
 
 def schedule_key(name: str) -> bytes:
-    """Returns the key of a schedule, which is also the group of its runs."""
+    """Returns a schedule's table key, which is also the key prefix for its runs."""
     return name.encode() + b"\0"
 
 
 def split_schedule_key(key: bytes) -> str:
-    """Returns the name of a schedule."""
+    """Extracts a schedule's name from its table key."""
     return key[:-1].decode()
 
 
 def run_suffix(planned_ms: int) -> bytes:
-    """Returns the suffix of a run, so that the runs of a schedule sort by planned time."""
+    """Returns a run's key suffix, which sorts by planned time."""
     return planned_ms.to_bytes(8)
 
 
 def schedule_time_key(at_ms: int, key: bytes) -> bytes:
-    """Returns the key in ``schedule_times`` for a schedule's key. Keys sort by time."""
+    """Returns the ``schedule_times`` key for a schedule's wake-up. These keys sort by time."""
     return at_ms.to_bytes(8) + key
 
 
@@ -178,7 +178,7 @@ def split_schedule_time_key(key: bytes) -> tuple[int, bytes]:
 def schedule_address(name: str) -> InvocationId:
     """Returns the address to which a schedule's runs send their results.
 
-    The address is a placeholder invocation id, which routes it, followed by the schedule's name.
+    The address consists of a placeholder invocation id, used for routing, and the schedule's name.
     """
     return InvocationId(make_invocation_id(key_partition_key(name), 0) + name.encode())
 
@@ -189,5 +189,5 @@ def is_schedule_address(address: InvocationId) -> bool:
 
 
 def split_schedule_address(address: InvocationId) -> str:
-    """Returns the name of the schedule with this address."""
+    """Extracts a schedule's name from its address."""
     return address[INVOCATION_ID_BYTES:].decode()

@@ -16,7 +16,7 @@ from perdure.core.ids import INVOCATION_ID_BYTES, InvocationId, make_invocation_
 
 
 class SourcePartition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The read progress of one part of a source."""
+    """A subscription's read progress in one source partition."""
 
     # The position of the next record, in the source's own format. It advances atomically with the
     # calls for the preceding records (F-4).
@@ -55,17 +55,17 @@ class ParkedRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def source_partition_key(subscription: str, source_partition: str) -> bytes:
-    """Returns the key of a part, which is also the group of its parked records."""
+    """Returns a source partition's table key, which also prefixes its parked records."""
     return f"{subscription}\0{source_partition}\0".encode()
 
 
 def subscription_prefix(subscription: str) -> bytes:
-    """Returns the key prefix shared by all parts of a subscription."""
+    """Returns the key prefix shared by a subscription's source partitions."""
     return f"{subscription}\0".encode()
 
 
 def split_source_partition_key(key: bytes) -> tuple[str, str]:
-    """Splits a key in ``sources`` into the subscription and the part."""
+    """Splits a key in ``sources`` into the subscription and the source partition."""
     subscription, source_partition, _ = key.decode().split("\0")
     return subscription, source_partition
 
@@ -76,19 +76,20 @@ def parked_suffix(number: int) -> bytes:
 
 
 def partition_key_of_source(subscription: str, source_partition: str) -> int:
-    """Returns the partition key of a part."""
+    """Returns the hash that assigns a source partition to one of the cluster's partitions."""
     return hash_parts(subscription, source_partition)
 
 
 def source_partition_address(subscription: str, source_partition: str) -> InvocationId:
-    """Returns the address to which a part's sampled invocations report their completion.
+    """Returns the address to which sampled invocations report their completion.
 
-    The address is a placeholder invocation id, which routes it, followed by the part's key.
+    The address consists of a placeholder invocation id, used for routing, and the source
+    partition's table key.
     """
     home = make_invocation_id(partition_key_of_source(subscription, source_partition), 0)
     return InvocationId(home + source_partition_key(subscription, source_partition))
 
 
 def split_source_partition_address(address: InvocationId) -> bytes:
-    """Returns the key of the part with this address."""
+    """Extracts a source partition's table key from its address."""
     return address[INVOCATION_ID_BYTES:]

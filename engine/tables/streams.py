@@ -221,18 +221,18 @@ def free_stream_name(key: bytes) -> str | None:
 
 @lru_cache(maxsize=4096)
 def stream_group(number: int) -> bytes:
-    """Returns the group of a stream's items and writers."""
+    """Returns the key prefix for a stream's rows in ``stream_items`` and ``stream_writers``."""
     return number.to_bytes(8)
 
 
 def position_suffix(position: int) -> bytes:
-    """Returns the suffix of the item that ends at a position."""
+    """Returns the key suffix for the item ending at ``position``."""
     return (position if position < _POSITION_MAX else _POSITION_MAX).to_bytes(8)
 
 
 @lru_cache(maxsize=4096)
 def producer_suffix(attempt: int, producer: str) -> bytes:
-    """Returns the suffix of a producer. Each attempt of an invocation has its own producers."""
+    """Returns a producer's key suffix. Each invocation attempt has its own producers."""
     return b"p" + attempt.to_bytes(8) + _fitted(producer.encode(), _KEY_BYTES_MAX)
 
 
@@ -250,7 +250,7 @@ def step_of_chunk(chunk: str) -> tuple[int, int] | None:
 
 
 def discarded_call_suffix(call: str) -> bytes:
-    """Returns the suffix of the row in ``stream_writers`` that marks a call as discarded.
+    """Returns the ``stream_writers`` key suffix that marks a call as discarded.
 
     A rerun adds these rows to the invocation's main stream.
     """

@@ -20,7 +20,10 @@ T = TypeVar("T")
 
 
 class TableId(IntEnum):
-    """First byte of a key in LMDB. Numbers are never reused, and some are unused."""
+    """A table's number, stored as the first byte of its LMDB keys.
+
+    Numbers are never reused, and the numbering has gaps.
+    """
 
     META = 0
     INVOCATIONS = 1
@@ -162,7 +165,7 @@ class Rows(Generic[V]):
         return decoded
 
     def put(self, key: bytes, row: V, payload_bytes: int = 0) -> None:
-        """Writes a row. ``payload_bytes`` is the size of its large fields."""
+        """Writes a row. ``payload_bytes`` estimates the memory used by its large fields."""
         active = self._store.active
         active.rows[self._table][key] = row
         active.bytes += ROW_OVERHEAD_BYTES + payload_bytes
@@ -177,7 +180,7 @@ class Rows(Generic[V]):
         return self._encode_key(key) + b"\0"
 
     def scan(self, lower: bytes, limit: int) -> list[tuple[bytes, V]]:
-        """Returns up to ``limit`` rows in the order of the table.
+        """Returns up to ``limit`` rows in stored key order, starting at ``lower``.
 
         ``lower`` is empty, a result of ``after``, or a key in its stored form.
         """
@@ -202,9 +205,9 @@ class Rows(Generic[V]):
         return rows
 
     def keys_back(self, lower: bytes, upper: bytes) -> Iterator[bytes]:
-        """Yields the keys in ``[lower, upper)`` in descending order. Both are in stored form.
+        """Yields the keys in ``[lower, upper)`` in descending order.
 
-        Writing to the table invalidates the iterator.
+        Both bounds must be in their stored form. Writing to the table invalidates the iterator.
         """
         table, prefix, encode_key = self._table, self._prefix, self._encode_key
         active, frozen = self._store.active, self._store.frozen
@@ -249,7 +252,7 @@ class Rows(Generic[V]):
 
 
 class Groups(Generic[V]):
-    """A grouped table: rows by suffix within a group."""
+    """A table whose keys consist of a group and a suffix. A group can be deleted as a whole."""
 
     __slots__ = ("_decode", "_encode_key", "_prefix", "_store", "_table")
 
@@ -288,7 +291,7 @@ class Groups(Generic[V]):
         return self._store.kv_store.peek(self._prefix + self._encode_key(group) + suffix, read)
 
     def put(self, group: bytes, suffix: bytes, row: V, payload_bytes: int = 0) -> None:
-        """Writes a row. ``payload_bytes`` is the size of its large fields."""
+        """Writes a row. ``payload_bytes`` estimates the memory used by its large fields."""
         active = self._store.active
         groups = active.groups[self._table]
         overlay = groups.get(group)
@@ -327,7 +330,7 @@ class Groups(Generic[V]):
         return all(raw_key[size:] in known for raw_key, _ in stored)
 
     def scan(self, group: bytes) -> list[tuple[bytes, V]]:
-        """Returns all rows of the group by ascending suffix."""
+        """Returns all rows in the group, sorted by suffix."""
         return self._merge(group, self._scan_stored(group))
 
     def scan_first(self, group: bytes, bytes_max: int) -> tuple[list[tuple[bytes, V]], bool]:

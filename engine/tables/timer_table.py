@@ -87,20 +87,20 @@ class TimerTable:
             self.shared.delete(key)
 
     def heads(self) -> Iterator[bytes]:
-        """Yields the first timer of each handler's queues."""
+        """Yields the key of the earliest timer in each per-handler queue."""
         lower = b""
         while rows := self._queued.scan(lower, 1):
             yield decode_stored_key(rows[0][0])
             lower = after_prefix(rows[0][0][:_QUEUE_BYTES])
 
     def read(self, first: bytes, limit: int) -> list[bytes]:
-        """Returns up to ``limit`` timers of a handler's queue, starting at the key ``first``."""
+        """Returns up to ``limit`` timer keys from one handler queue, starting at ``first``."""
         queue = first[TIMER_KEY_BYTES:]
         rows = self._queued.scan(_encode(first), limit)
         return [decode_stored_key(key) for key, _ in rows if key[:_QUEUE_BYTES] == queue]
 
     def earliest(self, limit: int) -> list[bytes]:
-        """Returns the first ``limit`` timers by time. This reads every queue."""
+        """Returns the keys of the ``limit`` earliest timers. This reads every queue."""
         shared = [key for key, _ in self.shared.scan(b"", limit)]
         return list(islice(merge(shared, *(self.read(key, limit) for key in self.heads())), limit))
 

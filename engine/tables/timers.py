@@ -64,12 +64,12 @@ class Outgoing(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def outbox_counter(target_partition: int) -> bytes:
-    """Returns the key of the last sequence number that was sent to a partition."""
+    """Returns the counter key for the last sequence number sent to a partition."""
     return b"out" + target_partition.to_bytes(4)
 
 
 def inbound_counter(source_partition: int) -> bytes:
-    """Returns the key of the last sequence number that was applied from a partition."""
+    """Returns the counter key for the last sequence number applied from a partition."""
     return b"in" + source_partition.to_bytes(4)
 
 

@@ -45,10 +45,10 @@ def handler_kind(kind: int) -> int:
 
 
 def latest_key(key_id: InvocationId) -> bytes:
-    """Returns the key of the row that points to the latest workflow with a workflow key."""
+    """Returns the row key under which a workflow key's latest ``Use`` is stored."""
     return key_id + b"k"
 
 
 def pending_key(key_id: InvocationId) -> bytes:
-    """Returns the key of the row that reserves a workflow key until a call is accepted."""
+    """Returns the row key used to reserve a workflow key until a call is accepted."""
     return key_id + b"p"

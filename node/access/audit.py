@@ -31,7 +31,7 @@ REJECTED = "refused"
 
 
 class AuditedRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """Describes who requested an operation, and on what."""
+    """The caller, operation and subject of an audited request."""
 
     caller: str
     # The client's address.
@@ -176,7 +176,7 @@ class Verifier:
         self._published = published
 
     def add(self, data: bytes) -> None:
-        """Checks the next line."""
+        """Checks the next line against the hash chain. ``finish`` reports any problems."""
         self.count += 1
         try:
             line = msgspec.json.decode(data, type=Line)

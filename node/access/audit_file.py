@@ -74,7 +74,7 @@ class AuditFiles:
         self._is_begun = False
 
     def append(self, events: Sequence[Event]) -> list[Sealed]:
-        """Writes a line for each event, syncs them, and returns them.
+        """Appends one line per event, syncs the file, and returns the new lines.
 
         Raises:
             OSError: the disk is full, or failed. Some lines may have been written.
@@ -219,7 +219,7 @@ class _Reserve:
         return self._path.stat().st_size if self._path.exists() else 0
 
     def shrink(self) -> bool:
-        """Frees some blocks; returns False if there are none left."""
+        """Frees part of the reserved space. Returns False if the reserve is exhausted."""
         size = self._size()
         if not size:
             return False
@@ -241,7 +241,7 @@ def list_files(folder: Path) -> list[Path]:
 
 
 def _measure(path: Path) -> tuple[int, bytes, int]:
-    """Returns the number of complete lines, the last complete line, and their total size."""
+    """Returns ``(count, last line, total bytes)`` for the complete lines in a file."""
     count = size = 0
     last = rest = b""
     with path.open("rb") as file:

@@ -48,7 +48,7 @@ _DISCONNECTED = 499  # the status that proxies log when a client disconnects bef
 
 
 class AuditStatistics(msgspec.Struct, frozen=True):
-    """The numbers of lines written and of events that couldn't be written, since startup."""
+    """Counts the lines written and the events that couldn't be written since startup."""
 
     lines: int = 0
     failures: int = 0

@@ -87,7 +87,7 @@ class Identities(Protocol):
 
 
 class KnownKey(msgspec.Struct, frozen=True):
-    """The owner and expiry time of one secret of an API key."""
+    """An API key secret's owner and expiry time."""
 
     caller: Caller
     expires_at_ms: int | None
@@ -106,7 +106,7 @@ class AccessTable(msgspec.Struct, frozen=True):
 
 
 def compile_access(access: Access) -> AccessTable:
-    """Builds the lookup table for the keys in ``access``."""
+    """Builds an ``AccessTable`` by indexing the API keys in ``access`` by digest."""
     known_keys: dict[bytes, KnownKey] = {}
     for name, key in access.keys.items():
         caller = Caller(f"key/{name}", [key.grant], Limits(key.rate, key.at_once))
@@ -272,8 +272,8 @@ class Authenticator:
     def _identify(self, credentials: Credentials, exchange: Exchange) -> tuple[Caller, bool]:
         """Identifies the caller from the request's credentials.
 
-        Returns the caller and a flag, which is true if the credential that was used is an issuer's
-        token in the ``authorization`` header.
+        Returns ``(caller, is_token)``. ``is_token`` is true if the caller was identified by an
+        issuer's token in the ``authorization`` header.
         """
         if credentials.key is not None:
             if self.identities is not None and credentials.key.count(".") == _TOKEN_DOTS:
@@ -372,7 +372,7 @@ def find_credentials(headers: Headers) -> Credentials:
 
 
 def _has_key(authorization: bytes) -> bool:
-    """Returns whether a value of ``authorization`` is an API key."""
+    """Returns whether an ``authorization`` header contains an API key."""
     return _read_authorization(authorization.decode("latin-1").strip())[0] is not None
 
 

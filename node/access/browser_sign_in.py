@@ -80,7 +80,7 @@ def authorization_url(endpoint: str, issuer: Issuer, attempt: Attempt) -> str:
 
 
 def redemption(attempt: Attempt, code: str) -> dict[str, str]:
-    """Returns the form fields of the token request, apart from the client's credentials."""
+    """Builds the form that exchanges a code for tokens, without the client's credentials."""
     return {
         "grant_type": "authorization_code",
         "code": code,

@@ -1,6 +1,6 @@
-"""The wire format of a caller, which lets another node filter its response by permission.
+"""The wire format for callers, so that a remote node can filter responses by permission.
 
-Roles are expanded into individual permissions, because their definitions may differ between
+Roles are expanded into individual permissions, because role definitions may differ between
 releases.
 """
 
@@ -13,7 +13,7 @@ _KNOWN = frozenset(Permission)
 
 
 class GrantMessage(msgspec.Struct, frozen=True):
-    """Permissions and their restrictions. An empty tuple means unrestricted."""
+    """The wire format of a ``Grant``. An empty restriction, such as ``services``, allows all."""
 
     rights: tuple[str, ...]
     services: tuple[str, ...]
@@ -22,7 +22,7 @@ class GrantMessage(msgspec.Struct, frozen=True):
 
 
 class CallerMessage(msgspec.Struct, frozen=True):
-    """A caller that another node has identified."""
+    """The wire format of a ``Caller`` authenticated by another node."""
 
     name: str
     grants: tuple[GrantMessage, ...]

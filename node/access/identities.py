@@ -155,7 +155,7 @@ def _is_cross_site(exchange: Exchange) -> bool:
 
 
 def read_names(certificate: dict[str, Any]) -> dict[str, list[str]]:
-    """Returns the names in a client certificate, by their kind."""
+    """Returns a client certificate's subject and alternative names, grouped by kind."""
     subject = [pair for group in certificate.get("subject", ()) for pair in group]
     names_by_kind = dict[str, list[str]]()
     for kind, name in (*certificate.get("subjectAltName", ()), *subject):
@@ -165,9 +165,9 @@ def read_names(certificate: dict[str, Any]) -> dict[str, list[str]]:
 
 
 class _HeldRequests:
-    """Holds requests while the signing key of their token is fetched.
+    """Defers requests while their tokens' signing keys are being fetched.
 
-    Their callers are not authenticated yet, so their number, size and waiting time are limited.
+    These requests aren't authenticated yet, so their number, size and waiting time are limited.
     """
 
     def __init__(self) -> None:

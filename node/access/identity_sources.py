@@ -27,7 +27,7 @@ def rule_id(rule: Rule) -> str:
 
 
 def rules_of(access: Access, source: str) -> tuple[Rule, ...]:
-    """Returns the rules of a source.
+    """Returns the rules configured for an identity source.
 
     Raises:
         NotFound: there is no such issuer.

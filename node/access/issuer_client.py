@@ -57,7 +57,7 @@ class IssuerClient:
         self._http.close()
 
     async def discover(self) -> Document:
-        """Returns the discovery document."""
+        """Fetches the discovery document, and checks that it names the configured issuer."""
         url = self._issuer.url.rstrip("/") + _DISCOVERY
         document = _read_document(await self._request("GET", url))
         if document.get("issuer") != self._issuer.url:

@@ -61,7 +61,7 @@ class IssuerStatus(msgspec.Struct, frozen=True):
 
 
 def caller_name(issuer: str, subject: str) -> str:
-    """Returns the name of a caller whose identity comes from an issuer."""
+    """Returns the caller name for a token's subject, in the form ``oidc/ISSUER/SUBJECT``."""
     return f"oidc/{issuer}/{quote(subject, safe=_NAME_SAFE)}"
 
 
@@ -79,7 +79,7 @@ class _Source:
         self.fetch: asyncio.Future[None] | None = None  # resolved when the pending fetch ends
 
     def due_in(self, now: float) -> float:
-        """Returns the seconds until the keys have to be fetched."""
+        """Returns the number of seconds until the next key fetch is due."""
         if self.tried_at is None:
             return 0.0
         is_soon = self.is_wanted or self.failure is not None
@@ -110,7 +110,7 @@ class Issuers:
         self._changed = asyncio.Event()
 
     def replace(self, issuers: Mapping[str, Issuer]) -> None:
-        """Replaces the issuers and rules, retaining the cached keys of unchanged URLs."""
+        """Replaces the issuers and rules. An issuer with an unchanged URL keeps its cached keys."""
         before = {source.issuer.url: source for source in self._sources}
         self._sources = [_Source(name, issuer) for name, issuer in issuers.items()]
         for source in self._sources:
@@ -252,7 +252,7 @@ class Issuers:
     # --- Keys -------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Fetches keys when they are due; runs until cancelled."""
+        """Refreshes each issuer's public keys as they fall due, until cancelled."""
         while True:
             self._changed.clear()
             now = self._clock.monotonic()

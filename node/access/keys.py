@@ -22,7 +22,7 @@ DIGEST_BYTES = 32  # of SHA-256
 
 
 def make_key(secret: int) -> str:
-    """Returns the key for a random number of ``SECRET_BITS`` bits."""
+    """Encodes a random ``SECRET_BITS``-bit integer as an API key, with prefix and checksum."""
     body = PREFIX + _encode(secret, _SECRET_LENGTH)
     return body + _check(body)
 
@@ -37,7 +37,7 @@ def has_valid_checksum(key: str) -> bool:
 
 
 def digest_of(key: str) -> bytes:
-    """Returns the digest that is stored in place of a key."""
+    """Returns an API key's SHA-256 digest, which is stored instead of the key itself."""
     return sha256(key.encode()).digest()
 
 
@@ -68,7 +68,7 @@ def _check(body: str) -> str:
 
 
 def _encode(number: int, length: int) -> str:
-    """Returns a number in base 62, with leading zeros."""
+    """Encodes a number in base 62, zero-padded to ``length`` digits."""
     digits = []
     for _ in range(length):
         number, digit = divmod(number, len(_DIGITS))

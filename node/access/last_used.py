@@ -36,7 +36,10 @@ class KeyUse:
         self.note: Callable[[bytes], None] = self._recent.add
 
     async def read_all(self) -> Times:
-        """Returns the last-use times across all nodes, or local times if metadata is down."""
+        """Returns when each secret was last used on any node.
+
+        Falls back to this node's own times if the metadata store is unavailable.
+        """
         self._poll()
         node_times = [self._times]
         with suppress(MetadataUnavailable):
@@ -45,7 +48,7 @@ class KeyUse:
         return _merge(node_times)
 
     async def run(self, digests: Callable[[], Collection[bytes]]) -> None:
-        """Persists the times once an hour. ``digests`` returns the digests of existing keys."""
+        """Saves the last-use times once an hour. ``digests`` returns the existing keys' digests."""
         while True:
             for _ in range(KEY_USE_WRITE_MS // KEY_USE_POLL_MS):
                 await asyncio.sleep(KEY_USE_POLL_MS / 1000)

@@ -35,7 +35,7 @@ class Permission(StrEnum):
 
 
 class PublicAccess(StrEnum):
-    """Takes the place of a permission for requests that don't require one."""
+    """Sentinel values for requests that don't require a specific ``Permission``."""
 
     # No authentication is required.
     FREE = "free"

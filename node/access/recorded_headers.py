@@ -14,7 +14,10 @@ class RecordedHeaders:
         self.credentials: set[str] = set()
 
     def select(self, fields: dict[str, str]) -> dict[str, str]:
-        """Returns the headers that may be recorded. Names are in lower case."""
+        """Filters out the excluded headers, and notes any credential headers that remain.
+
+        The names in ``fields`` must be lowercase.
+        """
         if not self._excluded.isdisjoint(fields):
             fields = {name: fields[name] for name in fields if name not in self._excluded}
         if not _WITH_CREDENTIALS.isdisjoint(fields):

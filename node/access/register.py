@@ -44,7 +44,7 @@ class Port(StrEnum):
 
 
 class KeyDigest(msgspec.Struct, frozen=True, kw_only=True):
-    """The stored form of one secret of an API key."""
+    """An API key secret as it is stored: a SHA-256 digest and its metadata."""
 
     sha256: bytes
     # The secret's first characters, which help users recognize it.
@@ -99,7 +99,7 @@ LEGACY_ACCESS = Access(admin=AuthMode.OPEN)
 
 
 def expiring_keys(access: Access, now_ms: int) -> dict[str, int]:
-    """Returns the remaining milliseconds of each key that expires soon.
+    """Returns the keys that expire soon, as a mapping from name to milliseconds remaining.
 
     Short-lived keys are omitted, because they are expected to expire.
     """
@@ -200,7 +200,7 @@ def remove_key(access: Access, name: str) -> Access:
 
 
 def find_key(access: Access, name: str) -> ApiKey:
-    """Returns a key by its name.
+    """Returns the API key with the given name.
 
     Raises:
         NotFound: there is no such key.

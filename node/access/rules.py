@@ -32,7 +32,7 @@ class Rule(msgspec.Struct, frozen=True):
     grant: Grant
 
     def missed(self, claims: Claims) -> list[str]:
-        """Returns the names of the claims that don't match. The rule applies if there are none."""
+        """Returns the names of any mismatched claims. An empty list means that the rule applies."""
         return [
             name for name, expected in self.when.items() if not has_claim(claims, name, expected)
         ]

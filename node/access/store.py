@@ -68,7 +68,7 @@ class AccessStore(WatchedRegister[Access]):
 
     @property
     def register(self) -> Access:
-        """The register, without the access file."""
+        """The settings stored in the register, before the access file is merged in."""
         return self._register
 
     async def load(self) -> None:
@@ -89,7 +89,7 @@ class AccessStore(WatchedRegister[Access]):
             await self._digests.exchange(self._file.content if self._file is not None else None)
 
     async def renew_sessions(self, entropy: Entropy, now_ms: int) -> None:
-        """Creates a cookie signing key unless there is one that is less than a day old.
+        """Rotates the cookie signing key, unless the current one is less than a day old.
 
         Raises:
             MetadataConflict, MetadataUnavailable: the register can't be written now.
@@ -145,7 +145,7 @@ class AccessStore(WatchedRegister[Access]):
 
     @property
     def from_file(self) -> Access:
-        """The content of the access file."""
+        """The settings loaded from the access file."""
         return self._from_file
 
     def is_in_file(self, name: str) -> bool:
@@ -158,7 +158,7 @@ class AccessStore(WatchedRegister[Access]):
             raise Conflict(f"key {name} is defined in {self._file.path}: change it there")
 
     def _read_file(self) -> Access | None:
-        """Returns the content of the access file if it has changed."""
+        """Returns the parsed access file, or None if it is unchanged. Updates ``file_problem``."""
         if self._file is None:
             return None
         try:
@@ -172,8 +172,8 @@ class AccessStore(WatchedRegister[Access]):
     def _use_file(self, access: Access) -> None:
         """Applies the access file's new content.
 
-        An empty file is usually an accident, so ports that the previous content closed continue to
-        require authentication.
+        An empty file is usually an accident, so it doesn't reopen any ports that the file had
+        closed.
         """
         assert self._file is not None
         if self._file.is_empty:

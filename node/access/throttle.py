@@ -7,7 +7,7 @@ from perdure.node.access.caller import Caller
 
 
 class _Usage:
-    """A key's token bucket and its number of requests in progress."""
+    """An API key's token bucket and in-flight request count."""
 
     __slots__ = ("allowance", "at", "open")
 

@@ -36,7 +36,7 @@ _TIME_MAX = 2**40  # seconds: thousands of years
 
 
 class UnknownKey(Exception):
-    """The issuer has signed the token with a key that isn't known here yet."""
+    """Raised when a token's signing key can't be identified among the issuer's cached keys."""
 
 
 class KeySet:

@@ -20,7 +20,7 @@ class CallerActivity(NamedTuple):
 
 
 class UnidentifiedCallers:
-    """A bounded table of unauthenticated clients that evicts the least recently seen."""
+    """A bounded table of unauthenticated clients. The least recently seen is evicted first."""
 
     def __init__(self) -> None:
         self._seen: dict[tuple[str, bytes], list[int]] = {}

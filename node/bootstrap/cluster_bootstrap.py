@@ -266,7 +266,7 @@ class ClusterBootstrap:
     # --- Storage of the first metadata members --------------------------------------------------
 
     async def _obtain_storage(self, guest: Fabric, number: int) -> None:
-        """Waits until this node has storage for its member of the first quorum.
+        """Waits until storage exists for this node's member in the first metadata quorum.
 
         Also returns if the storage turns out to be lost, in which case the node runs no member of
         that quorum.
@@ -518,7 +518,7 @@ class ClusterBootstrap:
     # --- Transport ------------------------------------------------------------------------------
 
     def make_guest_fabric(self) -> Fabric:
-        """Returns a transport for a process that hasn't joined. It isn't listening yet."""
+        """Creates a transport for use before this node has joined, without starting to listen."""
         guest = self._make_fabric(Peer(GUEST, 0, self._entropy.bits(60), b""), b"")
         guest.serve(Identify, lambda _, probe, respond: respond(guest.me), guests=True)
         return guest

@@ -40,7 +40,7 @@ _REJOIN = "To rejoin as a new node, empty its data directory and start it again"
 
 
 def read_removals(disk: Disk) -> Removals:
-    """Returns the identity of a data directory, and the removals that its node knows of."""
+    """Reads the node's identity and the known node removals from a data directory."""
     marker = read_marker(disk)
     if marker is None:
         return Removals("", GUEST, "", {})
@@ -61,7 +61,7 @@ def check_not_removed(disk: Disk) -> None:
 
 
 class Fencing:
-    """Exchanges removals with other nodes, and fails the process if this node was removed."""
+    """Compares lists of removed nodes with peers, and stops the process if this node is removed."""
 
     def __init__(self, disk: Disk, clock: Clock, supervisor: Supervisor) -> None:
         self._disk = disk

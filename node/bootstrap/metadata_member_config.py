@@ -84,7 +84,7 @@ def member_listen_address(config: Config) -> str:
 
 
 def member_address(node_address: str) -> str:
-    """Returns the address of the metadata member of the node at ``node_address``."""
+    """Returns a node's metadata member address: the same host, with the port one higher."""
     return str(_next_port(parse_address(node_address)))
 
 

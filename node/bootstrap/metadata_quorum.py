@@ -352,7 +352,7 @@ class MetadataMember:
         await self._finish_change(seen)
 
     async def _read(self) -> Versioned | None:
-        """Reads the register with a short timeout, because the current quorum may be stopped."""
+        """Reads the ``quorum`` register with a short timeout, as the quorum may have stopped."""
         try:
             async with asyncio.timeout(_READ_TIMEOUT_S):
                 return await self._registers.get(QUORUM_KEY)
@@ -375,7 +375,7 @@ class MetadataMember:
             await self._create_storage(following, number)
 
     async def _switch_to(self, quorum: Quorum) -> None:
-        """Makes this the current quorum, and restarts the member process for it."""
+        """Switches to ``quorum``, saves it to disk, and restarts the member process."""
         self.save(Quorums(quorum))
         failpoint("quorum.noted")
         self._new_addresses.clear()
@@ -440,7 +440,10 @@ class MetadataMember:
     # --- Recovery from the loss of a majority ---------------------------------------------------
 
     def newest_storage(self) -> tuple[int, Disk] | None:
-        """Returns the latest quorum that this node has used and has storage for, if any."""
+        """Returns the number and storage of the latest quorum used by this node.
+
+        Quorums without local storage are skipped. Returns None if that leaves no quorum.
+        """
         latest = (self.quorums.following or self.quorums).number
         folders = self._root.glob("metadata-[0-9]*")
         numbers = [FIRST, *(int(path.name.rpartition("-")[2]) for path in folders)]
@@ -483,7 +486,7 @@ class MetadataMember:
         return response
 
     async def _find_new_addresses(self) -> None:
-        """Looks for members whose addresses have changed, and restarts our member if any have.
+        """Probes the members' addresses, and restarts the local member if any have changed.
 
         This is needed when all addresses change together, because no majority can then form at the
         addresses recorded in the quorum.
