@@ -103,7 +103,7 @@ class Watchers:
 
 
 def check_size(key: str, value: bytes) -> None:
-    """Raises MetadataTooLarge if a register exceeds the limits."""
+    """Raises MetadataTooLarge if the key or the value exceeds its size limit."""
     if len(key.encode()) > METADATA_KEY_BYTES_MAX or len(value) > METADATA_VALUE_BYTES_MAX:
         raise MetadataTooLarge(
             f"metadata key {key[:100]} has {len(value)} bytes: the limit is "

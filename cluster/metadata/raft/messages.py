@@ -50,7 +50,7 @@ class DumpChunk(msgspec.Struct, frozen=True, tag=4, array_like=True):
 
 
 class Heartbeat(msgspec.Struct, frozen=True, tag=5, array_like=True):
-    """Sent by a leader without new entries."""
+    """A keep-alive from the leader, which carries no log entries."""
 
     term: int
     commit_index: int
@@ -81,7 +81,7 @@ class Placed(msgspec.Struct, frozen=True, tag=8, array_like=True):
 
 
 class Rejected(msgspec.Struct, frozen=True, tag=9, array_like=True):
-    """The receiver of a forwarded command isn't the leader."""
+    """Reports that a command was forwarded to a member that isn't the leader."""
 
     request_id: int
     error: int
@@ -106,7 +106,7 @@ _NAMES: dict[type[PeerMessage], _Name] = {
 
 
 def to_library(message: PeerMessage) -> dict[str, Any]:
-    """Returns the library's dictionary for a message."""
+    """Converts a message to the dictionary that pysyncobj expects."""
     if isinstance(message, DumpChunk | Heartbeat):
         chunk = None
         if isinstance(message, DumpChunk):

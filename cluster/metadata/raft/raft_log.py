@@ -70,7 +70,7 @@ _decoder = msgspec.msgpack.Decoder(list[_Change])
 
 
 def storage_damaged(problem: str) -> DataDirectoryDamaged:
-    """Returns the error for damaged files of a metadata member."""
+    """Builds the error to raise when a metadata member's files are damaged."""
     return DataDirectoryDamaged(
         f"the storage of this node's metadata member is damaged ({problem}): "
         "empty the data directory and run `perdure nodes replace`"
@@ -299,7 +299,7 @@ def _parse(content: bytes, position: int, salt: int) -> tuple[int, bytes] | None
 
 
 def _groups(content: bytes, salt: int) -> Iterator[tuple[int, int, bytes]]:
-    """Yields the valid groups in order: end position, sequence and payload."""
+    """Yields ``(end offset, sequence number, payload)`` for each valid group, in order."""
     position, expected = SECTOR_BYTES, 1
     while (group := _parse(content, position, salt)) is not None and group[0] == expected:
         position += -(-(_GROUP.size + len(group[1])) // SECTOR_BYTES) * SECTOR_BYTES

@@ -93,7 +93,7 @@ class DumpSerializer:
         self.failure: BaseException | None = None
 
     def check(self) -> None:
-        """Raises the failure that the library has suppressed, if any."""
+        """Re-raises the exception that pysyncobj swallowed, if any."""
         if self.failure is not None:
             raise self.failure
 
