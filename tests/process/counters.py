@@ -76,6 +76,8 @@ async def under_load(
         await (
             cluster.wait_in_two_zones() if isinstance(cluster, TwoZones) else cluster.wait_healthy()
         )
+        # The last node to start serves calls before it has copies of the partitions.
+        await succeed(node, "cluster wait")
         await node.register(port)
         await ledger.wait_progress()
         yield ledger

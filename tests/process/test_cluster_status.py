@@ -94,7 +94,7 @@ def test_status_can_be_trusted_through_restarts_and_damage(tmp_path: Path) -> No
 
         node = cluster.nodes[2]
         node.terminate()
-        with min((node.data / "wal").glob("*0*")).open("r+b") as log:
+        with min((node.data / "wal").glob("*.log")).open("r+b") as log:
             log.write(b"\xff" * _HEADER_BYTES)
         node.start()
         assert node.wait_exit(60) != 0

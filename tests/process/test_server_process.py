@@ -24,7 +24,7 @@ from tests.process.programs import (
     awakeable_value,
 )
 
-from perdure.storage.wal_format import FRAME_MAGIC
+from perdure.storage.wal_format import decode_frame_header
 
 pytestmark = pytest.mark.slow
 
@@ -212,12 +212,14 @@ def test_damaged_log_is_refused_and_unchanged(run: CrashRun) -> None:
 
 
 def find_frame(server: ServerProcess) -> tuple[Path, int]:
-    """Returns a frame in the middle of the newest log file: the file and the offset."""
+    """Returns the newest log file, and the offset at which a group starts in its second half."""
     log = max((server.data / "wal").glob("*.log"))
     content = log.read_bytes().rstrip(b"\0")
-    position = content.find(FRAME_MAGIC, len(content) // 2)
-    while position % 512:
-        position = content.find(FRAME_MAGIC, position + 1)
+    starts = {}  # a later frame of a group can be aligned to a sector too
+    for offset in range(0, len(content), 512):
+        if header := decode_frame_header(content, offset):
+            starts.setdefault(header.group_id, offset)
+    position = min(offset for offset in starts.values() if offset >= len(content) // 2)
     assert 0 < position < len(content) - 4096, "there is a good deal of log behind the frame"
     return log, position
 

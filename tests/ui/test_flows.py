@@ -250,7 +250,7 @@ def test_steps_of_a_called_invocation_unfold_in_place(
     page = visitor.open(f"invocations/{running.shop.sent['order 4707']}")
     page.get_by_role("button", name="call Payments/charge").click()
     called = page.get_by_role("region", name="Steps of Payments/charge")
-    called.get_by_role("button", name="Attempts").click()
+    called.get_by_role("button", name="authorize").click()
     called.get_by_text("connection refused").first.wait_for()
     page.reload()
     called.get_by_text("connection refused").first.wait_for()
