@@ -76,8 +76,7 @@ async def under_load(
         await (
             cluster.wait_in_two_zones() if isinstance(cluster, TwoZones) else cluster.wait_healthy()
         )
-        # The last node to start serves calls before it has copies of the partitions.
-        await succeed(node, "cluster wait")
+        await _wait_for_replicas(node)
         await node.register(port)
         await ledger.wait_progress()
         yield ledger
@@ -86,6 +85,16 @@ async def under_load(
         ledger.stop()
         cluster.close()
         service.close()
+
+
+async def _wait_for_replicas(node: ClusterNode) -> None:
+    """Waits for three replicas of each partition. A late node is healthy before it has any."""
+
+    async def count() -> list[int]:
+        rows = (await request(node.admin_port, "GET", "/perdure/partitions")).json()["partitions"]
+        return [sum(not each["is_coming"] for each in row["replicas"]) for row in rows]
+
+    await watch(count, lambda counts: min(counts) >= 3, SECONDS, str)
 
 
 async def run_on(node: ClusterNode, command: str) -> tuple[int, Any, str]:
