@@ -93,7 +93,8 @@ def _costs(results: Results) -> list[Target]:
     found: list[Target] = []
     for steps, bound_ms in ((0, 0.6), (3, 1.5)):
         cost_ms = results.median_of("perdure", f"cpu: {steps} steps, system, ms")
-        found.append(Target(f"CPU of a {steps}-step invocation", cost_ms, bound_ms, True, "ms"))
+        what = f"CPU of a {steps}-step invocation"
+        found.append(Target(what, cost_ms, bound_ms, True, "ms", _NO_HOT_SPOT))
     for system, what, bound in (
         ("perdure", "relative to reference", 0.25),
         ("perdure-plain", "own SDK, relative to reference with restate-sdk", 0.15),
@@ -192,7 +193,8 @@ def _own_sdk(results: Results) -> list[Target]:
         found.append(Target(what, ratio, bound, False, "x", cause))
     ratio = results.ratio(cost.format(3, both), "perdure-embedded", "perdure-plain")
     what = "own SDK: CPU of 3 steps with the engine in the process, relative to two processes"
-    return [*found, Target(what, ratio, 0.8, True, "x")]
+    cause = "Embedding saves only the transport, and the steps' threads share the engine's GIL."
+    return [*found, Target(what, ratio, 0.8, True, "x", cause)]
 
 
 def _queues(results: Results) -> list[Target]:
