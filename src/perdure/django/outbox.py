@@ -75,7 +75,7 @@ def write(database: str, id: str, entry: Entry) -> None:
 
 
 def insert(database: str, target: str, key: str, content: str, headers: str | None) -> None:
-    """Adds a row for the handler ``target``. See ``write``."""
+    """Inserts an outbox row addressed to the handler ``target``. See ``write``."""
     if problem := find_problem(database):
         raise ImproperlyConfigured(f"{problem[0]}. {problem[1]}")
     table = table_of(database)
@@ -85,7 +85,7 @@ def insert(database: str, target: str, key: str, content: str, headers: str | No
 
 
 def find(database: str, id: str) -> Entry | None:
-    """Returns a task that is still in the outbox table, or None."""
+    """Returns the task with the given ID, or None if it isn't in the outbox table."""
     statement = f"select input::text from {table_of(database)} where handler = %s and key = %s"
     with connections[database].cursor() as cursor:
         cursor.execute(statement, [HANDLER, id])
@@ -115,7 +115,10 @@ def find_schema(database: str) -> str | None:
 
 
 def _list_schemas(connection: Any) -> dict[str, bool]:
-    """Maps each schema with an outbox table to whether ``search_path`` resolves to that table."""
+    """Finds the schemas that contain an outbox table.
+
+    Each schema maps to True if ``search_path`` resolves to its table, and to False otherwise.
+    """
     with connection.cursor() as cursor:
         cursor.execute(_FIND_SCHEMAS, [TABLE])
         return dict(cursor.fetchall())
@@ -181,6 +184,6 @@ def place_of(database: str) -> str:
 
 
 def properties_of(database: str) -> dict[str, str]:
-    """Returns the parameters with which the server connects to one of the project's databases."""
+    """Returns the connection parameters that the server needs for the given database alias."""
     found: dict[str, Any] = connections[database].get_connection_params()
     return {name: str(text) for name, text in found.items() if name in PROPERTIES and text}

@@ -1,4 +1,4 @@
-"""Subscribes the server that ``manage.py perdure`` starts to the project's outboxes.
+"""Creates the server's outbox subscriptions for ``manage.py perdure``.
 
 The server replaces the command's process, so this runs as a separate process. It waits until the
 table exists and the handlers are registered, creates the subscriptions, and exits.
@@ -139,7 +139,7 @@ def _is_running(pid: int) -> bool:
 
 
 def main() -> None:
-    """Reads the outboxes from stdin, and subscribes to them in the background."""
+    """Reads outbox settings from stdin, and forks a process that creates the subscriptions."""
     wanted = msgspec.json.decode(sys.stdin.buffer.read(), type=_Wanted)
     # The parent exits immediately, so that the server has no child process to reap.
     if os.fork() == 0:

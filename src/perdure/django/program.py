@@ -1,4 +1,4 @@
-"""The services that run a project's tasks, for workers and for the pytest fixture."""
+"""Loads the services that run a project's tasks. Used by workers and the pytest fixture."""
 
 from typing import Any
 

@@ -34,7 +34,7 @@ class Stored(NamedTuple):
 
 
 def fetch(admin: SyncClient, id: str) -> Stored | None:
-    """Returns an invocation, or None if the server has none with this id."""
+    """Fetches an invocation's details and input. Returns None if the ID is unknown."""
     path = f"/perdure/invocations/{quote(str(id), safe='')}"
     details = _get(admin, f"{path}?limit=1")
     if details is None:
@@ -50,7 +50,7 @@ def decode(content: bytes, kind: type[T]) -> T:
 
 
 def read_result(id: str, stored: Stored, ingress: SyncClient, backend: str) -> Any:
-    """Returns the result of a task's invocation.
+    """Builds a Django ``TaskResult`` from a task's invocation.
 
     Raises:
         TaskResultDoesNotExist: The invocation isn't a task, or has just expired.
@@ -97,7 +97,7 @@ def _get(admin: SyncClient, path: str) -> bytes | None:
 
 
 def _guess_call(details: dict[str, Any], backend: str) -> Enqueued:
-    """Approximates a call whose input is no longer available because its journal was purged."""
+    """Rebuilds a task call, without its arguments, after its journal has been purged."""
     task = restore_task(details["key"])
     return Enqueued(
         args=[],

@@ -1,4 +1,4 @@
-"""Makes the requests that need a response, and therefore can't wait for a commit."""
+"""Client requests that need a response, and so can't be deferred until the transaction commits."""
 
 import re
 from collections.abc import Mapping
@@ -32,7 +32,7 @@ _WAYS_OUT = (
 
 
 class Request(NamedTuple):
-    """The arguments of ``Client.fetch``, and which of the server's APIs receives them."""
+    """The arguments to ``Client.fetch``, plus a flag that selects the admin API or the ingress."""
 
     method: str
     path: str
@@ -77,7 +77,10 @@ def check_transaction(backend: "Backend", request: Request) -> None:
 
 
 def fetch(backend: "Backend", request: Request) -> Any:
-    """Makes a request, and blocks until it has the response."""
+    """Sends a request and blocks for the response.
+
+    A 404 is retried if the invocation may still be in the outbox. See ``Transit``.
+    """
     check_transaction(backend, request)
     transit = Transit(backend, request)
     while True:

@@ -41,7 +41,7 @@ _SERVER_PARSER = "perdure.node.schedules.declared"
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A value of a backend's ``schedules`` option."""
+    """One schedule in a backend's ``schedules`` option."""
 
     task: str
     schedule: Any

@@ -1,4 +1,4 @@
-"""Finds the backend of a client, and the server that receives its requests."""
+"""Looks up perdure backends in ``TASKS``, and creates clients for their servers."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -42,7 +42,9 @@ def find_backend(alias: str | None, *, may_be_removed: bool = False) -> "Backend
 
 
 def connect(backend: "Backend", *, is_admin: bool = False) -> Client:
-    """Returns a client whose coroutines block, for the backend's server or the test's engine.
+    """Returns a client for the backend's server, or for the current test's engine.
+
+    The client's coroutines block instead of yielding to an event loop.
 
     Raises:
         RuntimeError: The current test has no engine, and hasn't opted in to a real server.

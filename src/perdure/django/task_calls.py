@@ -106,7 +106,7 @@ def start_task(task: Any, /, *args: Any, **kwargs: Any) -> Any:
 
 
 def call_task(handler: Any, call: Enqueued) -> Call[Any]:
-    """Calls a task's handler with its priority. The result is the task's return value."""
+    """Calls a task's handler at the task's priority, and returns a future for its return value."""
     headers = {"x-perdure-urgency": str(urgency_of(call.priority))}
     future: Call[Any] = handler.using(headers=headers)(call)
 

@@ -53,7 +53,7 @@ def holds_calls(options: Mapping[str, Any]) -> bool:
 
 
 def note_real_databases() -> None:
-    """Remembers the project's databases before the test runner replaces them."""
+    """Saves the real databases' identities in the environment, before tests replace them."""
     databases = [
         identify_database(database)
         for database in settings.DATABASES.values()
@@ -63,14 +63,14 @@ def note_real_databases() -> None:
 
 
 def check_command() -> None:
-    """Raises an error if a test runs ``manage.py perdure``, which would replace its process."""
+    """Raises if a test runs ``manage.py perdure``, because it would replace the test process."""
     if is_django_test():
         raise CommandError("A test can't run this command. Use `Durable` or `Embedded` instead.")
     check_worker()
 
 
 def check_worker() -> None:
-    """Refuses to serve the real database from a process that a test has started."""
+    """Raises ``ImproperlyConfigured`` if a test's subprocess would use the real database."""
     if is_django_test() or django_tests.sends_in_tests():
         return
     for database in settings.DATABASES.values():
