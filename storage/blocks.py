@@ -50,7 +50,7 @@ _zstandard = _Zstandard()
 
 @lru_cache(_CACHED_BLOCKS)  # Keyed by content, so commits never have to invalidate it.
 def unpack(value: bytes) -> Block:
-    """Returns the rows of a value that starts with ``BLOCK_MAGIC``."""
+    """Decompresses a block into keys and values. ``value`` must start with ``BLOCK_MAGIC``."""
     try:
         return _decode(_zstandard.decompress(value[len(BLOCK_MAGIC) :]))
     except (zstandard.ZstdError, msgspec.MsgspecError, MemoryError) as error:

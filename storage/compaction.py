@@ -1,4 +1,4 @@
-"""Online compaction of a key-value store: the interfaces, and tracking of concurrent changes.
+"""Online compaction of a key-value store.
 
 A store reuses its free pages, but its file never shrinks. Compaction copies one committed state to
 a new file while commits continue in the old one. It then applies the missed changes to the copy and
@@ -87,7 +87,7 @@ class CompactableStore(Protocol):
 
     @property
     def usage(self) -> Usage:
-        """Sizes as of the last commit."""
+        """The store's space usage as of the last commit."""
         ...
 
     def begin_compaction(self) -> Compaction:

@@ -44,7 +44,10 @@ _PROCESS_SUFFIX = re.compile(r"-p\d+$")
 
 
 class Marker(msgspec.Struct, frozen=True, kw_only=True):
-    """Identity of a data directory. ``fingerprint`` and ``storage_uuid`` are 32 hex digits."""
+    """The contents of the ``MARKER`` file, which identifies a data directory.
+
+    ``fingerprint`` and ``storage_uuid`` are 32 hex digits each.
+    """
 
     format: int
     cluster: str
@@ -82,7 +85,7 @@ def lock_folder(root: Path) -> FolderLock:
 def nodes_beside(root: Path) -> list[str]:
     """Returns the names of other nodes with data in the same base directory.
 
-    Engine processes of one machine, such as ``n1`` and ``n1-p2``, don't count as others.
+    A machine's engine processes, such as ``n1`` and ``n1-p2``, don't list each other.
     """
     try:
         entries = sorted(root.parent.iterdir())
@@ -96,8 +99,8 @@ def nodes_beside(root: Path) -> list[str]:
 def stopped_nodes_beside(root: Path) -> list[str]:
     """Like ``nodes_beside``, but omits nodes that appear to be running.
 
-    This checks process ids instead of trying the locks, which could make a node that is just
-    starting fail to acquire its own.
+    This checks process ids instead of probing the locks, because a probe could prevent a starting
+    node from acquiring its lock.
     """
     return [name for name in nodes_beside(root) if not _is_run_elsewhere(root.parent / name)]
 

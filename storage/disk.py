@@ -32,7 +32,7 @@ class DiskFullError(OSError):
 
 
 class File(Protocol):
-    """An open file. Offsets are bytes from its start."""
+    """An open file with positional I/O. Offsets are in bytes from the start of the file."""
 
     def write(self, parts: Sequence[bytes], offset: int) -> None:
         """Writes all ``parts`` consecutively at ``offset``, or raises ``OSError``.

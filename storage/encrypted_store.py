@@ -60,9 +60,9 @@ class SealedStore:
         return _read_key_id(stored.content) if stored is not None else ""
 
     def reencrypt(self, key: str) -> bool:
-        """Re-encrypts a small object that uses a secondary key. Returns whether it did so.
+        """Re-encrypts a small object with the primary key, if it currently uses a secondary key.
 
-        A concurrent write or deletion of the object takes precedence.
+        Returns True if the object was rewritten. A concurrent write or deletion takes precedence.
         """
         stored = self.inner.get(key)
         if stored is None or _read_key_id(stored.content) not in self.key_ids[1:]:

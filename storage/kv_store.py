@@ -75,7 +75,9 @@ class Snapshot(Protocol):
     def scan(
         self, lower: bytes, upper: bytes, rows_max: int, bytes_max: int
     ) -> list[tuple[bytes, bytes]]:
-        """Returns the first entries in ``[lower, upper)``. The limits always allow at least one.
+        """Returns the first entries in ``[lower, upper)``, up to ``rows_max`` and ``bytes_max``.
+
+        At least one entry is returned, unless the range is empty.
 
         Raises:
             PartitionUnavailable: the store was closed.
@@ -133,11 +135,13 @@ class KeyValueStore(Protocol):
         written: Sequence[tuple[bytes, bytes]],
         may_pack: bool = False,
     ) -> None:
-        """Deletes the ranges ``[lower, upper)`` and the keys, then writes entries, atomically.
+        """Atomically deletes the ``cleared`` ranges and ``deleted`` keys, then stores ``written``.
 
-        The commit is durable on return. It may run on the storage thread while other threads read.
-        From the first commit with ``may_pack``, the store may use a layout that releases before
-        0.7.0 can't read, until a commit clears all of its rows.
+        Each range is ``[lower, upper)``. The commit is durable on return. It may run on the storage
+        thread while other threads read.
+
+        ``may_pack`` lets the store switch to a layout that releases before 0.7.0 can't read. The
+        store keeps that layout until a commit clears all of its rows.
 
         Raises:
             MapFull: the map is too small. Nothing was written.
@@ -286,7 +290,7 @@ class LmdbStore:
         return LmdbSnapshot(self._env, self._snapshots, self._snapshots_lock, self._report_damage)
 
     def begin_backup(self) -> "LmdbBackup":
-        """Pins the last commit so that it can be copied. No commit may be running."""
+        """Pins the last commit so that it can be copied. Don't call this during a commit."""
         info = self._env.info()
         used = (info["last_pgno"] + 1) * self._env.stat()["psize"]
         # The map can't grow during a backup, and pages that the backup uses can't be reused.

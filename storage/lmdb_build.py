@@ -11,12 +11,15 @@ REINSTALL_ADVICE = "install it from PyPI with `pip install --ignore-installed lm
 
 
 def is_lmdb_supported() -> bool:
-    """Returns whether the installed package has the patches of its bundled LMDB."""
+    """Returns whether the ``lmdb`` package was built with its bundled, patched LMDB."""
     return bool(lmdb.version(subpatch=True)[-1])
 
 
 def check_lmdb_build() -> None:
-    """Raises ``UnsupportedLmdb`` at startup, rather than failing at the first compaction."""
+    """Raises ``UnsupportedLmdb`` if the ``lmdb`` package uses the system's LMDB.
+
+    This reports the problem at startup, rather than at the first compaction.
+    """
     if not is_lmdb_supported():
         raise UnsupportedLmdb(
             "the lmdb package was built against the system's LMDB, which lacks the patches that "

@@ -75,7 +75,10 @@ class RowReader:
         return values[index] if keys[index : index + 1] == (key,) else None
 
     def peek(self, key: bytes, read: Callable[[memoryview], T]) -> T | None:
-        """Passes a row's value to ``read``, without copying a large one."""
+        """Calls ``read`` on a row's value and returns the result, or None if the row is missing.
+
+        Large values aren't copied.
+        """
         value = self.txn.get(key)
         if value is not None and value[:_MAGIC_BYTES] != BLOCK_MAGIC:
             return read(value)
@@ -164,9 +167,9 @@ def write_rows(
 
 
 def _clear(cursor: "lmdb.Cursor[memoryview]", lower: bytes, upper: bytes) -> list[bytes]:
-    """Deletes the entries that lie entirely within a range.
+    """Deletes the entries that lie entirely within ``[lower, upper)``.
 
-    Returns the keys that remain to be deleted from blocks that straddle its boundaries.
+    Blocks that straddle a boundary are kept. Returns their in-range keys for the caller to delete.
     """
     keys: list[bytes] = []
     has_entry = cursor.set_range(lower)
@@ -219,10 +222,10 @@ def _merge(
 def _find_entry(
     cursor: "lmdb.Cursor[memoryview]", key: bytes
 ) -> tuple[bytes | None, Block, bytes | None]:
-    """Finds the entry in which the row with this key belongs.
+    """Finds the LMDB entry that should hold the row with the given key.
 
     Returns the entry's key (None if a new entry is needed), its existing rows, and the exclusive
-    upper bound of the keys that belong in it.
+    upper bound of its key range.
     """
     if not key[0]:
         return key, _NO_ROWS, key + b"\0"
@@ -241,7 +244,7 @@ def _find_entry(
 
 
 def _small_rows(cursor: "lmdb.Cursor[memoryview]") -> Block:
-    """Returns the rows at the cursor, or no rows if it is at a value too large for a block."""
+    """Returns the rows at the cursor, or an empty block if the value is too large to pack."""
     value = cursor.value()
     if value[:_MAGIC_BYTES] == BLOCK_MAGIC:
         return unpack(bytes(value))

@@ -1,11 +1,10 @@
 """The object store interface, and an implementation backed by a directory.
 
 A store reads and writes whole objects by key, and supports conditional writes and listing by
-prefix. Calls are blocking and thread-safe. The S3 implementation is in ``storage/s3_store.py``, and
-tests/storage/test_object_store.py runs the same tests against both and against the simulator's.
+prefix. Calls are blocking and thread-safe. The S3 implementation is in ``storage/s3_store.py``.
+tests/storage/test_object_store.py runs the same tests on the directory, S3 and simulated stores.
 
-Not every S3-compatible store honours conditions, so node/snapshots/store_self_test.py checks for
-that.
+Some S3-compatible stores ignore write conditions. node/snapshots/store_self_test.py detects them.
 """
 
 import fcntl
@@ -24,7 +23,7 @@ from perdure.storage.disk import OsFile, make_durable_folder, sync_path
 
 
 class ConditionFailed(Exception):
-    """Raised if the object doesn't meet the condition. Nothing was written."""
+    """Raised if a conditional write's precondition isn't met. Nothing was written."""
 
 
 class Contended(Exception):
@@ -32,11 +31,11 @@ class Contended(Exception):
 
 
 class Absent(msgspec.Struct, frozen=True):
-    """Condition: there is no object with this key."""
+    """A write precondition that requires the object not to exist."""
 
 
 class Match(msgspec.Struct, frozen=True):
-    """Condition: the object still has this entity tag."""
+    """A write precondition that requires the object's ETag to equal ``etag``."""
 
     etag: str
 
@@ -46,7 +45,7 @@ ABSENT = Absent()
 
 
 class StoredObject(msgspec.Struct, frozen=True):
-    """An object's content, and the entity tag that identifies this content."""
+    """An object's content and its ETag."""
 
     content: bytes
     etag: str

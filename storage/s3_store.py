@@ -224,8 +224,8 @@ class S3Store:
     def _reload_credentials(self) -> None:
         """Discards the cached clients if the credentials file has changed.
 
-        boto3 reads the file only once. Creating a client costs 200 ms and several MiB, so unchanged
-        credentials don't trigger it.
+        boto3 reads the file only once. Creating a client costs 200 ms and several MiB, so the
+        clients are kept as long as the credentials are the same.
         """
         from botocore.exceptions import BotoCoreError
 

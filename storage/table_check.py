@@ -1,4 +1,4 @@
-"""Checks a table file for corruption in a child process.
+"""Uses a child process to check a table file for corruption.
 
 LMDB has no checksums. Some corrupt pages make it raise an error, but others trigger an assertion or
 an invalid memory access that kills the reading process.
@@ -23,9 +23,10 @@ _ROWS_PER_TRANSACTION = 2000  # limits the memory for changed pages
 
 
 async def find_damage(folder: Path) -> str | None:
-    """Checks the file in ``folder``, which must be closed, and describes its damage.
+    """Checks the LMDB file in ``folder``, and returns a description of any corruption.
 
-    Returns None if the check finds nothing, or fails for another reason, such as a lack of memory.
+    The file must be closed. Returns None if no corruption is found, or if the check fails for an
+    unrelated reason, such as running out of memory.
     """
     command = (sys.executable, "-P", "-m", __name__, str(folder))
     child = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)

@@ -69,7 +69,7 @@ class WalIdentity(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WalSizes(msgspec.Struct, frozen=True, kw_only=True):
-    """File sizes in bytes, which tests reduce."""
+    """Log file sizes and disk space thresholds, in bytes. Tests use smaller values."""
 
     first_file: int = WAL_FIRST_FILE_BYTES
     file: int = WAL_FILE_BYTES
@@ -182,7 +182,7 @@ class Wal:
                 disk.remove(path)
 
     def append(self, frames: Sequence[Frame]) -> None:
-        """Writes one group, which becomes durable with the next ``sync``.
+        """Writes the frames as one group. They aren't durable until the next ``sync``.
 
         Raises:
             DiskFullError: there is no space for a new file, or for new blocks in this one. The
@@ -350,7 +350,7 @@ class Wal:
                     log.debug("wal.reserve.skipped")  # other files have taken the space
 
     def release_space(self) -> None:
-        """Deletes the reserve file and a full-size spare file, for a node that is out of space."""
+        """Frees disk space by deleting the reserve file and one full-size spare file, if any."""
         with self._files_lock:
             self._release_reserve()
             if self._spares and self._spares[-1][1] > self._sizes.small_file:
@@ -380,9 +380,9 @@ class Wal:
     def read_records(self, key: SegmentKey, lower: int, upper: int, bytes_max: int) -> FoundRecords:
         """Returns a segment's consecutive records in ``[lower, upper)``. This is thread-safe.
 
-        If the log has the record at ``lower``, the result contains at least that record. Otherwise,
-        it contains the offset of the next record. Any records below ``upper`` must already be
-        synced.
+        If the record at ``lower`` exists, it is always returned. If it is missing, the result has
+        no records, and ``first_offset`` is the next available offset. All records below ``upper``
+        must already be synced.
 
         Raises:
             LogDamaged: a frame is corrupt.
@@ -542,7 +542,7 @@ def activate_spare(disk: Disk, spare: str, handle: File, header: FileHeader) -> 
 
 
 def encode_index(file: WalFile) -> bytes:
-    """Returns the content of an index file: a CRC and the extents of a log file."""
+    """Encodes a log file's extents as an index file, with a leading CRC."""
     extents = sorted((*segment, end) for segment, end in file.extents.items())
     body = msgspec.msgpack.encode((file.seq, extents))
     return zlib.crc32(body).to_bytes(4, "little") + body

@@ -137,7 +137,7 @@ class Record(msgspec.Struct, frozen=True):
 
 
 def encode_file_header(header: FileHeader) -> bytes:
-    """Returns the header of a file, padded to one sector."""
+    """Encodes a log file header with its CRC, padded to one sector."""
     packed = _FILE.pack(
         FILE_MAGIC,
         header.format,
@@ -221,7 +221,7 @@ def encode_frame_header(
 
 
 def decode_frame_header(buffer: bytes, offset: int = 0) -> FrameHeader | None:
-    """Returns the frame header at ``offset``, or None if there is no intact one."""
+    """Decodes the frame header at ``offset``, or returns None if it is incomplete or corrupt."""
     if len(buffer) - offset < FRAME_HEADER_BYTES or buffer[offset : offset + 4] != FRAME_MAGIC:
         return None
     crc = _U32.unpack_from(buffer, offset + _FRAME.size)[0]
@@ -317,5 +317,5 @@ def decode_record(buffer: bytes, offset: int) -> tuple[Record, int]:
 
 
 def padding(size: int) -> bytes:
-    """Returns the zero bytes between the end of a group and the next sector."""
+    """Returns the zeros that pad ``size`` bytes to a sector boundary."""
     return bytes(-size % SECTOR_BYTES)

@@ -109,7 +109,7 @@ def scan_frames(
 
 
 def read_body(handle: File, position: int, header: FrameHeader) -> bytes | None:
-    """Returns the body of a frame, or None if it is damaged."""
+    """Reads a frame's body, or returns None if it fails its CRC check."""
     body = handle.read(header.body_length, position + FRAME_HEADER_BYTES)
     return body if zlib.crc32(body) == header.body_crc else None
 
@@ -153,10 +153,10 @@ class RecordSearch:
         return self._expected >= self._upper or (self._bytes_left <= 0 and bool(self._records))
 
     def search_file(self, index: FrameIndex, handle: File, nonce: int, size: int) -> int | None:
-        """Searches the next file. Returns the position of a corrupt frame, if it finds one.
+        """Collects matching records from the next log file.
 
-        STORE frames are in offset order within and across files, whereas REPAIR frames are
-        unordered.
+        Returns the position of a corrupt frame, or None if no corruption was found. STORE frames
+        are in offset order within and across files, whereas REPAIR frames are unordered.
         """
         repairs = sorted(index.repairs.get(self._key, ()))
         for start, end in index.ranges(self._key, self._lower):

@@ -174,8 +174,8 @@ class _LogScan:
     def read_file(self, seq: int, skip_if_dead: Callable[[SegmentKey, int], bool] | None) -> None:
         """Opens the log file ``seq`` and replays its frames.
 
-        If ``skip_if_dead`` is given, it is called with each segment and end offset in the file's
-        index. If it reports that none of these records are needed, the frames aren't read.
+        The optional ``skip_if_dead`` predicate is called with each segment and end offset in the
+        file's index. The frames are skipped if every call returns True.
         """
         handle = self._disk.open(file_name(seq))
         header = self._check_header(seq, handle)
@@ -202,7 +202,10 @@ class _LogScan:
         file.end = self._position
 
     def finish(self) -> WalTail:
-        """Checks what follows the last valid group: free space, a torn tail, or damage."""
+        """Returns the end of the log, and sets ``torn_at`` if a torn tail follows it.
+
+        Raises ``LogDamaged`` if there is an intact later group, which indicates corruption.
+        """
         file = self.files[-1]
         file.end = 0  # the file isn't full
         later = _find_later_group(file, self._position, self._group_id)
@@ -291,7 +294,7 @@ def _after_group(group: _Group) -> tuple[int, tuple[int, int, int]]:
 
 
 class _GroupReader:
-    """Reads groups of a file in large chunks."""
+    """A buffered reader for the frame groups in one log file."""
 
     def __init__(self, handle: File, header: FileHeader) -> None:
         self._handle = handle
@@ -334,7 +337,10 @@ class _GroupReader:
 
 
 def _find_later_group(file: WalFile, position: int, expected: int) -> int | None:
-    """Returns the position of an intact frame of a group after ``expected``, if there is one."""
+    """Searches for an intact frame whose group id is later than ``expected``.
+
+    Returns the frame's position, or None if there is no such frame.
+    """
     while position < file.size:
         window = file.file.read(_WINDOW_BYTES, position)
         # Free space is mostly zeros, and searching it for one byte is much faster than for four.

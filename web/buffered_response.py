@@ -16,12 +16,12 @@ class WholeResponse(msgspec.Struct, frozen=True):
 
 
 class Timeout(msgspec.Struct, frozen=True):
-    """How long a request may go without progress.
+    """An inactivity timeout for a request.
 
     Attributes:
-        seconds: The limit for the start of the response, and for each further part of it.
-        count_responses: Returns how many responses the client has received in total. A request
-            that is queued for a connection makes progress as long as this number grows.
+        seconds: How long to wait for the response to start, and then for each chunk.
+        count_responses: Returns the total number of responses received by the client. A request
+            waiting for a connection doesn't time out as long as this number grows.
     """
 
     seconds: float

@@ -254,7 +254,7 @@ class ClientConnection(asyncio.Protocol):
         self._abort()
 
     def drop_if_silent(self, received_bytes: int) -> None:
-        """Aborts the connection if nothing has arrived since its count was ``received_bytes``.
+        """Aborts the connection if its byte counter still equals the given ``received_bytes``.
 
         Does nothing while reading is paused.
         """

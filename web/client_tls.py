@@ -1,4 +1,4 @@
-"""The TLS contexts of an HTTP client."""
+"""TLS context caching for the HTTP client."""
 
 import ssl
 from collections.abc import Callable
@@ -22,12 +22,12 @@ class ClientTls:
         self._contexts: dict[str | None, CurrentContext] = {}
 
     def get(self, http_version: str | None) -> ssl.SSLContext:
-        """Returns the context for a new connection.
+        """Returns the TLS context for a new connection.
 
         If ``http_version`` is None, the server chooses the version through ALPN.
 
         Raises:
-            InvalidConfiguration: The files are unusable, and there is no earlier context.
+            InvalidConfiguration: The TLS files can't be loaded, and no context is cached.
         """
         context = self._contexts.get(http_version)
         if context is None:

@@ -92,7 +92,7 @@ class End(msgspec.Struct, frozen=True):
 
 
 class Reset(msgspec.Struct, frozen=True):
-    """A stream that was reset, by the peer or by the codec itself."""
+    """Signals that the peer or the codec itself has reset a stream."""
 
     stream: int
     code: int
@@ -105,7 +105,7 @@ def describe_code(code: int) -> str:
 
 
 class GoAway(msgspec.Struct, frozen=True):
-    """The peer won't process streams above ``last_stream`` on this connection."""
+    """An HTTP/2 GOAWAY frame. The peer won't process streams with ids above ``last_stream``."""
 
     last_stream: int
     # The HTTP/2 error code, or 0 for a graceful shutdown.
@@ -137,8 +137,8 @@ class Broken(msgspec.Struct, frozen=True):
 class HandOver(msgspec.Struct, frozen=True):
     """An event that tells the caller to switch to ``codec`` and feed it ``data``.
 
-    A codec emits this for a request that it can't parse itself. It is always the last event, and
-    the old codec has no open requests.
+    A codec emits this for a request that it can't parse itself. This is always the old codec's last
+    event, and that codec has no open requests at this point.
     """
 
     codec: "ServerCodec"
@@ -236,7 +236,7 @@ class ServerCodec(Protocol):
         ...
 
     def send_continue(self, stream: int) -> None:
-        """Queues the interim response 100 Continue, so that the client sends its body."""
+        """Queues a 100 Continue response, which tells the client to send the request body."""
         ...
 
     def respond(self, stream: int, status: int, headers: Headers, body: bytes) -> list[Event]:
@@ -291,7 +291,7 @@ class ServerCodec(Protocol):
         ...
 
     def ping(self) -> None:
-        """Queues a ping, if the protocol has them."""
+        """Queues a ping. Does nothing if the protocol doesn't support pings."""
         ...
 
     def shut_down(self) -> None:

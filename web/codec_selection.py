@@ -49,7 +49,10 @@ def make_server_codec(name: str, version: str, streams_max: int | None = None) -
 
 
 def detect_version(start: bytes) -> str | None:
-    """Returns the HTTP version of a connection's first bytes, or None if more are needed."""
+    """Detects the HTTP version from a connection's first bytes.
+
+    Returns None if more data is needed.
+    """
     if start.startswith(_HTTP2_PREFACE):
         return "HTTP/2.0"
     return None if _HTTP2_PREFACE.startswith(start) else "HTTP/1.1"
@@ -58,8 +61,8 @@ def detect_version(start: bytes) -> str | None:
 def load_native_codec() -> None:
     """Makes ``import zttp`` load only the package's native module.
 
-    The other modules implement QUIC, and would add a tenth to a node's startup time. Call this only
-    if nothing else in the process uses the package.
+    The other modules implement QUIC, and would add 10% to a node's startup time. Call this only if
+    nothing else in the process uses the package.
     """
     package = find_spec("zttp")
     if package is None or "zttp" in sys.modules:

@@ -97,7 +97,7 @@ class HttpClient:
     def take(
         self, origin: Origin, arrival: "Arrival", transport: asyncio.Transport
     ) -> ClientConnection:
-        """Adds a connection opened by a worker to the pool for ``origin``."""
+        """Adds a worker-initiated connection to the pool for ``origin``."""
         from perdure.web.reverse_pool import ArrivingPool  # deferred to speed up startup
 
         pool = self._pools.get(origin) or self._add_pool(origin)
@@ -116,7 +116,7 @@ class HttpClient:
         return pool
 
     def unsent_bytes(self, origin: Origin) -> int:
-        """Returns the number of bytes written for an origin that haven't been sent yet."""
+        """Returns the number of outgoing bytes still buffered for the given origin."""
         pool = self._pools.get(origin)
         return pool.unsent_bytes() if pool is not None else 0
 

@@ -23,7 +23,7 @@ _TYPE = b"\x0f\x10\x10application/json"
 
 
 def http1_rejection(broken: Broken) -> bytes:
-    """Returns a complete HTTP/1.1 response, after which the connection closes."""
+    """Serializes an HTTP/1.1 error response with a JSON body and ``Connection: close``."""
     from http import HTTPStatus  # few nodes ever need it
 
     body = rejection_body(broken)
@@ -35,7 +35,7 @@ def http1_rejection(broken: Broken) -> bytes:
 
 
 def http2_rejection(broken: Broken, stream: int) -> bytes:
-    """Returns the frames of a complete HTTP/2 response."""
+    """Serializes an HTTP/2 error response as a HEADERS frame and a DATA frame."""
     head = _STATUS % broken.status + _TYPE
     return _frame(_HEADERS, _END_HEADERS, stream, head) + _frame(
         _DATA, _END_STREAM, stream, rejection_body(broken)

@@ -16,7 +16,7 @@ def address_of(peername: Any) -> str:
 
 
 class Responder(Protocol):
-    """The connection on which a request arrived."""
+    """The connection interface that an ``Exchange`` uses to send its response."""
 
     @property
     def is_http2(self) -> bool: ...
@@ -128,7 +128,7 @@ class Exchange:
         self.on_data, self.on_body_end = on_data, on_end
 
     def hold(self) -> None:
-        """Withholds the request from the application. Call this from ``on_head``."""
+        """Delays dispatching the request until ``resume`` is called. Call this from ``on_head``."""
         self.is_held = True
 
     def resume(self) -> None:
@@ -231,7 +231,7 @@ class Exchange:
 
 
 class Application(Protocol):
-    """Handles requests on the event loop. It may respond immediately or later."""
+    """A request handler that runs on the event loop. It may respond immediately or later."""
 
     @property
     def body_bytes_max(self) -> int:

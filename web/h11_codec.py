@@ -222,7 +222,7 @@ class Server:
         return self._events()
 
     def _skip_empty_lines(self) -> None:
-        """Drops empty lines before a request: some clients send one after a body."""
+        """Skips blank lines before a request, because some clients send one after a body."""
         data, is_ended = self._connection.trailing_data
         if data.startswith((b"\r", b"\n")):
             self._connection = _connect()

@@ -131,7 +131,7 @@ class _Http2:
             self._send_buffers.pop(stream, None)
 
     def _on_sent(self, stream: int) -> None:
-        """Called when the last byte of a stream was handed to h2."""
+        """Called once the last byte of a stream has been passed to h2."""
 
     def _receive(self, data: bytes, events: list[Event]) -> list[h2.events.Event]:
         if not data or self._is_broken:

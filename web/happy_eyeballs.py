@@ -20,10 +20,10 @@ Endpoint = tuple[str, int]
 async def connect(
     endpoints: list[Endpoint], delay_ms: int = CONNECT_NEXT_ADDRESS_MS
 ) -> socket.socket:
-    """Returns a socket connected to the first endpoint that accepts.
+    """Races connection attempts to the endpoints, and returns the first socket to connect.
 
     Raises:
-        OSError: All attempts failed. The error is from the last one to fail.
+        OSError: All attempts failed. The most recent error is raised.
     """
     left = deque(alternate(endpoints))
     running: set[asyncio.Task[socket.socket]] = set()

@@ -81,7 +81,7 @@ class Pool:
         self._retry_timer: asyncio.TimerHandle | None = None
 
     def submit(self, stream: RequestStream) -> None:
-        """Opens a stream as soon as a connection has capacity."""
+        """Opens the stream on an available connection, or queues it until one has capacity."""
         connection = self._choose_connection() if not self._waiting else None
         if connection is not None:
             connection.open(stream, self._authority)
@@ -159,7 +159,7 @@ class Pool:
         self._version = connection.codec.http_version
 
     def _watch_for_pause(self) -> None:
-        """Starts a timer to detect if this process is suspended or blocked with streams queued."""
+        """Starts a timer that detects process stalls and suspensions while streams are queued."""
         limit_ms = self._context.limits.pause_ms_max
         if limit_ms is not None and self._pause_timer is None:
             self._running_at = self._context.clock.monotonic()
@@ -245,7 +245,7 @@ class Pool:
             self.on_capacity(connection)  # This opens another connection if the new one fills up.
 
     async def _connect(self) -> ClientConnection | str:
-        """Returns a new connection, or an error message."""
+        """Opens a connection. On failure or timeout, returns an error message instead."""
         timeout_ms = self._context.connect_timeout_ms
         try:
             async with asyncio.timeout(timeout_ms / 1000):

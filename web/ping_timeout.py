@@ -25,11 +25,11 @@ class Pingable(Protocol):
 
 
 def watch_silence(connection: Pingable, limit_ms: int, on_dropped: Callable[[], None]) -> None:
-    """Aborts the connection once nothing has arrived on it for ``limit_ms``, despite a ping.
+    """Starts a watchdog that aborts the connection after ``limit_ms`` without incoming data.
 
-    Silence is measured by counting checks rather than by reading the clock. However long this
-    process is blocked or suspended, that counts as one check, and the event loop reads the pings
-    that arrived in the meantime before the next one.
+    The peer is pinged first. Silence is measured by counting periodic checks rather than by reading
+    the clock, so a stall or suspension of this process counts as one check, however long it lasts.
+    The event loop reads any pending pings before the next check.
     """
     loop, interval = asyncio.get_running_loop(), limit_ms / 1000 / _CHECKS
 

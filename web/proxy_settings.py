@@ -13,15 +13,15 @@ DEFAULT_PORTS = {"http": 80, "https": 443}
 
 
 class ProxyError(OSError):
-    """The proxy can't be used. The message never contains its credentials."""
+    """Raised if the proxy can't be used. The message never contains the proxy's credentials."""
 
 
 class Proxy(msgspec.Struct, frozen=True, kw_only=True):
-    """A proxy that supports ``CONNECT``.
+    """An HTTP proxy that supports ``CONNECT``.
 
     Attributes:
-        variable: The environment variable that configures it.
-        authorization: The value of the ``Proxy-Authorization`` header, if it has credentials.
+        variable: The environment variable that the proxy's URL came from.
+        authorization: The ``Proxy-Authorization`` header value, if the URL contains credentials.
     """
 
     variable: str
@@ -103,7 +103,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def _matches(entry: str, host: str, port: int) -> bool:
-    """Returns whether an entry of ``NO_PROXY`` covers a server."""
+    """Returns whether a ``NO_PROXY`` entry matches the given host and port."""
     if entry == "*":
         return True
     if entry.count(":") == 1 or "]:" in entry:

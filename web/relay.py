@@ -1,8 +1,8 @@
 """Splices pairs of connections, so that a worker can reach another node through this one.
 
-A node's requests must arrive before any other node can have taken over, so the relay has only a
-short time to forward them. Data that arrived while this process was paused may be stale, and causes
-both connections to be closed.
+A node's requests must reach the worker before another node could take over, so the relay has only
+a short time to forward them. Data that arrived while this process was paused may be stale, and
+causes both connections to be closed.
 """
 
 import asyncio
@@ -60,10 +60,10 @@ class Relay:
         return (self._clock.monotonic() - self._running_at) * 1000 > RELAY_PAUSE_MS_MAX
 
     def _poll(self) -> None:
-        """Checks whether this process was suspended or blocked since the previous call.
+        """Aborts connections whose data may have gone stale while this process was paused.
 
-        If so, unread data from other nodes may be stale, and the connections that have any are
-        aborted.
+        If the process was suspended or blocked since the previous call, every pair with unread data
+        from its node is aborted.
         """
         if self._was_paused():
             for pair in list(self._pairs):
@@ -83,7 +83,7 @@ class Relay:
 
 
 class _End(asyncio.Protocol):
-    """One connection of a pair."""
+    """One of the two connections in a spliced pair."""
 
     other: "_End"
 

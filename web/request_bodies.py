@@ -104,7 +104,7 @@ class IncomingBodies:
             self.remove(stream)
 
     def reject_stalled(self, since: float) -> None:
-        """Rejects the requests whose bodies have made no progress since the given time."""
+        """Responds with 408 to each request whose body has been stalled since the given time."""
         for incoming in self.all():
             if incoming.progress_at < since:
                 incoming.exchange.reject(408, "timeout while receiving the request's body")

@@ -71,7 +71,7 @@ class StreamListener(Protocol):
 
 
 class StreamConnection(Protocol):
-    """The part of a connection that its streams use."""
+    """The connection interface used by ``RequestStream``."""
 
     def send(self, number: int, data: bytes) -> None: ...
 
@@ -87,8 +87,7 @@ class StreamConnection(Protocol):
 class RequestStream:
     """An outgoing request, whose response is delivered to ``listener``.
 
-    If ``may_resume`` is given, it is called to check whether data that flow control has held back
-    may still be sent.
+    Data delayed by flow control is sent only if the optional ``may_resume`` callback returns True.
     """
 
     __slots__ = (

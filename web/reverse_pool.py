@@ -91,7 +91,7 @@ class ArrivingPool(Pool):
         return connection
 
     def submit_to(self, worker_id: str, stream: RequestStream) -> None:
-        """Opens a stream to a specific worker, or fails it if the worker has no capacity."""
+        """Opens a stream to the given worker. The stream fails if that worker has no capacity."""
         for connection in self._ready:
             if connection.process == worker_id and connection.has_capacity():
                 connection.open(stream, self._authority)
@@ -146,9 +146,9 @@ class ArrivingPool(Pool):
         self._preferred = min(ranks, default=(False, False))
 
     def _choose_connection(self) -> ClientConnection | None:
-        """Returns the least busy worker's oldest connection that has capacity.
+        """Picks the least busy worker, and returns its oldest connection with spare capacity.
 
-        Spreading a worker's streams over its connections would use an eighth more CPU time. If
+        Spreading a worker's streams over its connections would use about 12% more CPU time. If
         there are many workers, each call compares only the next few in the rotation.
         """
         best, lowest = None, ((True, True), 0)

@@ -197,9 +197,9 @@ class HttpServer:
             connection.abort()
 
     def shed_request_bodies(self) -> None:
-        """Rejects the largest incoming bodies until the total is within the memory limit.
+        """Rejects the largest incoming bodies with 503 until the total is within the memory limit.
 
-        This prevents a client that uploads a lot and then stalls from blocking other clients.
+        Otherwise, one large, stalled upload could block other clients.
         """
         coming = [one for connection in self.connections for one in connection.incoming.all()]
         for incoming in sorted(coming, key=lambda one: one.size, reverse=True):
@@ -266,8 +266,8 @@ class HttpServer:
     async def _close_listener(self, listener: asyncio.Server) -> None:
         """Closes the listener, and serves the connections in its backlog.
 
-        This must run one loop iteration after ``_pause``, so that asyncio has created transports
-        for the connections that it already accepted. It drops them if the listener closes first.
+        This must run one loop iteration after ``_pause``, so that asyncio can create transports for
+        the connections already accepted. Closing the listener sooner would drop those connections.
         """
         with closing(listener):
             waiting = _accept_waiting(listener)
@@ -309,7 +309,7 @@ def _pause(listener: asyncio.Server) -> None:
 
 
 def _accept_waiting(listener: asyncio.Server) -> list[socket.socket]:
-    """Accepts the connections that the event loop has not accepted yet."""
+    """Accepts and returns all connections in the listener's backlog, without blocking."""
     accepted = list[socket.socket]()
     for sock in listener.sockets:
         with socket.socket(fileno=os.dup(sock.fileno())) as listening:

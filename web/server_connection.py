@@ -241,7 +241,7 @@ class ServerConnection(asyncio.Protocol):
         return self._transport.get_extra_info(name) if self._transport is not None else None
 
     def detach(self) -> asyncio.Transport | None:
-        """Releases the transport for another protocol. Returns None if it has closed."""
+        """Hands over the transport for a protocol upgrade. Returns None if it is already closed."""
         self._flush()
         transport, self._transport = self._transport, None
         if transport is None or transport.is_closing():
@@ -524,7 +524,7 @@ class ServerConnection(asyncio.Protocol):
             self._linger()
 
     def _linger(self) -> None:
-        """Closes the sending side now, and the connection once the client has had time to read.
+        """Half-closes the connection, and closes it fully once the client has had time to read.
 
         If the client is still sending, an immediate close causes a TCP reset, which could destroy
         the response in the client's receive buffer. Further input is discarded.
@@ -557,7 +557,7 @@ class _UnsentBytes:
         self._is_waiting_since = 0.0
 
     def add(self, size: int) -> None:
-        """Counts bytes that are about to be written."""
+        """Adds ``size`` to this connection's count and to the server-wide total."""
         self._server.unsent_bytes += size
         self.size += size
 

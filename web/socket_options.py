@@ -83,9 +83,9 @@ def _set_linger(transport: asyncio.Transport, value: bytes) -> None:
 
 
 def ack_silence(transport: asyncio.Transport) -> tuple[float, float] | None:
-    """Returns the seconds since the peer's last acknowledgement, and the round-trip time.
+    """Returns the time since the peer's last ACK and the round-trip time, both in seconds.
 
-    Returns None if no bytes are unacknowledged, or if the system doesn't report it.
+    Returns None if all sent data has been acknowledged, or if TCP statistics aren't available.
     """
     if (reported := _read_tcp_info(transport)) is None:
         return None

@@ -214,7 +214,7 @@ class TlsProtocol(asyncio.Protocol):
 
 
 class _EncryptedTransport(asyncio.Transport):
-    """The transport that the protocol above TLS sees."""
+    """The transport given to the wrapped protocol. It encrypts everything written to it."""
 
     def __init__(self, transport: asyncio.Transport, tls: TlsProtocol) -> None:
         super().__init__()

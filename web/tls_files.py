@@ -33,10 +33,10 @@ class CurrentContext:
         self._fault: str | None = None
 
     def get(self) -> ssl.SSLContext:
-        """Returns the context for a new connection.
+        """Returns the TLS context, rebuilding it first if the version has changed.
 
         Raises:
-            InvalidConfiguration: The files are unusable, and there is no earlier context.
+            InvalidConfiguration: The TLS files can't be loaded, and no context is cached.
         """
         made = self._made
         try:
@@ -96,7 +96,7 @@ def load_pair(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
 
 
 def load_authority(context: ssl.SSLContext, authority: Path) -> None:
-    """Adds a CA certificate to those that a context trusts.
+    """Adds a CA certificate to the context's trust store.
 
     Raises:
         InvalidConfiguration: The file is unreadable or isn't PEM.
@@ -123,7 +123,7 @@ def read_file(path: Path) -> bytes:
 
 @contextmanager
 def explaining_failures(path: Path) -> Iterator[None]:
-    """Converts errors from reading a file to ``InvalidConfiguration``."""
+    """Re-raises file read and decoding errors as ``InvalidConfiguration``."""
     try:
         yield
     except OSError as failure:

@@ -31,7 +31,7 @@ _BAD_CREDENTIALS = (407, 401)  # some proxies use the status that is meant for s
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The response to a request."""
+    """An HTTP response, along with the transport if the connection was upgraded."""
 
     status: int
     headers: Headers
@@ -210,9 +210,10 @@ class _EarlyData(asyncio.Protocol):
 
 
 def _follow_link(path: str) -> tuple[str, int | None]:
-    """Resolves a symlink, whose own path may be too long for a socket address.
+    """Returns a symlink's target, because the link's path may be too long for a socket address.
 
-    Also returns the symlink's owner if the target is in a world-writable directory.
+    Other paths are returned unchanged. The second value is the uid of the link's owner if the
+    target is in a world-writable directory, and None otherwise.
     """
     link = Path(path)
     if not link.is_symlink():
@@ -247,7 +248,7 @@ async def _connect(host: str, port: int, has_tls: bool) -> asyncio.Transport:
 
 
 async def _tunnel(proxy: Proxy, host: str, port: int, has_tls: bool) -> asyncio.Transport:
-    """Connects to a server through a proxy, which resolves the server's name."""
+    """Opens a ``CONNECT`` tunnel to a server. The proxy resolves the host name."""
     server = authority(host if host.isascii() else host.encode("idna").decode(), port)
     headers: Headers = []
     if proxy.authorization is not None:

@@ -145,7 +145,7 @@ class WebSocketTransport(asyncio.Transport):
 
 
 def request_headers(subprotocol: bytes) -> Headers:
-    """Returns the headers with which a client starts the handshake."""
+    """Returns the request headers for a WebSocket handshake, with a fresh key."""
     return [
         *_UPGRADE,
         (_KEY, generate_nonce()),
@@ -155,7 +155,7 @@ def request_headers(subprotocol: bytes) -> Headers:
 
 
 def response_headers(request: Headers, subprotocol: bytes) -> Headers:
-    """Returns the headers with which a server accepts a handshake.
+    """Validates a client's handshake, and returns the headers for the 101 response.
 
     Raises:
         ValueError: the handshake is invalid, or doesn't offer the subprotocol.
@@ -170,5 +170,5 @@ def response_headers(request: Headers, subprotocol: bytes) -> Headers:
 
 
 def is_accepted(request: Headers, response: Headers) -> bool:
-    """Returns whether the headers of a 101 response complete the client's handshake."""
+    """Returns whether the response's ``Sec-WebSocket-Accept`` matches the request's key."""
     return dict(response).get(_ACCEPT) == generate_accept_token(dict(request)[_KEY])

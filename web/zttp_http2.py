@@ -128,7 +128,7 @@ class _Http2:
             self._on_sent(stream)
 
     def _on_sent(self, stream: int) -> None:
-        """Called when a stream's body was handed to zttp."""
+        """Called once a stream's entire body has been passed to zttp."""
         raise NotImplementedError
 
     def pending_bytes(self, stream: int) -> int:
