@@ -1,4 +1,4 @@
-"""A read-modify-write loop for typed registers, which handles conflicts and unknown outcomes."""
+"""Read-modify-write updates of typed registers, handling conflicts and unknown outcomes."""
 
 import asyncio
 from collections.abc import Callable
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Edited(msgspec.Struct, Generic[T], frozen=True):
-    """A register and its decoded value after an edit, and whether the edit wrote to it."""
+    """The result of an edit: the register, its decoded value, and whether it was changed."""
 
     register: Versioned
     value: T

@@ -24,7 +24,10 @@ class Versioned(msgspec.Struct, frozen=True):
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """The comparison failed. ``version`` is the actual one, or None if there is no register."""
+    """The compare-and-set failed.
+
+    ``version`` is the register's current version, or None if the register doesn't exist.
+    """
 
     version: int | None
 
@@ -40,10 +43,10 @@ class MetadataStore(Protocol):
     """Linearizable registers with compare-and-set."""
 
     async def get(self, key: str) -> Versioned | None:
-        """Returns the register's value, or None if it was never written.
+        """Returns the register's value and version, or None if it was never written.
 
         Raises:
-            MetadataUnavailable: it could not be read in time.
+            MetadataUnavailable: the read timed out.
         """
         ...
 
@@ -53,7 +56,7 @@ class MetadataStore(Protocol):
         Pass None as ``expected`` to create a register that doesn't exist yet.
 
         Raises:
-            MetadataTooLarge: nothing was written.
+            MetadataTooLarge: a size limit was exceeded. Nothing was written.
             MetadataUnavailable: the store is rejecting writes. As with ``Unknown``, this write may
                 have taken effect.
         """

@@ -64,7 +64,7 @@ class WatchedRegister(ABC, Generic[T]):
 
     @abstractmethod
     def _decode(self, encoded: bytes) -> T:
-        """Decodes the bytes that the register stores."""
+        """Decodes the register's stored value."""
 
     @abstractmethod
     def _apply(self, value: T) -> None:
@@ -81,7 +81,7 @@ class WatchedRegister(ABC, Generic[T]):
             self._report_stale(failure)
 
     def _update(self, version: int, value: T) -> None:
-        """Applies a value that was read or written, and notifies the listeners."""
+        """Caches ``value`` and notifies the listeners, if ``version`` is newer than the cache."""
         # Concurrent reads and writes can complete out of order.
         if self._is_newer(version):
             self._version = version

@@ -52,12 +52,12 @@ class ClockComparison:
         self._judge()
 
     def on_own_reading(self, now_ms: int, monotonic_ms: int) -> None:
-        """Records this node's time. Call this on every tick."""
+        """Records a reading of this node's wall clock. Call this on every tick."""
         self._readings[self._me] = deque([now_ms - monotonic_ms])
         self._judge()
 
     def on_reading(self, node: NodeId, sent_at_ms: int, monotonic_ms: int) -> None:
-        """Records a message's send timestamp and the local monotonic time of its arrival."""
+        """Records a reading of a peer's clock, given a message's send and arrival times."""
         known = self._readings.setdefault(node, deque(maxlen=CLOCK_READINGS))
         known.append(sent_at_ms - monotonic_ms)
         self._judge()
@@ -70,7 +70,7 @@ class ClockComparison:
         return median.error_ms(self._clock(node))
 
     def is_wrong(self, node: NodeId) -> bool:
-        """Returns whether the node's clock is so skewed that it should avoid leading."""
+        """Returns whether the node should avoid leading because its clock is badly skewed."""
         return node in self._wrong
 
     @property
@@ -94,7 +94,7 @@ class ClockComparison:
         return own - median.error_ms(own) if self.is_wrong(self._me) else own
 
     def median(self) -> Median | None:
-        """Returns the middle clocks, or None if there are no readings."""
+        """Returns the median of the nodes' clocks, or None if there are no readings."""
         clocks = sorted(map(self._clock, self._readings))
         if not clocks:
             return None

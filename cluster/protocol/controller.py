@@ -44,7 +44,7 @@ BALANCE_PAUSE_MS = 60_000
 
 
 class View(msgspec.Struct, frozen=True):
-    """The controller's input: recently read registers, and the reports of the nodes."""
+    """The controller's view of the cluster: cached registers and the failure detector."""
 
     cluster: ClusterMeta
     nodes: Nodes
@@ -119,7 +119,7 @@ def acting_leader(view: View, partition: int) -> ReplicaReport | None:
 
 
 def choose_successor(view: View, partition: int, excluded: NodeId) -> NodeId | None:
-    """Returns the replica that should lead after ``excluded`` stops, or None."""
+    """Chooses a replica to take over leadership from ``excluded``. Returns None if none can."""
     led = _count_leaders(view)
     return _choose_leader(view, partition, led, {excluded})
 
@@ -148,7 +148,10 @@ class ControllerCore:
         return self._active_since is not None
 
     def decide(self, now: int, view: View) -> list[Decision]:
-        """Runs one round. Call it every ``CONTROLLER_TICK_MS``, and when a node's state changes."""
+        """Runs one round of the control loop, and returns the decisions to carry out.
+
+        Call this every ``CONTROLLER_TICK_MS``, and whenever a node's state changes.
+        """
         # Standby nodes track this too, so a change of controller doesn't restart the repair delay.
         self._track_dead(now, view)
         if controller(view) != self.me:
@@ -210,7 +213,10 @@ class ControllerCore:
         return decisions
 
     def _candidates(self, now: int, view: View) -> list[WorkerCandidate]:
-        """Returns the nodes that may hold tables, including dead ones whose disks may return."""
+        """Returns the candidates for replica placement.
+
+        Dead nodes are included as long as they might come back with their disks.
+        """
         return [
             WorkerCandidate(
                 node,
@@ -260,7 +266,7 @@ class ControllerCore:
     # --- Leaders --------------------------------------------------------------------------------
 
     def _nominate(self, now: int, view: View, decisions: list[Decision]) -> bool:
-        """Nominates leaders for vacant partitions. Returns whether any partition is vacant."""
+        """Nominates leaders for leaderless partitions. Returns True if any partition lacks one."""
         led = _count_leaders(view)
         is_vacant = False
         for partition, meta in sorted(view.partitions.items()):
@@ -332,7 +338,7 @@ class ControllerCore:
     def _renew_short_nodesets(
         self, view: View, leaders: Mapping[int, NodeId], decisions: list[Decision]
     ) -> None:
-        """Immediately replaces open segments that have fewer usable replicas than they could.
+        """Immediately replaces under-replicated open segments if more log servers are available.
 
         Such a segment may not tolerate another node failure. A segment with outdated zones is
         sealed even if no successor can be opened, because it might commit within a single zone.
@@ -462,7 +468,7 @@ def _is_costly_to_copy(view: View, partition: int) -> bool:
 
 
 def is_caught_up(view: View, node: NodeId, partition: int) -> bool:
-    """True if the replica's tables are nearly as recent as the leader's."""
+    """Returns whether the replica is less than ``REPLICA_LAG_RECORDS_MAX`` behind the leader."""
     report = _report(view, node, partition)
     leader = acting_leader(view, partition)
     if report is None or report.role is Role.ABSENT or leader is None:
@@ -537,7 +543,7 @@ def _advance_drains(view: View) -> list[Decision]:
 
 
 def set_replicas(meta: PartitionMeta, decision: SetReplicas) -> PartitionMeta | None:
-    """Applies a decision to the register. Returns None if the replica sets have changed."""
+    """Returns ``meta`` with the new replica sets, or None if ``decision.seen`` is stale."""
     if meta.replicas != decision.seen:
         return None
     return msgspec.structs.replace(meta, replicas=decision.replicas)

@@ -59,7 +59,7 @@ class NodeState(Enum):
 
     @property
     def is_gone(self) -> bool:
-        """True if others may take over the partitions that the node leads."""
+        """True if other nodes may take over leadership of the node's partitions."""
         return self in (NodeState.DEAD, NodeState.FAILING_OVER)
 
 
@@ -113,7 +113,7 @@ class HeartbeatCounter(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Gossip(Message, frozen=True, tag=0x0201):
-    """The sender's own heartbeat, followed by the latest ones it has seen from other nodes."""
+    """A gossip message: the sender's heartbeat, then the latest it has seen from other nodes."""
 
     beats: tuple[HeartbeatCounter, ...]
     report: Report | None = None
@@ -233,7 +233,7 @@ class FailureDetector:
         return self._find(node).writer
 
     def is_gone(self, writer: Writer) -> bool:
-        """Returns whether this process is dead, has been superseded or is failing over."""
+        """Returns whether the given process is dead, has been superseded or is failing over."""
         if writer.node == self.me.node:
             return writer != self.me
         latest = self.writer(writer.node)
@@ -242,12 +242,12 @@ class FailureDetector:
         return self.state(writer.node).is_gone
 
     def has_fresh_heartbeat(self, node: NodeId) -> bool:
-        """True if the node's count has grown since the last tick."""
+        """Returns whether the node's heartbeat counter has increased since the last tick."""
         peer = self._find(node)
         return peer.has_heartbeat and peer.silent_ticks == 0
 
     def has_left(self, writer: Writer) -> bool:
-        """Returns whether this process has announced a clean shutdown."""
+        """Returns whether the given process has announced a clean shutdown."""
         peer = self._find(writer.node)
         return peer.writer == writer and peer.intention is AnnouncedState.GONE
 
@@ -259,11 +259,11 @@ class FailureDetector:
         return sorted(nodes)
 
     def report_of(self, node: NodeId) -> Report:
-        """Returns the latest report of a node, or an empty one."""
+        """Returns a node's latest status report, or an empty report if none has arrived."""
         return self._find(node).report
 
     def set_report(self, report: Report) -> None:
-        """Sets the report that this node sends from now on."""
+        """Sets the status report to attach to this node's future heartbeats."""
         self._own.set_report(report)
 
     def replica_report(self, writer: Writer, partition: int) -> ReplicaReport | None:
@@ -287,7 +287,10 @@ class FailureDetector:
         return effects
 
     def tick(self, draw: int) -> list[Effect]:
-        """Advances by one tick. ``draw`` supplies 64 random bits for choosing recipients."""
+        """Increments the heartbeat counter, updates the peers' states and emits gossip.
+
+        ``draw`` supplies 64 random bits for choosing the recipients.
+        """
         self._count += 1
         self._ticks_without_gossip += 1
         effects: list[Effect] = []
@@ -301,7 +304,7 @@ class FailureDetector:
         return effects
 
     def on_gossip(self, gossip: Gossip) -> list[Effect]:
-        """Merges a received message."""
+        """Updates the peers' states from the heartbeats and report in a gossip message."""
         sender = gossip.beats[0].writer.node
         if sender not in self._peers:
             return [UnknownNode(sender)] if sender != self.me.node else []
@@ -317,7 +320,7 @@ class FailureDetector:
         return effects
 
     def on_connection(self, node: NodeId, is_up: bool) -> list[Effect]:
-        """Records that a connection opened or closed. A closed one shortens the timeout."""
+        """Records that a peer connected or disconnected. A disconnected peer times out sooner."""
         peer = self._peers.get(node)
         if peer is None:
             return []
@@ -346,7 +349,7 @@ class FailureDetector:
         self._reported_at.clear()
 
     def leave(self) -> list[Effect]:
-        """Returns the messages that announce a clean shutdown."""
+        """Marks this node as ``GONE``, and returns the gossip that announces its clean shutdown."""
         self.intention = AnnouncedState.GONE
         # Peers ignore a heartbeat unless its count is new.
         self._count += 1
@@ -450,7 +453,7 @@ class FailureDetector:
         )
 
     def _due_report(self, to: NodeId) -> Report | None:
-        """Returns the report, unless it was recently sent to this node."""
+        """Returns the status report for ``to`` and marks it as sent, or None if none is due."""
         last = self._reported_at.get(to)
         if last is not None and self._count - last < FD_REPORT_TICKS:
             return None
@@ -458,7 +461,7 @@ class FailureDetector:
         return self._own.report
 
     def _choose_recipients(self, draw: int) -> list[NodeId]:
-        """Chooses some live nodes, and one dead one that may have become reachable again."""
+        """Picks random live peers to gossip to, plus a dead one in case it is reachable again."""
         living = sorted(n for n, peer in self._peers.items() if peer.state is not NodeState.DEAD)
         dead = sorted(n for n, peer in self._peers.items() if peer.state is NodeState.DEAD)
         chosen: list[NodeId] = []

@@ -17,9 +17,10 @@ _SEARCH_MS = 30 * 86_400_000
 
 
 class Removals(Message, frozen=True, tag=0x0331):
-    """A message that lists the nodes that the sender knows to have been removed.
+    """A message listing every node removal known to the sender.
 
-    ``removed`` maps each of them to its ``removed_at_ms``. The other fields identify the sender.
+    ``removed`` maps each removed node to its ``removed_at_ms``. The other fields identify the
+    sender.
     """
 
     cluster: str
@@ -45,7 +46,7 @@ class Verdict(Enum):
 
 
 def judge(mine: Removals, theirs: Removals) -> Verdict:
-    """Compares two nodes' removals.
+    """Decides whether either node must stop, given the removals that each knows about.
 
     If both sides of a network partition were recovered, the earlier recovery wins, because the
     later one ran on nodes that had already been removed. Both sides compare the same two

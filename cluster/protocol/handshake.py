@@ -59,7 +59,7 @@ class Purpose(IntEnum):
 
 
 class Hello(Message, frozen=True, tag=16):
-    """The first message on a stream."""
+    """The first handshake message, in which the dialler identifies itself."""
 
     version: int
     version_min: int
@@ -74,7 +74,7 @@ class Hello(Message, frozen=True, tag=16):
 
 
 class Welcome(Message, frozen=True, tag=17):
-    """The listener accepts the dialler and sends its own identity."""
+    """The second handshake message, in which the listener accepts and identifies itself."""
 
     version: int
     cluster: str
@@ -85,7 +85,7 @@ class Welcome(Message, frozen=True, tag=17):
 
 
 class Confirm(Message, frozen=True, tag=18):
-    """The dialler proves that it knows the secret."""
+    """The final handshake message, in which the dialler proves that it knows the secret."""
 
     proof: bytes
 
@@ -99,7 +99,7 @@ class HandshakeRefused(Message, frozen=True, tag=19):
 
 
 class Failed(Message, frozen=True, tag=20):
-    """An error, as the response to a request or the end of a stream."""
+    """The wire format of an error, sent in response to a request or to end a stream."""
 
     code: str
     text: str
@@ -260,7 +260,7 @@ class Handshake:
     # --- Both -----------------------------------------------------------------------------------
 
     def rejection(self, failure: PerdureError) -> bytes:
-        """Returns the message to send before closing the stream."""
+        """Encodes ``failure`` as a ``HandshakeRefused`` frame, to send before closing."""
         reason = failure.message.encode()[: FABRIC_HELLO_BYTES_MAX // 4]
         proof = self._prove(b"refused")
         text = reason.decode(errors="ignore")
@@ -280,7 +280,7 @@ class Handshake:
         return hmac.compare_digest(self._prove(role), proof)
 
     def _unpack(self, frame: bytes) -> Message:
-        """Returns the only message of a frame, or raises the rejection that it contains."""
+        """Decodes a frame's single message. Raises an error if that message is a rejection."""
         if len(frame) > FABRIC_HELLO_BYTES_MAX:
             raise IncompatibleNode("the received bytes are too long for a handshake message")
         try:

@@ -19,7 +19,7 @@ from perdure.core.errors import MembershipRefused
 
 
 def nodes_of(nodes: Nodes, host: str) -> list[NodeId]:
-    """Returns the nodes of a host that haven't been removed, in the order of their names."""
+    """Returns a host's nodes, sorted by name. Removed nodes are excluded."""
     host_nodes = [
         node for node in nodes if nodes[node].host_name == host and not nodes[node].is_removed
     ]
@@ -27,16 +27,16 @@ def nodes_of(nodes: Nodes, host: str) -> list[NodeId]:
 
 
 def check_drain(cluster: ClusterMeta, nodes: Nodes, host: str) -> list[NodeId]:
-    """Checks that the cluster can work without a host. Returns the nodes that are still active.
+    """Checks that a host can be drained, and returns its active nodes.
 
     Raises:
-        MembershipRefused: too few hosts or zones would be left for the copies of a record.
+        MembershipRefused: too few hosts or zones would remain to replicate each record.
     """
     return check_drain_of(cluster, nodes, nodes_of(nodes, host))
 
 
 def check_drain_of(cluster: ClusterMeta, nodes: Nodes, drained: Sequence[NodeId]) -> list[NodeId]:
-    """Like ``check_drain``, for one node or for all nodes of a host."""
+    """Like ``check_drain``, but takes node ids: either one node, or all of a host's nodes."""
     active = [node for node in drained if nodes[node].worker is WorkerState.ACTIVE]
     if active:
         copies = cluster.replication if any(nodes[node].may_store for node in active) else 0

@@ -37,7 +37,7 @@ def preference(
 
 
 def succession(nodes: Nodes, meta: PartitionMeta) -> list[NodeId]:
-    """Returns a partition's replicas in the order in which they claim it without a controller."""
+    """Returns the order in which replicas claim a partition when there is no controller."""
     zones = leader_zones(nodes)
     return sorted(
         meta.replicas.all_nodes,

@@ -67,14 +67,17 @@ class ReplicaState(Enum):
 
 
 class Nominated(Message, frozen=True, tag=0x0202):
-    """Controller to replica: claim the partition if it is vacant and still in ``epoch``."""
+    """Sent by the controller to ask a replica to claim the partition.
+
+    The replica does so only if the partition is vacant and still in ``epoch``.
+    """
 
     partition: int
     epoch: int
 
 
 class HandOver(Message, frozen=True, tag=0x0203):
-    """Controller to the leader of ``epoch``: transfer leadership to the given node."""
+    """Sent by the controller to ask the leader of ``epoch`` to transfer leadership."""
 
     partition: int
     to: NodeId
@@ -289,7 +292,7 @@ class LeadershipCore:
         return self._match_replica_sets()
 
     def on_gap(self) -> list[Effect]:
-        """Requests new tables. Call this if the log no longer has the next record to apply."""
+        """Bootstraps the replica again. Call this if the next record is no longer in the log."""
         if self.state is not ReplicaState.FOLLOWING and self.state not in _TAKING_OVER:
             return []
         effects: list[Effect] = [Abandon()] if self.state in _TAKING_OVER else []
@@ -299,7 +302,10 @@ class LeadershipCore:
     # --- Claiming -------------------------------------------------------------------------------
 
     def on_nominated(self, now: int, epoch: int) -> list[Effect]:
-        """Handles a nomination, possibly repeated, from a controller that has seen ``epoch``."""
+        """Claims the partition, if it is vacant, in response to the controller's nomination.
+
+        ``epoch`` is the latest epoch seen by the controller. Nominations may be repeated.
+        """
         # The controller hadn't seen the latest claim, so the vacancy may already be filled.
         if epoch < self.meta.epoch:
             return []
@@ -481,7 +487,7 @@ class LeadershipCore:
     # --- Leading --------------------------------------------------------------------------------
 
     def on_progress(self, stalled_ms: int) -> None:
-        """Records how long commits have been stalled, which is 0 if they are progressing."""
+        """Records how long commits have been stalled. Pass 0 if they are making progress."""
         self._stalled_ms = stalled_ms
 
     def on_log_stopped(self, reason: str) -> list[Effect]:

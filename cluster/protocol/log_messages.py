@@ -17,26 +17,29 @@ from perdure.cluster.protocol.message_codec import Message, Request
 
 
 class Stores(Message, frozen=True, tag=0x0101):
-    """Sequencer to replicas: records to store."""
+    """A batch of records sent by a sequencer for a replica to store."""
 
     items: tuple[Store, ...]
 
 
 class StoreReplies(Message, frozen=True, tag=0x0102):
-    """Replicas to sequencers: which records are synced, and which were refused."""
+    """The response to ``Stores``. Reports which records were synced and which were rejected."""
 
     acks: tuple[StoreAck, ...]
     refusals: tuple[StoreRefused, ...] = ()
 
 
 class Releases(Message, frozen=True, tag=0x0103):
-    """Sequencer to replicas: new committed tails."""
+    """Sent by a sequencer to tell a replica that committed tails have advanced."""
 
     items: tuple[Release, ...]
 
 
 class SegmentStates(Message, frozen=True, tag=0x0105):
-    """A node's disk identity and the state of each requested segment, or None if it is unknown."""
+    """The response to ``GetSegmentStates``, including the node's disk identity.
+
+    ``states`` has one entry per requested segment. The entry is None for an unknown segment.
+    """
 
     member: Member
     is_authoritative: bool
@@ -71,7 +74,7 @@ class Repaired(Message, frozen=True, tag=0x0109):
 
 
 class RepairSegment(Request[Repaired], frozen=True, tag=0x0108):
-    """Copies these records of a sealed segment to the replica."""
+    """Asks a replica to store the given records in its copy of a sealed segment."""
 
     ref: SegmentRef
     by_epoch: int
@@ -91,7 +94,7 @@ class CloseSegment(Message, frozen=True, tag=0x010A):
 
 
 class TrimSegment(Message, frozen=True, tag=0x010B):
-    """Sent by the segment's writer: committed records below ``up_to`` may be deleted."""
+    """Sent by a segment's writer to let replicas delete committed records below ``up_to``."""
 
     ref: SegmentRef
     up_to: int
@@ -107,7 +110,7 @@ class WriterConfirmed(Message, frozen=True, tag=0x010D):
 
 
 class ConfirmWriter(Request[WriterConfirmed], frozen=True, tag=0x010C):
-    """Asks whether these segments still accept records from this writer."""
+    """Asks whether the given segments still accept records from the requesting writer."""
 
     refs: tuple[SegmentRef, ...]
 

@@ -45,7 +45,7 @@ class Fetch(msgspec.Struct, frozen=True):
 
 
 class WaitReplica(msgspec.Struct, frozen=True):
-    """Wait: the replicas that may have the next record can't be reached."""
+    """Wait and retry, because every replica that may have the next record is unreachable."""
 
     lsn: int
     members: tuple[Member, ...]
@@ -99,7 +99,7 @@ class ReaderCore:
     # --- Events ---------------------------------------------------------------------------------
 
     def on_chain(self, meta: PartitionMeta, version: int) -> None:
-        """Handles a value read from the register, ignoring outdated versions."""
+        """Updates the segment chain from the partition's register, ignoring stale versions."""
         if version < self.version:
             return
         if version > self.version:
@@ -109,7 +109,7 @@ class ReaderCore:
         self._trimmed_below = None
 
     def on_tail(self, key: SegmentKey, state: TailState) -> bool:
-        """Merges a replica's readable tail into the known state. Returns whether that changed."""
+        """Records the tail reported by a replica. Returns True if the known state changed."""
         known = self._tails.get(key[1])
         if known is None:
             self._is_stale = self._is_stale or state.is_sealed
@@ -159,7 +159,7 @@ class ReaderCore:
         return records
 
     def has_alternative(self, fetch: Fetch) -> bool:
-        """True if another replica is reachable and may have the records of ``fetch``."""
+        """Returns whether another reachable replica might be able to serve ``fetch``."""
         others = {*fetch.segment.nodeset} - {fetch.source} - self._unavailable
         return any(self._empty_below.get(member, 0) <= self.next_lsn for member in others)
 

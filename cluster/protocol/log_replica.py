@@ -138,7 +138,7 @@ class ReplicaCore:
         return self._epochs.get(partition, 0)
 
     def version_seen(self, partition: int) -> int:
-        """Returns the highest version of the chain that was applied here, or 0."""
+        """Returns the partition's highest chain version applied on this node, or 0."""
         return self._versions.get(partition, 0)
 
     def segment(self, key: SegmentKey) -> Segment | None:
@@ -146,13 +146,16 @@ class ReplicaCore:
         return self._segments.get(key)
 
     def segment_keys(self) -> list[SegmentKey]:
-        """Returns the segments that have a replica here, in order."""
+        """Returns the sorted keys of all segments stored on this node."""
         return sorted(self._segments)
 
     # --- Requests from sequencers ---------------------------------------------------------------
 
     def store(self, item: Store) -> Frame | StoreRefused | StoreAck:
-        """Handles a store. Returns the frame to write, a rejection, or an ack for a duplicate."""
+        """Accepts or rejects a batch of records from a sequencer.
+
+        Returns the frame to write, a rejection, or an acknowledgement if the batch is a duplicate.
+        """
         key = (item.partition, item.segment)
         if not self.is_authoritative:
             return StoreRefused(*key, REFUSED_NO_STORAGE, 0)
@@ -252,7 +255,7 @@ class ReplicaCore:
         )
 
     def state_for(self, ref: SegmentRef) -> SegmentState | None:
-        """Like ``state``, but reports a segment that the chain has dropped as sealed and empty.
+        """Like ``state``, but a segment dropped from the chain is reported as sealed and empty.
 
         A writer that doesn't know it has been replaced would otherwise conclude that this disk has
         lost records.
@@ -407,7 +410,10 @@ class ReplicaCore:
         return _meta_frame(FrameType.TRIM, key, segment, up_to)
 
     def drop(self, partition: int, below_index: int, version: int) -> None:
-        """Removes segments that the chain no longer lists. The next checkpoint leaves them out."""
+        """Forgets a partition's segments below ``below_index``, which the chain no longer lists.
+
+        They are omitted from the next checkpoint.
+        """
         if not self._accept_version(partition, version):
             return
         self._floors[partition] = max(below_index, self._floors.get(partition, 0))

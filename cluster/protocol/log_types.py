@@ -1,4 +1,4 @@
-"""Identifiers, segment parameters and the data that sequencers and replicas exchange."""
+"""Data types shared by the log protocol's sequencers, replicas and recoverers."""
 
 from typing import Generic, NewType, TypeVar
 
@@ -24,7 +24,7 @@ class Writer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
-    """A replica: a node and its disk. A node with a new disk is a new member."""
+    """The identity of a replica: a node and its disk. Replacing the disk creates a new member."""
 
     node: NodeId
     storage_uuid: bytes
@@ -89,7 +89,7 @@ class CommittedRecord(msgspec.Struct, Generic[C], frozen=True):
 
 
 class Store(msgspec.Struct, frozen=True, array_like=True):
-    """Sequencer to replica: consecutive records, starting at ``first_offset``."""
+    """A sequencer's request to store consecutive records, starting at ``first_offset``."""
 
     partition: int
     segment: int
@@ -102,9 +102,10 @@ class Store(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreAck(msgspec.Struct, frozen=True, array_like=True):
-    """Replica to sequencer: everything below ``local_tail`` is synced to this disk.
+    """A replica's acknowledgement that all records below ``local_tail`` are synced to its disk.
 
-    Committed records that the sequencer skipped count as well: other replicas have them.
+    The range may include committed records that the sequencer skipped, since other replicas have
+    them.
     """
 
     partition: int
@@ -132,7 +133,7 @@ REFUSED_CLOSED = "closed"
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True):
-    """Sequencer to replica: everything below ``kgt`` is committed."""
+    """A sequencer's notice to a replica that all records below ``kgt`` are committed."""
 
     ref: SegmentRef
     kgt: int
@@ -151,9 +152,9 @@ class SegmentState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SealOk(msgspec.Struct, frozen=True, array_like=True):
-    """Replica to recoverer: the segment is sealed, and the seal is synced.
+    """A replica's confirmation to a recoverer that the segment is durably sealed.
 
-    ``held`` lists the records at or above ``kgt`` that the replica has.
+    ``held`` lists the replica's records at or above ``kgt``.
     """
 
     member: Member

@@ -196,7 +196,7 @@ class NodeMeta(msgspec.Struct, frozen=True):
 
     @property
     def may_store(self) -> bool:
-        """True if new segments may use this node."""
+        """True if new log segments may be stored on the node."""
         return (
             not self.is_removed
             and NodeRole.LOG_SERVER in self.roles
@@ -228,7 +228,7 @@ def next_id(nodes: Nodes) -> NodeId:
 
 
 def find(nodes: Nodes, name: str) -> NodeId | None:
-    """Returns the node with this name, unless it was removed."""
+    """Returns the id of the node called ``name``, or None. Removed nodes are ignored."""
     for node, value in nodes.items():
         if value.name == name and not value.is_removed:
             return node
@@ -245,7 +245,10 @@ def lose_storage(value: NodeMeta, storage_uuid: str) -> NodeMeta:
 
 
 def serve_storage(node: NodeMeta) -> NodeMeta:
-    """Makes the node's storage writable, once its log is open and its marker is written."""
+    """Marks the node's storage as ``READ_WRITE``.
+
+    Call this once the node has opened its log and written its generation marker.
+    """
     _check_disk(node)
     return _to_storage(node, StorageState.READ_WRITE)
 
@@ -267,7 +270,7 @@ def restore_dropped(node: NodeMeta, published: NodeMeta) -> NodeMeta | None:
 
 
 def resume(node: NodeMeta) -> NodeMeta:
-    """Returns a node's lost or disabled storage to service. This is idempotent.
+    """Puts a node's lost or disabled storage back into service. This is idempotent.
 
     Raises:
         MembershipRefused: the node still has the lost disk, or is being drained.
@@ -306,12 +309,12 @@ def drain(nodes: Nodes, node: NodeId, replication: int) -> NodeMeta:
 
 
 def begin_drain(node: NodeMeta) -> NodeMeta:
-    """Like ``drain``, for a caller that has checked the remaining nodes."""
+    """Like ``drain``, but the caller must check that enough nodes remain."""
     return _to_worker(node, WorkerState.DRAINING) if node.worker is WorkerState.ACTIVE else node
 
 
 def begin_leave(node: NodeMeta, now_ms: int) -> NodeMeta:
-    """Like ``begin_drain``, for a node that will be removed afterwards."""
+    """Like ``begin_drain``, but also marks the node for removal by setting ``leaving_at_ms``."""
     return msgspec.structs.replace(begin_drain(node), leaving_at_ms=now_ms)
 
 

@@ -84,7 +84,7 @@ class Deflated(Message, frozen=True, tag=7):
 
 
 class Credit(Message, frozen=True, tag=5):
-    """Flow control for message streams: the reader accepts this many additional bytes."""
+    """A flow control message that increases a stream's send window by ``bytes``."""
 
     bytes: int
 
@@ -139,7 +139,7 @@ def encode_alone(message: Message) -> bytes:
 
 
 def decode_alone(kind: type[Message], data: bytes) -> Message | BadMessage:
-    """The inverse of ``encode_alone``."""
+    """Decodes the output of ``encode_alone``. Returns ``BadMessage`` if ``data`` is invalid."""
     from google.protobuf.message import DecodeError
 
     envelope = _contract().Envelope()
@@ -162,10 +162,10 @@ class FrameDecoder:
         self._parts_bytes = 0
 
     def messages(self, data: bytes, may_inflate: bool = False) -> Iterator[Received]:
-        """Yields the messages of a frame. Compressed frames require ``may_inflate``.
+        """Yields the messages in a frame. Compressed frames are accepted only with ``may_inflate``.
 
         Raises:
-            BadFrame: the connection must be closed.
+            BadFrame: the frame is malformed, and the connection must be closed.
         """
         from google.protobuf.message import DecodeError
 

@@ -78,7 +78,7 @@ class Plan(msgspec.Struct, kw_only=True):
     losses: list[str] = []
 
     def steps(self, nodes: Nodes) -> list[str]:
-        """Describes the actions that are due."""
+        """Returns a human-readable description of each planned action."""
         actions = (
             ("drain {}", self.drain),
             ("fence the old disk of {}, so that it is never used again", self.fence),
@@ -90,9 +90,9 @@ class Plan(msgspec.Struct, kw_only=True):
 
 
 def select_nodes(nodes: Nodes, name: str) -> list[NodeId]:
-    """Returns the nodes of the host ``name``, or else the node with this name or id.
+    """Resolves a host name, node name or node id to a list of nodes, trying each in that order.
 
-    Returns no nodes if they have been removed.
+    Returns an empty list if the matching nodes have been removed.
 
     Raises:
         NotFound: the cluster never had such a node or host.
@@ -264,7 +264,7 @@ def _wait_for_stop(seen: Situation, targets: Sequence[NodeId]) -> Iterator[str]:
 
 
 def _plan_voters(seen: Situation, voters: frozenset[NodeId], plan: Plan) -> None:
-    """Plans a move to ``voters``, provided that a majority of them are running."""
+    """Plans to make ``voters`` the metadata quorum, or to wait until a majority are running."""
     if 2 * len(voters & seen.running) > len(voters):
         plan.voters = voters
     else:

@@ -42,7 +42,7 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DiskMarker(msgspec.Struct, frozen=True):
-    """The identity that is written on the disk."""
+    """The node id, generation and storage id recorded in a data directory."""
 
     node: NodeId
     generation: int
@@ -134,9 +134,10 @@ def _plan_join(nodes: Nodes, profile: NodeProfile, storage_uuid: str) -> StartPl
 
 
 def _check_hosts_known(nodes: Nodes, profile: NodeProfile) -> None:
-    """Refuses to join as one of a host's several nodes while other hosts run old releases.
+    """Raises MembershipRefused if a node joins a shared host while others run old releases.
 
-    Releases before 0.6.0 don't know about hosts, and might place two copies of a record on one.
+    Releases before 0.6.0 don't know about hosts, and might place two copies of a record on the same
+    host.
     """
     if profile.host in ("", profile.name):
         return

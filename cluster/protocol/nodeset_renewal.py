@@ -60,14 +60,17 @@ def nodeset_request(
 
 
 def has_outdated_zones(cluster: ClusterMeta, nodes: Nodes, segment: SegmentMeta) -> bool:
-    """True if the zone quorum or the zone of a member has changed since the segment was opened."""
+    """Returns whether the segment's recorded zones are out of date.
+
+    This happens if the zone quorum setting or a member's zone changes after the segment opens.
+    """
     if cluster.zone_quorum is not ZoneQuorum.ON:
         return bool(segment.zones)
     return segment.zones != tuple(nodes[m.node].zone for m in segment.nodeset if m.node in nodes)
 
 
 class NodesetRenewal:
-    """Compares open segments with what their leaders would choose now, and caches the results."""
+    """Finds open segments whose leaders could now choose a better nodeset. Results are cached."""
 
     def __init__(self) -> None:
         self._servers: _Servers | None = None
@@ -100,7 +103,10 @@ class NodesetRenewal:
         return len(ideal.nodeset) if ideal is not None else 0
 
     def is_due(self, now: int, partition: int, meta: PartitionMeta) -> bool:
-        """True if a new segment would have a better nodeset, or the configured number of copies."""
+        """Returns whether the partition's open segment is due to be replaced.
+
+        A segment is replaced to get a better nodeset, or to reach the configured number of copies.
+        """
         opened, known = meta.chain[-1], self._verdicts.get(partition)
         request = self._request(partition, meta)
         if known is None or (known.request, known.epoch) != (request, opened.epoch):

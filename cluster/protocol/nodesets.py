@@ -1,4 +1,4 @@
-"""Log placement: chooses a new segment's replicas by rating the failures that they survive.
+"""Log placement: chooses a new segment's replicas to maximize fault tolerance.
 
 A nodeset normally has 2R - 1 members, any R of which commit a record. That may not be enough with
 the zone quorum: in zones (a, a, b), nothing commits without the only node in b. The nodeset is then
@@ -54,7 +54,7 @@ class NodesetRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Tolerance(IntEnum):
-    """The largest kind of failure domain whose loss never prevents a segment from committing."""
+    """The largest kind of failure domain that a segment can lose and still commit records."""
 
     NONE = 0
     NODE = 1

@@ -15,7 +15,7 @@ STILL_STARTING = "the dialled node is still starting, and waits for the metadata
 
 
 class Admission:
-    """Tracks the latest known process of each member."""
+    """Decides which peers may connect, by tracking each member's latest known process."""
 
     def __init__(self, me: Peer) -> None:
         self.me = me

@@ -60,7 +60,7 @@ def _host_of(candidate: WorkerCandidate) -> tuple[str, str | NodeId]:
 def _without_replaceable(
     candidates: Sequence[WorkerCandidate], copies: int
 ) -> list[WorkerCandidate]:
-    """Removes the lost nodes whose replicas other nodes can take over."""
+    """Returns ``candidates`` without lost nodes, except those needed to span zones or hosts."""
     left = [candidate for candidate in candidates if not candidate.is_lost]
     zones = {candidate.zone for candidate in left}
     hosts = set(map(_host_of, left))
@@ -168,7 +168,7 @@ class _ReplicaPlan:
         return self._spread(nodes)
 
     def _worst_first(self, partition: int) -> list[NodeId]:
-        """Returns a partition's replicas, starting with the best one to remove."""
+        """Returns a partition's replicas in the order in which they should be removed."""
         nodes = self._sets[partition]
         return sorted(
             nodes,
@@ -204,7 +204,7 @@ class _ReplicaPlan:
             self._add(partition, min(fit, key=ranks.__getitem__))
 
     def _spread_once(self, partition: int) -> bool:
-        """Moves one replica to a node where it is less crowded, if there is one."""
+        """Moves one replica to a node with a lower ``_crowding`` score. Returns True on success."""
         nodes = self._sets[partition]
         for source in self._worst_first(partition):
             ranks = {
@@ -297,7 +297,7 @@ class _LeaderPlan:
         self._led[node].add(partition)
 
     def _improve(self) -> bool:
-        """Relieves a busy node of one leadership, and returns whether that was possible.
+        """Tries to move one partition's leadership off a busy node. Returns True on success.
 
         This may take a chain of moves through other nodes (an augmenting path).
         """

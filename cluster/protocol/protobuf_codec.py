@@ -32,7 +32,7 @@ Read = Callable[[Any], Any]
 
 
 class Converter(NamedTuple):
-    """Converts the values of one type to a protobuf message and back."""
+    """A pair of functions that convert values of one type to and from a protobuf message."""
 
     fill: Fill
     read: Read
@@ -62,7 +62,7 @@ def field_converter(kind: type[msgspec.Struct], field: FieldDescriptor) -> Conve
 
 
 def _members(descriptor: Descriptor) -> Iterator[FieldDescriptor | OneofDescriptor]:
-    """Yields the fields in order, and each oneof in the place of its first field."""
+    """Yields a message's fields in order. A oneof is yielded once, instead of its fields."""
     seen = set[str]()
     for field in descriptor.fields:
         oneof = field.containing_oneof
@@ -95,9 +95,9 @@ class _Source:
         return Converter(functions["fill"], functions["read"])
 
     def add(self, hint: Any, member: FieldDescriptor | OneofDescriptor, value: str) -> str:
-        """Adds the statement that fills a member from the expression ``value``.
+        """Generates a statement that sets a field or oneof from the expression ``value``.
 
-        Returns the expression that reads the member.
+        Returns the expression that reads the value back.
         """
         options = get_args(hint) if get_origin(hint) in (Union, UnionType) else (hint,)
         is_optional = NoneType in options

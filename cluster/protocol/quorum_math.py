@@ -42,7 +42,7 @@ class QuorumRule(msgspec.Struct, frozen=True):
         return len({zone for member, zone in placed if zone and member.node in nodes}) > 1
 
     def is_seal_quorum(self, nodes: Collection[NodeId]) -> bool:
-        """True if nothing can be committed without these nodes."""
+        """Returns whether ``nodes`` overlap every write quorum, so sealing them stops commits."""
         return not self.is_write_quorum([m.node for m in self.nodeset if m.node not in nodes])
 
     def is_count_enough(self) -> bool:
@@ -88,7 +88,7 @@ def rule_of(params: SegmentParams) -> QuorumRule:
 
 
 def check_nodeset_size(nodes: int, replication: int) -> None:
-    """Asserts that ``replication`` copies fit on ``nodes`` replicas and are a majority of them."""
+    """Asserts that ``replication`` is a majority of ``nodes``, and doesn't exceed it."""
     invariant(
         1 <= replication <= nodes <= 2 * replication - 1,
         "a nodeset has between R and 2R - 1 replicas",

@@ -48,7 +48,10 @@ def could_commit_alone(cluster: ClusterMeta, lost: Nodes) -> bool:
 
 
 def may_lose_records(nodes: Nodes, meta: PartitionMeta) -> bool:
-    """True if the remaining disks can't prove where a log ends, so it must be closed unsafely."""
+    """Returns whether a partition's log must be closed unsafely, which may lose records.
+
+    That is the case if the surviving disks can't prove where the log ends.
+    """
     if any(is_permanently_lost(nodes, witness) for witness in meta.witnesses):
         return True
     if (opened := open_segment(meta)) is None:

@@ -201,7 +201,7 @@ def record_unsafe_close(meta: PartitionMeta, close: UnsafeClose, holes_below: in
 
 
 def unsafe_close_of(meta: PartitionMeta, segment: int) -> UnsafeClose | None:
-    """Returns the unsafe close of a segment, or None if it was closed regularly."""
+    """Returns the segment's ``UnsafeClose`` record, or None if it wasn't closed unsafely."""
     return next((close for close in meta.unsafe if close.segment == segment), None)
 
 
@@ -229,7 +229,10 @@ def close_that_cut_off(
 
 
 def trim_prefix(meta: PartitionMeta, below_lsn: int) -> PartitionMeta:
-    """Drops closed segments that end at or below ``below_lsn``."""
+    """Returns the register without the closed segments that end at or below ``below_lsn``.
+
+    ``trim_lsn`` advances past the dropped segments.
+    """
     kept = tuple(s for s in meta.chain if s.tail_lsn is None or s.tail_lsn > below_lsn)
     dropped = [s.tail_lsn for s in meta.chain if s.tail_lsn is not None and s not in kept]
     trim = max([meta.trim_lsn, *dropped])
@@ -244,7 +247,7 @@ def open_segment(meta: PartitionMeta) -> SegmentMeta | None:
 
 
 def segment_at(meta: PartitionMeta, lsn: int) -> SegmentMeta | None:
-    """Returns the segment to which ``lsn`` belongs, or None if it was trimmed."""
+    """Returns the segment that contains ``lsn``, or None if that segment was trimmed."""
     for segment in meta.chain:
         if segment.base_lsn <= lsn and (segment.tail_lsn is None or lsn < segment.tail_lsn):
             return segment
@@ -252,9 +255,9 @@ def segment_at(meta: PartitionMeta, lsn: int) -> SegmentMeta | None:
 
 
 def pin(meta: PartitionMeta, node: NodeId | None) -> PartitionMeta:
-    """Makes ``node`` the preferred leader; None removes the preference.
+    """Returns the register with leadership pinned to ``node``. Pass None to unpin.
 
-    The node may still be copying the tables: it leads once it is able to.
+    If the node is still copying the tables, it becomes the leader once it is ready.
 
     Raises:
         MembershipRefused: the node is not a replica of the partition.

@@ -18,7 +18,7 @@ from perdure.cluster.protocol.segment_chain import (
 
 
 def is_writable(nodes: Nodes, member: Member) -> bool:
-    """True if new segments may use this disk."""
+    """Returns whether new segments may be stored on the given member's disk."""
     known = nodes.get(member.node)
     return known is not None and known.may_store and known.member(member.node) == member
 

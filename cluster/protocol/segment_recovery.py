@@ -168,9 +168,10 @@ class RecoveryCore:
         return Recovered(self._tail, is_short)
 
     def _holes_below(self, tail: int) -> int:
-        """Returns the offset after the last record below ``tail`` that no replica has, or 0.
+        """Returns the offset just past the last hole below ``tail``, or 0 if there are no holes.
 
-        Seal responses don't list the records known to be committed, so those aren't checked.
+        A hole is a record that no replica has. Seal responses don't list the records known to be
+        committed, so those aren't checked.
         """
         offsets = range(tail - 1, self._kgt - 1, -1)
         return next((offset + 1 for offset in offsets if offset not in self._copies), 0)
@@ -182,7 +183,7 @@ class RecoveryCore:
         return self._rule.is_seal_quorum([member.node for member in self._replies])
 
     def _targets(self, copies: Collection[Member]) -> tuple[list[Member], bool]:
-        """Chooses where to copy a record that the members in ``copies`` already have.
+        """Chooses the repair targets for a record, given the members that already have a copy.
 
         Sealed members are preferred. Returns the targets, and whether copying to them would put the
         record on a write quorum.

@@ -101,7 +101,10 @@ class ReplicaSealed(msgspec.Struct, frozen=True):
 
 
 class ReplicaLost(msgspec.Struct, frozen=True):
-    """A replica no longer counts: its disk was replaced, is out of service or has lost records."""
+    """A replica no longer counts towards quorums.
+
+    Its disk was replaced, is out of service or has lost records.
+    """
 
     node: NodeId
     reason: str
@@ -155,7 +158,7 @@ class ReplicaProgress(msgspec.Struct):
     timed_since: float = 0.0
 
     def start_timeout(self, now: float) -> None:
-        """Starts the timeout for an ack, unless an earlier one is still running."""
+        """Starts the ack timeout, unless it is already running for an earlier store."""
         if self.sent <= self.acked:
             self.waiting_since = now
 
@@ -278,7 +281,10 @@ class SequencerCore:
         return lsn
 
     def flush(self, now: float = 0.0) -> Store | None:
-        """Ends the current batch and returns it for the local replica, or None if it is empty."""
+        """Ends the current batch, and returns a ``Store`` for the local replica.
+
+        Returns None if the batch is empty.
+        """
         if not self._batch:
             return None
         records = tuple(self._batch)
@@ -306,7 +312,7 @@ class SequencerCore:
         return store
 
     def outgoing(self, now: float, *, to_deferred: bool = False) -> list[tuple[NodeId, Store]]:
-        """Returns the stores to send, in order.
+        """Returns the ``Store`` messages to send to remote replicas, in order.
 
         Deferred replicas are included if ``to_deferred`` is set or the backlog exceeds
         ``DEFERRED_BYTES_MAX``.
@@ -509,7 +515,7 @@ class SequencerCore:
         return Stalled(tuple(absent))
 
     def stop(self, reason: str) -> Stopped:
-        """Stops the sequencer when the caller has learned of a later segment."""
+        """Stops the sequencer permanently. Call this on learning that a later segment exists."""
         return self._stop(reason)
 
     # --- Internals ------------------------------------------------------------------------------
@@ -569,7 +575,7 @@ class SequencerCore:
         self._has_new_round_trips = True
 
     def _order_by_distance(self) -> None:
-        """Sorts the remote replicas by round-trip time, and chooses again which ones to defer.
+        """Sorts the remote replicas by round-trip time, and recomputes which ones are deferred.
 
         A deferred replica overtakes an active one only if it is faster by ``PEER_NEARER_MS``.
         """
@@ -625,9 +631,9 @@ class SequencerCore:
 
 
 def _batches_of(store: Store) -> Iterator[Batch]:
-    """Yields the records of one flush in batches of bounded size.
+    """Splits a store into batches of at most ``STORE_BATCH_BYTES_MAX`` bytes.
 
-    A record longer than the bound gets a batch of its own.
+    A record that exceeds the limit gets its own batch.
     """
     sizes = list(map(len, store.records))
     if (total := sum(sizes)) <= STORE_BATCH_BYTES_MAX:

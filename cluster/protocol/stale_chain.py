@@ -41,7 +41,7 @@ class WitnessedSegment(msgspec.Struct, frozen=True):
 
 
 def mark_stale(meta: PartitionMeta, witnesses: Iterable[Member]) -> PartitionMeta:
-    """Returns a restored register marked as possibly outdated, with the disks to check.
+    """Marks a restored register as possibly outdated, by listing the witness disks to check.
 
     The epoch is also advanced by a wide margin, so that the next leader outranks any leader that
     was recorded only in the lost metadata.
@@ -52,7 +52,7 @@ def mark_stale(meta: PartitionMeta, witnesses: Iterable[Member]) -> PartitionMet
 def collect_sightings(
     partition: int, responses: Mapping[Member, Iterable[SegmentState | None]]
 ) -> list[WitnessedSegment]:
-    """Returns the partition's segments on the witnesses, oldest first."""
+    """Groups the witnesses' responses for ``partition`` by segment, oldest segment first."""
     sightings: dict[SegmentRef, WitnessedSegment] = {}
     for member, states in responses.items():
         for state in states:
@@ -66,7 +66,7 @@ def collect_sightings(
 def missing_segments(
     meta: PartitionMeta, sightings: Sequence[WitnessedSegment]
 ) -> list[WitnessedSegment]:
-    """Returns the segments with records that the chain should list, but doesn't."""
+    """Returns the non-empty segments that exist on witnesses but are missing from the chain."""
     listed = set(map(_identity, meta.chain))
     first = meta.chain[0].index if meta.chain else 0
     return [

@@ -35,7 +35,7 @@ def compare_replicas(
 def live_replicas(
     detector: FailureDetector, partition: int, meta: PartitionMeta
 ) -> dict[NodeId, ReplicaReport]:
-    """Returns the reports of the partition's live replicas that have tables.
+    """Returns the status report of each live replica that has the partition's tables.
 
     A replica that hasn't reported yet is included with an empty digest.
     """

@@ -99,15 +99,16 @@ class TrimStatistics(msgspec.Struct, frozen=True):
 
 
 def trim_floor(policy: TrimPolicy, durability: Durability) -> int:
-    """Returns the last LSN that the log no longer needs, or 0."""
+    """Returns the highest LSN that the policy allows to be trimmed, or 0."""
     return min(*_bounds(policy, durability), _lsn_of_domains(durability), durability.committed_lsn)
 
 
 def failure_domains(nodes: Nodes) -> dict[NodeId, str]:
-    """Returns the zone of each node that can hold tables, or its host if there is only one zone.
+    """Maps each node that can hold tables to its failure domain.
 
-    Nodes that are down are included until they are drained or their disks are marked lost. Among
-    several zones, a node without a zone is left out, because it may be in any of them.
+    The domain is the node's zone, or its host if there is only one zone. Nodes that are down are
+    included until they are drained or their disks are marked lost. If there are several zones, a
+    node without a zone is left out, because it may be in any of them.
     """
     usable = {n: value for n, value in nodes.items() if value.may_work and not value.is_disk_lost}
     zones = {node: value.zone for node, value in usable.items() if value.zone}
@@ -119,7 +120,7 @@ def failure_domains(nodes: Nodes) -> dict[NodeId, str]:
 def required_domains(
     policy: TrimPolicy, nodes: Sequence[ReplicaDurability], *, has_zone_quorum: bool
 ) -> int:
-    """Returns how many zones or hosts must have a record in their tables before it is trimmed.
+    """Returns the number of zones or hosts whose tables must cover a record before trimming.
 
     ``nodes`` must also include the nodes that don't hold this partition's tables.
     """

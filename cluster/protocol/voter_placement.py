@@ -43,9 +43,9 @@ class VoterView(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class VoterPlanner:
-    """Proposes a move once it has been the best option for ``VOTER_SETTLE_MS``.
+    """Proposes a new set of voters once it has been the best option for ``VOTER_SETTLE_MS``.
 
-    The delay restarts after each move, so it also acts as a rate limit.
+    The delay restarts after each change, so it also acts as a rate limit.
     """
 
     def __init__(self) -> None:
@@ -66,11 +66,14 @@ class VoterPlanner:
         self._proposal = None
 
     def postpone(self, now: int, newcomers: Iterable[NodeId]) -> None:
-        """Excludes these nodes for ``VOTER_RETRY_MS`` after a failed connectivity check."""
+        """Rules out ``newcomers`` as voters for ``VOTER_RETRY_MS``.
+
+        Call this after they fail a connectivity check.
+        """
         self._postponed_until |= dict.fromkeys(newcomers, now + VOTER_RETRY_MS)
 
     def decide(self, now: int, view: VoterView) -> frozenset[NodeId] | None:
-        """Returns the voters to which the metadata should move now, or None."""
+        """Returns the new set of metadata voters, or None if no change is due."""
         target = self._choose(now, view)
         if target is None:
             self._proposal = None
@@ -103,7 +106,7 @@ class VoterPlanner:
 
 
 def voters_of(nodes: Nodes) -> frozenset[NodeId]:
-    """Returns the metadata voters. There are none with etcd."""
+    """Returns the metadata voters. The set is empty if the cluster uses etcd."""
     known = ((node, value) for node, value in nodes.items() if not value.is_removed)
     return frozenset(node for node, value in known if value.metadata is MemberState.VOTER)
 
@@ -198,7 +201,7 @@ def spread_voters(
 def _add_voters(
     nodes: Nodes, voters: frozenset[NodeId], spare: Collection[NodeId], count: int
 ) -> frozenset[NodeId]:
-    """Adds the best-placed ``spare`` nodes, until there are ``count`` voters or none is left."""
+    """Adds the best-placed ``spare`` nodes until there are ``count`` voters or no more spares."""
     while len(voters) < count and (options := [voters | {n} for n in sorted({*spare} - voters)]):
         voters = min(options, key=lambda option: _crowding(nodes, option))
     return voters

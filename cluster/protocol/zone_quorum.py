@@ -68,7 +68,7 @@ class Continuation(msgspec.Struct, frozen=True):
 def zone_quorum_state(
     cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector
 ) -> ZoneQuorumState:
-    """Returns the state of the zone quorum, as this node sees the cluster."""
+    """Returns the zone quorum's state, based on this node's view of the cluster."""
     if cluster.zone_quorum is ZoneQuorum.ON:
         return ZoneQuorumState.ON
     if cluster.zone_quorum is ZoneQuorum.OFF:
@@ -108,10 +108,10 @@ def advance(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> Cl
 
 
 def enable(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> ClusterMeta:
-    """Ensures that the zone quorum is on, even if one node failure would then stop writes.
+    """Turns the zone quorum on, even if a single node failure would then stop writes.
 
     Raises:
-        MembershipRefused: the cluster couldn't commit with it, or some nodes run older releases.
+        MembershipRefused: the cluster would be unable to commit, or some nodes run older releases.
     """
     if cluster.zone_quorum is ZoneQuorum.ON:
         return cluster
@@ -132,7 +132,10 @@ def enable(cluster: ClusterMeta, nodes: Nodes, detector: FailureDetector) -> Clu
 
 
 def disable(cluster: ClusterMeta) -> ClusterMeta:
-    """Lets new segments commit within one zone, until an operator enables the zone quorum."""
+    """Turns the zone quorum off, so that new segments can commit within a single zone.
+
+    It stays off until an operator enables it again.
+    """
     return replace(cluster, zone_quorum=ZoneQuorum.OFF, continued_in="")
 
 
@@ -189,9 +192,9 @@ def continue_in_zone(
 
 
 def shrink_to(cluster: ClusterMeta, nodes: Nodes) -> ClusterMeta:
-    """Lets the remaining nodes commit, with fewer zones and copies if necessary.
+    """Relaxes the zone quorum and replication as needed for the remaining nodes to commit.
 
-    ``advance`` restores both once there are enough nodes again.
+    ``advance`` restores both settings once there are enough nodes again.
     """
     storing = [value for value in nodes.values() if value.may_store]
     zones = {value.zone for value in storing} - {""}
@@ -204,7 +207,7 @@ def shrink_to(cluster: ClusterMeta, nodes: Nodes) -> ClusterMeta:
 
 
 def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
-    """Checks that the disks of a zone have every commit of the open segments.
+    """Checks that the zone's disks hold every record committed to the open segments.
 
     Raises:
         MembershipRefused: a segment was opened without the zone quorum, or with other zones.
@@ -223,7 +226,7 @@ def check_zone_has_log(nodes: Nodes, partitions: Partitions, zone: str) -> None:
 
 
 def give_up(value: NodeMeta, now_ms: int = 0) -> NodeMeta:
-    """Returns the register of a node that is removed by force, with its disk marked lost."""
+    """Returns the node's register, marked as forcibly removed and with its disk lost."""
     return replace(
         lose_storage(value, value.storage_uuid),
         storage=StorageState.DISABLED,

@@ -1,4 +1,4 @@
-"""Credentials for the cluster port: mutual TLS, the cluster secret and the exposure check."""
+"""Authentication on the cluster port, using mutual TLS or a shared cluster secret."""
 
 import ipaddress
 import ssl
@@ -84,11 +84,11 @@ class Certificates(Protocol):
         ...
 
     def version(self) -> object:
-        """Returns a value that changes with the certificates."""
+        """Returns an opaque value that changes whenever the certificates do."""
         ...
 
     def name_of(self, host: str) -> str:
-        """Returns the name that the certificate of the node at ``host`` must have."""
+        """Returns the name to expect in the peer's certificate when connecting to ``host``."""
         ...
 
 
@@ -119,7 +119,7 @@ class ClusterSecret(msgspec.Struct, frozen=True):
 
 
 def read_secret(path: Path) -> ClusterSecret:
-    """Returns the cluster secret from a file, without surrounding white space.
+    """Reads the cluster secret from a file, stripping surrounding whitespace.
 
     Raises:
         InvalidConfiguration: the file can't be read, or the secret is too short.

@@ -1,6 +1,7 @@
 """Compresses frames sent to other zones, where bandwidth is limited or billed.
 
-Compression runs on the event loop, so it has a budget. Frames beyond it are sent uncompressed.
+Compression runs on the event loop, so it is limited to a fixed number of bytes per tick. Frames
+that exceed this budget are sent uncompressed.
 """
 
 import zlib

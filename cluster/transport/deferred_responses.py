@@ -18,7 +18,7 @@ class DeferredResponses:
         self._tasks = TaskSet()
 
     def start(self, work: Awaitable[Message], respond: Respond) -> None:
-        """Sends the result of ``work`` as the response, or the ``PerdureError`` that it raises."""
+        """Runs ``work`` in a background task, and passes its result or error to ``respond``."""
         self._tasks.start(respond_with(work, respond))
 
     def close(self) -> None:

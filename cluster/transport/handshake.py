@@ -208,7 +208,7 @@ class Handshaker:
             )
 
     def _count_rejection(self, rejection: Rejection) -> Rejection | None:
-        """Counts a rejection, and returns it with its count if it is due to be logged."""
+        """Counts a rejection. Returns the updated ``Rejection`` if it should be logged now."""
         now = self._loop.time()
         if len(self._rejections) >= FABRIC_REJECTED_PEERS_MAX:
             self._rejections.clear()

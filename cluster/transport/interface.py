@@ -101,7 +101,7 @@ class Counters(msgspec.Struct):
 
 
 class TransportStatistics(Counters, kw_only=True):
-    """Counters and current values for metrics."""
+    """A snapshot of a transport's counters and gauges, for metrics."""
 
     sessions_out: int  # dialled by this node
     sessions_in: int  # dialled by others
@@ -117,11 +117,11 @@ class Transport(Protocol):
 
     @property
     def me(self) -> Peer:
-        """Identity that this process presents to other nodes."""
+        """The identity that this process presents to other nodes."""
         ...
 
     def set_directory(self, members: Directory) -> None:
-        """Replaces the list of members: dials new ones and ends the sessions of removed ones."""
+        """Replaces the member list, dialling new members and disconnecting from removed ones."""
         ...
 
     def session(self, to: NodeId) -> Peer | None:
@@ -129,7 +129,10 @@ class Transport(Protocol):
         ...
 
     def queued_bytes(self, to: NodeId) -> int:
-        """Returns the bytes queued for ``to``. Callers that can wait should keep this small."""
+        """Returns the size of the send queue for ``to``, in bytes.
+
+        Callers that can delay sending should keep it small.
+        """
         ...
 
     def send(self, to: NodeId, message: Message) -> bool:
@@ -181,9 +184,10 @@ class Transport(Protocol):
         ...
 
     def stream(self, to: NodeId, request: Request[R]) -> AsyncGenerator[R, None]:
-        """Yields the responses to a request.
+        """Sends a streaming request, and yields the responses.
 
-        The other node produces them at the pace of the reader. Close the iterator to stop early.
+        The other node produces them only as fast as they are read. Close the iterator to stop
+        early.
 
         Raises:
             Unreachable: there is no session, or it ended before the stream did.
@@ -220,7 +224,7 @@ class Transport(Protocol):
     def serve(self, kind: type[M], handler: Handler[M], *, guests: bool = False) -> None:
         """Registers the handler for a message class.
 
-        With ``guests``, processes that aren't members may send it, too.
+        If ``guests`` is true, these messages are also accepted from processes that aren't members.
         """
         ...
 
@@ -241,9 +245,12 @@ class Transport(Protocol):
         ...
 
     def statistics(self) -> TransportStatistics:
-        """Returns counters and current values for metrics."""
+        """Returns a snapshot of the transport's counters and gauges."""
         ...
 
     async def aclose(self) -> None:
-        """Stops listening and ends all sessions and streams; pending requests fail. Idempotent."""
+        """Stops listening, closes all sessions and streams, and fails any pending requests.
+
+        It is safe to call this more than once.
+        """
         ...

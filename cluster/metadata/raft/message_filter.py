@@ -33,7 +33,7 @@ class RaftState(Protocol):
     def commit_index(self) -> int: ...
     def applied_index(self) -> int: ...
     def match_index(self, peer: int) -> int:
-        """Returns the last log index that a peer is known to have. Only a leader knows it."""
+        """Returns the last log index known to be replicated on ``peer``. Valid only on a leader."""
         ...
 
     def entry_term(self, index: int) -> int | None:
@@ -45,7 +45,7 @@ class RaftState(Protocol):
 
 
 class MessageFilter:
-    """Applies the rules to the messages of one member."""
+    """Applies the safety rules to one member's incoming and outgoing Raft messages."""
 
     def __init__(self, raft: RaftState, clock: Clock, stickiness_s: float) -> None:
         self._raft = raft
@@ -55,7 +55,7 @@ class MessageFilter:
         self._conflict_term = 0  # the leader's term while our logs conflict, and otherwise 0
 
     def outgoing(self, message: dict[str, Any]) -> PeerMessage:
-        """Converts a message from the library, adding the fields that it omits."""
+        """Converts a pysyncobj message to its wire struct, filling in the missing fields."""
         converted = from_library(message, self._raft.term(), self._raft.dump_end())
         return self._skip_conflicts(converted) if isinstance(converted, Position) else converted
 
@@ -122,9 +122,10 @@ class MessageFilter:
         )
 
     def _has_a_leader(self) -> bool:
-        """Returns whether a leader was heard from recently, in which case votes are withheld.
+        """Returns whether this member has heard from a leader recently.
 
-        Otherwise, a member that has merely lost its own link to the leader could depose it.
+        If so, it ignores vote requests. Without this rule, a member that has merely lost its own
+        link to the leader could force an election.
         """
         return self._clock.monotonic() - self._leader_seen_at < self._stickiness_s
 
@@ -203,7 +204,10 @@ class LibraryTransport:
         self.on_disconnected: Callable[[Any], None] | None = None
 
     def send(self, node: Any, message: dict[str, Any]) -> bool:
-        """Syncs the term, vote and log entries, and then sends the message."""
+        """Syncs the term, vote and log entries to disk, and then sends the message.
+
+        Returns False if the peer isn't connected.
+        """
         # Otherwise, a crash could make this member vote twice or forget acknowledged entries.
         self._barrier()
         assert self.filter is not None

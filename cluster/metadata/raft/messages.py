@@ -38,7 +38,7 @@ class Append(msgspec.Struct, frozen=True, tag=3, array_like=True):
 
 
 class DumpChunk(msgspec.Struct, frozen=True, tag=4, array_like=True):
-    """A chunk of the snapshot that ends with the entry at ``last_index`` and ``last_term``."""
+    """A snapshot chunk. ``last_index`` and ``last_term`` identify the snapshot's last entry."""
 
     term: int
     commit_index: int
@@ -123,7 +123,7 @@ def to_library(message: PeerMessage) -> dict[str, Any]:
 
 
 def from_library(message: dict[str, Any], term: int, dump_end: tuple[int, int]) -> PeerMessage:
-    """Converts the library's dictionary to a struct, adding the fields that it omits."""
+    """Converts a pysyncobj dictionary to a struct, adding the term or the snapshot's position."""
     if "serialized" in message:
         shared = message["term"], message["commit_index"]
         chunk = message["serialized"]

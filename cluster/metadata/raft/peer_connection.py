@@ -25,7 +25,7 @@ _SILENCE_MAX_S = 2.0
 
 
 class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):
-    """Identifies the sender, and doubles as a keep-alive."""
+    """A handshake frame that identifies the sender and doubles as a keep-alive."""
 
     cluster: str
     storage: str
@@ -37,7 +37,7 @@ class Hello(msgspec.Struct, frozen=True, tag=1, array_like=True):
 
 
 class Data(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """A Raft message with its connection ids and sequence number."""
+    """A frame that carries a Raft message, both connection ids and a sequence number."""
 
     mine: int
     yours: int

@@ -78,7 +78,7 @@ def storage_damaged(problem: str) -> DataDirectoryDamaged:
 
 
 def create_journal(disk: Disk, entropy: Entropy, file_bytes: int = METADATA_JOURNAL_BYTES) -> None:
-    """Creates an empty log, which ``DurableJournal`` can open."""
+    """Creates an empty log file for ``DurableJournal`` to open."""
     _write_file(disk, entropy, [], file_bytes)
 
 
@@ -95,7 +95,8 @@ class DurableJournal:
     ) -> None:
         """Loads the log from disk.
 
-        With ``is_read_only``, nothing is repaired, so it is safe while the member is running.
+        If ``is_read_only`` is set, the file isn't repaired, so a running member's log can be read
+        safely.
 
         Raises:
             DataDirectoryDamaged: the file is missing or corrupt.
@@ -171,7 +172,7 @@ class DurableJournal:
         self._file.close()
 
     def barrier(self) -> None:
-        """Writes all changes to disk and syncs them.
+        """Writes all buffered changes to disk as one atomic group, and syncs the file.
 
         Raises:
             OSError: this or an earlier write failed.

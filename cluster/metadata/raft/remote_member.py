@@ -42,7 +42,10 @@ class RemoteMember:
 
 
 def serve_metadata_requests(transport: Transport, member: MemberConnection) -> None:
-    """Forwards the metadata requests of other nodes, including joining ones, to ``member``."""
+    """Registers a handler that forwards metadata requests from other nodes to ``member``.
+
+    Nodes that are still joining the cluster are served too.
+    """
     replies = DeferredResponses()
 
     async def forward(request: MemberRequest) -> MetadataResponse:

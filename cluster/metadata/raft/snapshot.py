@@ -174,7 +174,7 @@ class DumpSerializer:
         return True
 
     def cancelTransmisstion(self, id: object) -> None:
-        """Restarts the transfer to a member. The misspelled name comes from the library."""
+        """Resets a member's snapshot transfer. The misspelled name comes from the library."""
         self._sent.pop(id, None)
 
     # --- Helpers ----------------------------------------------------------------------------------

@@ -35,7 +35,10 @@ class Cas(msgspec.Struct, frozen=True, tag=1, array_like=True):
 
 
 class Barrier(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """A no-op for reads. A member that has applied it has also applied all earlier commits."""
+    """A no-op command that makes reads linearizable.
+
+    Once a member has applied the barrier, it has also applied every entry committed earlier.
+    """
 
     client: int
     number: int
@@ -69,7 +72,10 @@ class Written(msgspec.Struct, frozen=True, tag=1, array_like=True):
 
 
 class Conflicting(msgspec.Struct, frozen=True, tag=2, array_like=True):
-    """The comparison failed. ``version`` is the actual one, or None if there is no register."""
+    """The compare-and-set failed.
+
+    ``version`` is the register's current version, or None if the register doesn't exist.
+    """
 
     version: int | None
 
@@ -130,7 +136,7 @@ def encode_registers(registers: dict[str, Versioned]) -> bytes:
 
 
 class RegisterMap:
-    """The registers, and the outcomes of recent requests."""
+    """The Raft state machine. Holds the registers, and recent outcomes for deduplication."""
 
     def __init__(self) -> None:
         self._changed: set[str] = set()
@@ -164,7 +170,7 @@ class RegisterMap:
         )
 
     def load(self, content: bytes) -> None:
-        """Replaces the state with an encoded one, and marks the keys that differ as changed.
+        """Restores the state from ``content``, and records which keys changed.
 
         Raises:
             msgspec.MsgspecError: the content is invalid. The state is left unchanged.

@@ -1,4 +1,4 @@
-"""Reads the registers from the files of a metadata member, without changing them."""
+"""Read-only access to the registers in a metadata member's snapshot and log files."""
 
 import msgspec
 
@@ -12,7 +12,7 @@ from perdure.storage.disk import Disk
 
 
 class StoredCopy(msgspec.Struct, frozen=True):
-    """A member's registers, and the term and index of the last entry that they include."""
+    """A member's registers, with the term and index of the last log entry applied to them."""
 
     registers: dict[str, Versioned]
     term: int
