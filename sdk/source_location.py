@@ -1,4 +1,4 @@
-"""Finds the line of the user's code that called the SDK or raised an error, for messages."""
+"""Locates the user code that called the SDK or raised an error, so that messages can cite it."""
 
 import asyncio
 import inspect
@@ -55,7 +55,10 @@ def find_last_line(error: BaseException) -> tuple[str, int]:
 
 
 def skip_to_users(trace: TracebackType | None) -> TracebackType | None:
-    """Drops the frames before the first line of user code, if the traceback contains any."""
+    """Drops a traceback's frames up to the first one in user code.
+
+    A traceback without user code is returned unchanged.
+    """
     found = trace
     while found is not None and not is_users(found.tb_frame.f_code.co_filename):
         found = found.tb_next

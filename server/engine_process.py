@@ -1,4 +1,4 @@
-"""Connects a node to the other engine processes of its machine in a cluster.
+"""Connects a cluster node to the other engine processes on the same machine.
 
 It publishes the node's status, and records whether the node has been drained.
 """
@@ -44,7 +44,7 @@ class EngineProcess:
         return tuple(role for role in NodeRole if self.is_first or role is not NodeRole.METADATA)
 
     def find_unhealthy(self) -> str:
-        """Returns why another process of the machine is unhealthy, or an empty string."""
+        """Returns why another engine process on this machine is unhealthy, or an empty string."""
         return self._machine.find_failing(self._name, Status.HEALTHY)
 
     async def run(self) -> None:
@@ -55,7 +55,7 @@ class EngineProcess:
             await asyncio.sleep(ENGINE_REPORT_MS / 1000)
 
     def close(self) -> None:
-        """Stops using the node's components, which are about to be closed."""
+        """Updates the drain marker, and drops the node's components before they are closed."""
         self._record_drain()
         self.context = None
 

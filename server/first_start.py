@@ -1,4 +1,4 @@
-"""Restores a single node that has no data, or checks that it may start empty."""
+"""Restores an empty standalone node from a backup, or checks that it may start without data."""
 
 import os
 from collections.abc import Callable

@@ -1,4 +1,7 @@
-"""Waits for a node's previous process, which may still be shutting down, to release the data."""
+"""Waits for a node's previous process to release the lock on the data directory.
+
+That process may still be shutting down when its replacement starts.
+"""
 
 import asyncio
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Derives the configuration of each engine process of a machine in a cluster.
+"""Derives the configuration for each engine process on a clustered machine.
 
 The first process is the node that the settings describe, so it keeps its name, its data and its
 place in ``cluster.members``. The others join like any new node. They are named ``<node>-p2``,
@@ -110,7 +110,7 @@ def _check_overlap(configs: list[Config]) -> None:
 
 
 def _check_omitted(config: Config, count: int) -> None:
-    """Checks that starting only ``count`` processes omits none whose data may still be needed."""
+    """Checks that ``count`` includes every engine process whose data may still be needed."""
     needed = {number: name for number, name in _find_needed(config).items() if number > count}
     if needed:
         drains = " and ".join(f"`perdure nodes remove {name} --drain`" for name in needed.values())

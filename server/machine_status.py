@@ -20,7 +20,7 @@ _STATUS_BITS = 8
 
 
 class Status(IntFlag):
-    """The checks that a process passes."""
+    """Bit flags for the health checks that an engine process currently passes."""
 
     NONE = 0
     SERVING = 1  # its ports are open, and it isn't stopping

@@ -201,7 +201,7 @@ class Node:
         return self._workers.group if self._workers is not None else None
 
     def socket_path(self) -> str:
-        """Returns the Unix socket for workers on this machine, or an empty string."""
+        """Returns the path of the Unix socket for local workers, or "" if it isn't open."""
         return self._listeners.socket_path()
 
     def _check_accepting(self, runtime: Runtime) -> None:

@@ -46,7 +46,10 @@ class Shutdown:
         self._callbacks: dict[StopStep, tuple[_Close, _Close]] = {}
 
     def add(self, step: StopStep, close: _Close, *, after_failure: _Close | None = None) -> None:
-        """Registers a step's callback. ``after_failure`` replaces it if the stop isn't clean."""
+        """Registers the callback for a shutdown step.
+
+        If ``after_failure`` is given, an unclean shutdown calls it instead of ``close``.
+        """
         self._callbacks[step] = (close, after_failure or close)
 
     async def run(self, *, is_clean: bool) -> None:

@@ -278,7 +278,7 @@ class Startup:
         return self._storage.open(), None, metrics
 
     def _join_machine(self) -> "EngineProcess | None":
-        """Starts to publish this node's status, if it is one of a machine's engine processes."""
+        """Starts publishing this node's status, if it is one of a machine's engine processes."""
         if self._host.machine is None:
             return None
         from perdure.server.engine_process import EngineProcess

@@ -157,7 +157,7 @@ def _describe_errors(failure: pydantic.ValidationError) -> Iterator[str]:
 
 
 def _find_schema(adapter: Any) -> dict[str, Any] | None:
-    """Returns a type's JSON schema, or None if it has none because of a custom validator."""
+    """Returns a type's JSON schema, or None if a custom validator prevents generating one."""
     try:
         found: dict[str, Any] = adapter.json_schema(schema_generator=_schema_generator())
     except pydantic.errors.PydanticInvalidForJsonSchema:
@@ -192,7 +192,7 @@ def _is_object(schema: dict[str, Any]) -> bool:
 
 
 def _has_default(schema: dict[str, Any]) -> bool:
-    """Returns whether this is a field of a model that may be unset."""
+    """Returns whether a schema describes a model field that has a default, and so may be unset."""
     return bool(schema["type"] == "model-field" and schema["schema"]["type"] == "default")
 
 

@@ -131,7 +131,7 @@ def check_same(
 
 
 def find_differences(was: Any, now: Any, path: tuple[str, ...] = ()) -> Iterator[Difference]:
-    """Yields where two values differ. NaNs count as equal."""
+    """Yields each location at which two values differ. NaNs count as equal."""
     try:
         if was == now:
             return

@@ -121,7 +121,7 @@ def has_part(schema: Any, is_sought: Callable[[dict[str, Any]], object]) -> bool
 
 
 def is_iterable(schema: dict[str, Any]) -> bool:
-    """Returns whether the values of a type may be iterators, which can be read once."""
+    """Returns whether a type's values may be one-shot iterators."""
     return bool(schema["type"] == "generator")
 
 
@@ -137,7 +137,7 @@ def json_forms(schema: dict[str, Any]) -> list[tuple[Any, Any]]:
 
 
 def read_iterators(value: Any) -> Any:
-    """Returns a value with lists in place of its iterators. Objects are changed in place."""
+    """Replaces the iterators in a value with lists, and returns it. Objects change in place."""
     if isinstance(value, Iterator):
         return [read_iterators(each) for each in value]
     kind: Any = type(value)

@@ -60,7 +60,7 @@ class Signature(NamedTuple):
 
     @property
     def required(self) -> list[str]:
-        """The arguments without a default."""
+        """The names of the arguments that have no default."""
         return [name for name in self.arguments if not self._has_default(name)]
 
     @property
@@ -267,10 +267,10 @@ def encode_result(codec: Codec, function: Callable[..., Any], result: Any) -> by
 
 
 def result_type(function: Callable[..., Any]) -> Any:
-    """Returns the return annotation of a step's function, without evaluating the other ones.
+    """Returns a step function's return type, without evaluating its parameter annotations.
 
     Raises:
-        NameError: It refers to a name that isn't defined yet.
+        NameError: The return annotation refers to a name that isn't defined yet.
     """
     function = _innermost(function)
     hint = annotations_of(function).get("return", inspect.Parameter.empty)

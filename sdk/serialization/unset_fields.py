@@ -53,12 +53,12 @@ def add_marks(value: Any, content: bytes) -> bytes:
 
 
 def without_marks(content: bytes) -> bytes:
-    """Removes the markers, so that all fields count as set."""
+    """Removes the tabs that mark unset fields, so that all fields count as set."""
     return content.replace(UNSET_FIELD, b'":')
 
 
 def _unset(value: Any, content: bytes) -> Any:
-    """Unsets the fields of a deserialized value that are marked in ``content``."""
+    """Restores a deserialized value's unset fields from the markers in ``content``."""
     if UNSET_FIELD in content:
         document = json.loads(content.decode().replace(UNSET_FIELD.decode(), f'{_UNSET}":'))
         for model, _, names in _find_models(value, document):

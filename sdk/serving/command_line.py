@@ -115,7 +115,7 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _find_ignored(options: argparse.Namespace) -> Iterator[str]:
-    """Yields a notice for each flag and variable that has no effect."""
+    """Yields a notice for each flag or environment variable that is set but has no effect."""
     if options.connect is None:
         unused = {"--name": options.name, "--version": options.version}
         unused |= {"--replace": options.replace or None, ZONE_VARIABLE: os.getenv(ZONE_VARIABLE)}
@@ -478,7 +478,7 @@ async def _drain(endpoint: Endpoint, stopped: asyncio.Event, grace_s: float) -> 
 
 
 async def _race(*awaitables: Awaitable[object]) -> None:
-    """Waits for the first to finish, and cancels the others."""
+    """Waits until any of the awaitables finishes, and cancels the others."""
     tasks = [asyncio.ensure_future(each) for each in awaitables]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

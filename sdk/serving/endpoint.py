@@ -178,7 +178,7 @@ class Endpoint:
         return bool(self._attempts) or (self.is_worker and self.has_running_steps)
 
     def _drain(self, server: "HttpServer | None") -> "list[ServerConnection]":
-        """Stops accepting requests on the current connections, and returns them."""
+        """Stops accepting requests, and returns the connections that are being drained."""
         drained: list[ServerConnection] = []
         if server is not None:
             drained += server.connections
@@ -212,7 +212,7 @@ class Endpoint:
             await asyncio.wait(stopped, timeout=_CLEAN_UP_S)
 
     def forget(self, attempt: "_Attempt") -> None:
-        """Called when an attempt has ended."""
+        """Stops tracking an attempt that has ended."""
         self._attempts.discard(attempt)
         self._watched.pop(attempt, None)
         if not self._attempts:
@@ -351,7 +351,7 @@ class Endpoint:
                 exchange.stream_body(attempt.on_streamed_data, attempt.on_end)
 
     def _is_refused(self, exchange: Exchange, path: str) -> bool:
-        """Rejects a request without a valid signature, if identity keys are configured."""
+        """Responds with 401 and returns True if a required signature is missing or invalid."""
         if self._app.verifier is None:
             return False
         mount = path.rfind(_INVOKE if _INVOKE in path else _DISCOVER)

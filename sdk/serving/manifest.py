@@ -46,7 +46,7 @@ def make_manifest(services: Iterable[ServiceLike], version: int, *, is_streaming
 
 
 def find_sticky(services: Iterable[ServiceLike]) -> str | None:
-    """Returns the name of a handler with ``sticky=True``, if there is one."""
+    """Returns the name of the first handler with ``sticky=True``, or None."""
     handlers = (each for service in services for each in service.handlers.values())
     names = (f"{each.service_name}/{each.name}" for each in handlers if each.options.sticky)
     return next(names, None)

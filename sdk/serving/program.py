@@ -85,7 +85,7 @@ def describe_failure(error: BaseException) -> str:
 
 
 def _check_not_patched(path: str) -> None:
-    """Rejects a program in which gevent has patched the modules that workers block on."""
+    """Raises ``UnusableProgram`` if gevent has patched any module that workers block on."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is not None and any(map(monkey.is_module_patched, _BLOCKING_MODULES)):
         raise UnusableProgram(

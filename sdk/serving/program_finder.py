@@ -44,7 +44,7 @@ class ProgramFinder:
             sys.path.insert(0, str(folder))
 
     def name(self, file: Path) -> str:
-        """Returns the name with which to import a file."""
+        """Makes a file importable by adding its folders to ``sys.path``, and returns its name."""
         location = file.parent if file.name == _PACKAGE else file.with_suffix("")
         imports = _find_imports(file)
         root = _find_root(file, imports)

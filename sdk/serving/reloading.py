@@ -31,7 +31,7 @@ _RESPONSE_S = 60.0  # in addition to the timeout of the reload
 
 @asynccontextmanager
 async def accept_reloads(group: WorkerGroup) -> AsyncIterator[None]:
-    """Reloads a group on request, for the duration of the block."""
+    """Listens on the control socket during the block, and reloads ``group`` on each request."""
     try:
         _directory().mkdir(mode=0o700, exist_ok=True)
         _find_sockets("*")  # checks the directory's permissions, and removes stale sockets
@@ -80,7 +80,7 @@ def show_reloads(results: Sequence[dict[str, Any]], *, as_json: bool) -> None:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Runs ``perdure reload`` where the server's libraries are not installed."""
+    """Runs ``perdure reload`` in installations that lack the server's dependencies."""
     parser = argparse.ArgumentParser(
         "perdure reload", description="Switch `perdure run --connect` to new code without downtime."
     )

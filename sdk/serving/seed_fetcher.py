@@ -45,7 +45,10 @@ class _Response(msgspec.Struct, frozen=True):
 
 
 class SeedFetcher:
-    """Provides the environment of new workers. No worker starts until the server has responded."""
+    """Provides new workers with the server's hash seed, through environment variables.
+
+    No worker starts until the server has responded.
+    """
 
     def __init__(self, url: str) -> None:
         self.is_waiting = asyncio.Event()  # set once a failure to fetch has been reported

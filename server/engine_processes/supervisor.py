@@ -282,7 +282,7 @@ class EngineSupervisor:
 
     @staticmethod
     def _is_running(engine: _Engine, codes: list[int]) -> bool:
-        """Returns whether the process is running. On exit, its code is appended to ``codes``."""
+        """Returns whether the process is running. If it just exited, adds its code to ``codes``."""
         if engine.process is None:
             return False
         if (code := engine.process.poll()) is None:
@@ -343,7 +343,7 @@ class SharedPorts:
         return Address(address.host, port)
 
     def close(self) -> None:
-        """Makes the addresses available to other programs."""
+        """Closes the reserved sockets, so that other programs can bind their addresses."""
         for sock in self._sockets:
             sock.close()
 

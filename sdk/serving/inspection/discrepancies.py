@@ -1,4 +1,4 @@
-"""Finds the signs that a replay differs from what happened in production."""
+"""Detects signs that a replay differs from what happened in production."""
 
 import asyncio
 import re

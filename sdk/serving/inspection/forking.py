@@ -1,4 +1,4 @@
-"""Runs a function in a fork of a worker, cut off from everything that the worker has open.
+"""Runs a function in a forked worker process, without the worker's open files and connections.
 
 A fork has exactly the code, settings and hash seed that the worker has loaded. It also inherits the
 worker's connections and objects, so it must neither use nor finalize them.

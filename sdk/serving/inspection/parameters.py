@@ -58,7 +58,7 @@ def _name_step_arguments(
 
 
 def _find_signatures(function: Callable[..., Any], once: object) -> list[inspect.Signature]:
-    """Returns the signatures that a caller may see, with the most likely first."""
+    """Returns a function's candidate signatures as seen by its caller, most likely first."""
     try:
         signature = inspect.signature(function)
     except (TypeError, ValueError):  # some built-in functions have none
@@ -74,7 +74,7 @@ def _find_signatures(function: Callable[..., Any], once: object) -> list[inspect
 
 
 def _find_captured(function: Any, step: Step[Any, Any]) -> dict[str, Any]:
-    """Returns the handler's variables that a local function uses."""
+    """Returns the handler's variables captured by a nested function's closure."""
     captured = {}
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         if step.scope is not None and name in step.scope.co_cellvars:

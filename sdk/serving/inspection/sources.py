@@ -15,7 +15,7 @@ _LINE_CHARACTERS_MAX = 200
 
 
 class Sources:
-    """The source files of one report."""
+    """Reads source lines for one report, and tracks which functions they came from."""
 
     def __init__(self) -> None:
         self._functions: dict[str, set[CodeType]] = {}  # the code passed to ``locate``, by file

@@ -49,7 +49,7 @@ class Waits:
         return min(filter(None, commands), key=lambda each: each.number, default=None)
 
     def describe(self, task: "asyncio.Task[Any]") -> str:
-        """Returns a phrase to follow "Waiting for"."""
+        """Describes what a task is awaiting, as a phrase that can follow "Waiting for"."""
         waiter = _waiter_of(task)
         frames = [*walk_awaits(task)]
         if frames and frames[-1].f_globals.get("__package__") == "asyncio":

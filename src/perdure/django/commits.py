@@ -71,7 +71,7 @@ def after_commit(transactions: Sequence[Any], callback: Callable[[], object]) ->
 
 
 def find_callbacks(connection: Any) -> list[Callable[[], object]]:
-    """Returns the callbacks that wait for a connection's commit."""
+    """Returns the callbacks that will run when the given connection commits."""
     callbacks = [entry[1] for entry in connection.run_on_commit]
     return [
         each.args[-1] if getattr(each, "func", None) is _count_commit else each
@@ -172,7 +172,7 @@ def _merge(entries: list[Any]) -> list[Any]:
 
 
 def _on_commit(connection: Any, callback: Callable[[], object]) -> None:
-    """Adds a callback to Django's own list, which Django clears at every kind of rollback."""
+    """Adds a callback to ``run_on_commit``, which Django clears on every kind of rollback."""
     connection.ensure_connection()  # connecting clears the list, too
     if not hasattr(connection, "is_watched_by_perdure"):
         connection.is_watched_by_perdure = True
@@ -225,7 +225,7 @@ def _take_callbacks(connection: Any, *, only_manual: bool = False) -> list[Any]:
 
 
 def _is_manual(connection: Any) -> bool:
-    """Returns whether the program has to call ``commit`` itself."""
+    """Returns whether a connection uses manual transactions, which need an explicit commit."""
     if connection.in_atomic_block:
         return not connection.commit_on_exit
     if connection.connection is None:

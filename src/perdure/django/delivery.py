@@ -180,7 +180,7 @@ def is_in_transaction(backend: "Backend") -> bool:
 
 
 def find_unsent() -> Iterator[Message]:
-    """Yields the messages that are waiting for this thread's transactions."""
+    """Yields the messages that are waiting for this thread's transactions to commit."""
     for connection in connections.all(initialized_only=True):
         for callback in find_callbacks(connection):
             work = callback.send if isinstance(callback, PendingTask) else callback

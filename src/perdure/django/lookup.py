@@ -67,7 +67,7 @@ def _make_missing(path: str, message: str, cause: BaseException | None) -> Any:
 
 
 def _declares(module: str, name: str) -> bool:
-    """Returns whether a module has a function with a ``task`` decorator, without importing it."""
+    """Returns whether a module declares ``name`` as a task, without importing the module."""
     try:
         source = _find_source(module)
         nodes = ast.walk(ast.parse(source.read_bytes())) if source is not None else ()

@@ -74,14 +74,14 @@ def contact_server(message: Message) -> None:
 
 
 def encode(message: Message) -> str:
-    """Returns a message as it is stored in the project's database."""
+    """Serializes a message for storage in the project's database, using the payload codec."""
     content = find_payloads().encode_json(msgspec.json.encode(message), "message")
     check_size(content, f"{message}, when encoded for the database,")
     return content.decode()
 
 
 def write(database: str, lane: str, content: str) -> None:
-    """Adds an encoded message to the current transaction."""
+    """Inserts an encoded message into the outbox table, within the current transaction."""
     outbox.insert(database, HANDLER, lane, content, None)
 
 
@@ -91,7 +91,7 @@ def has_rows(database: str, lane: str) -> bool:
 
 
 def find_delay(database: str) -> tuple[str, str] | None:
-    """Returns a warning and a hint if the server doesn't seem to read messages."""
+    """Returns a warning and a hint if the outbox has overdue messages, and None otherwise."""
     try:
         if not _exists(database, "created_at < now() - %s * interval '1 minute'", _OVERDUE_MINUTES):
             return None

@@ -38,7 +38,7 @@ _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A send, signal or cancellation, as the outbox and ``once`` steps store it."""
+    """The stored format of a send, signal or cancellation in the outbox or a ``once`` step."""
 
     kind: Kind
     # The handler, for a send. Otherwise, the ID of the invocation or awakeable.
