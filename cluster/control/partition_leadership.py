@@ -80,7 +80,7 @@ class Replica(Protocol):
         ...
 
     def retire(self) -> None:
-        """Stops the replica for good once it is unassigned. No further callbacks are made."""
+        """Permanently stops the replica once it is unassigned. No further callbacks are made."""
         ...
 
     async def take_over(
