@@ -217,7 +217,11 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
         return now if self.in_durable_context else None
 
     async def _patched(self, patch_id: str) -> bool:
-        """Keeps in-flight runs on their original code path when pydantic-ai changes behaviour."""
+        """Returns whether Pydantic AI should use the new behaviour identified by ``patch_id``.
+
+        The result is False for invocations that passed this point before the library was upgraded,
+        so that they replay their original code path.
+        """
         return changed(patch_id)
 
     async def durable_sleep(self, seconds: float) -> None:

@@ -84,9 +84,10 @@ def _by_flag(error: BaseException) -> bool | None:
 
 
 def _by_aws_response(error: BaseException) -> bool | None:
-    """Classifies botocore's ``ClientError`` by its HTTP status, or else by its error code.
+    """Returns True if a botocore ``ClientError`` is permanent, and False if it is retryable.
 
-    An error that occurs partway through a streamed response only has a code.
+    Returns None if the error isn't recognized. The HTTP status normally decides. The AWS error code
+    is the fallback, because an error partway through a streamed response has no error status.
     """
     response = getattr(error, "response", None)
     if not isinstance(response, Mapping) or not isinstance(response.get("Error"), Mapping):
@@ -112,7 +113,11 @@ def _by_status(error: BaseException) -> bool | None:
 
 
 def _by_message(error: BaseException) -> bool | None:
-    """Classifies a provider error that LangChain has wrapped in a plain ``ValueError``."""
+    """Looks for a provider's error code in a plain ``ValueError``, as raised by LangChain.
+
+    Returns True if the error is permanent, False if it is retryable, and None if it isn't
+    recognized.
+    """
     if type(error) is not ValueError or len(error.args) != 1:
         return None
     (content,) = error.args

@@ -96,10 +96,11 @@ def renumber_messages(context: ApplyContext, command: DataLoss) -> None:
 
 
 def on_peer_data_loss(context: ApplyContext, command: PeerDataLoss) -> None:
-    """Schedules requests for missing results, and acknowledges another partition's loss.
+    """Handles another partition's notice that it has lost records, or its reply to such a notice.
 
-    The acknowledgement is sent even if no messages are pending, so that both partitions learn the
-    new message numbers.
+    On a notice, this partition schedules new requests for the call results that it still awaits,
+    and registers its invocations with the sender's shared pools again. It always replies, even if
+    no other messages are pending, so that both partitions learn the new message numbers.
     """
     context.store.may_repeat = True
     forget_samples(context)

@@ -120,9 +120,10 @@ def find_in_header(headers: Mapping[str, str], pointer: str) -> str | None:
 
 
 def is_missing_in_header(headers: Mapping[str, str], pointer: str) -> bool:
-    """Returns whether the caller's header reports that the input has no value at ``pointer``.
+    """Returns whether the caller looked up ``pointer`` in the input and found no value.
 
-    Headers from release 0.6.0 don't list missing pointers, so the result is always True for them.
+    Callers list such pointers in the input values header. The result is False if that header is
+    absent or malformed. It is True for any pointer if the header has no list, as in release 0.6.0.
     """
     try:
         values = _VALUES.decode(headers.get(HEADER, ""))

@@ -50,7 +50,11 @@ class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Continuation(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A request to continue as new, with the Output's value as the next run's input."""
+    """The wire format of a handler's request to restart with a new input ("continue as new").
+
+    The SDK attaches it to the Output message, inside an ``Ending``. The value of that message is
+    then the next run's input instead of the invocation's result.
+    """
 
     declared_input: str
     last_awakeable: _Number = 0

@@ -306,7 +306,10 @@ def _behind(gate: Authenticator | None, on_head: OnHead) -> OnHead:
 
 
 def _chain_checks(*checks: OnHead) -> OnHead | None:
-    """Combines checks into one that stops at the first response, or returns None if empty."""
+    """Returns a callback that runs ``checks`` on a request in order, until one of them responds.
+
+    Returns None if no checks are given.
+    """
     if len(checks) < 2:  # Avoid a wrapper on the ingress's hot path.
         return checks[0] if checks else None
 

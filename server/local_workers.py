@@ -71,7 +71,10 @@ class LocalWorkers:
         return not process.is_relayed and process.pid in pids
 
     def missing_reason(self) -> str:
-        """Returns why none of these workers is connected, or an empty string if one is."""
+        """Returns a status message that explains why no local worker is connected to the node.
+
+        Returns an empty string if at least one is connected.
+        """
         if self.group is None or self._connected is None:
             return "the program is not running yet"
         if any(map(self.owns, self._connected.all())):

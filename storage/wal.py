@@ -518,7 +518,11 @@ class Wal:
 
 
 def free_space_for_start(disk: Disk) -> None:
-    """Deletes a closed log's nonessential files if the disk is too full to start a node."""
+    """Frees disk space so that a node can start, if less than ``DISK_RESERVE_BYTES`` is available.
+
+    This deletes the write-ahead log's reserve, spare and index files, so no records are lost. The
+    log must not be open.
+    """
     if disk.free_bytes() >= DISK_RESERVE_BYTES or not disk.exists(FOLDER):
         return
     for name in disk.list_folder(FOLDER):

@@ -27,9 +27,12 @@ class Pingable(Protocol):
 def watch_silence(connection: Pingable, limit_ms: int, on_dropped: Callable[[], None]) -> None:
     """Starts a watchdog that aborts the connection after ``limit_ms`` without incoming data.
 
-    The peer is pinged first. Silence is measured by counting periodic checks rather than by reading
-    the clock, so a stall or suspension of this process counts as one check, however long it lasts.
-    The event loop reads any pending pings before the next check.
+    After a third of that time, the watchdog pings the peer to prompt a response. If it aborts the
+    connection, it then calls ``on_dropped``.
+
+    Time is measured by counting periodic checks, so that a stall in this process isn't blamed on
+    the peer. A stall of any length counts as one check, and the event loop reads pending data
+    before the next one.
     """
     loop, interval = asyncio.get_running_loop(), limit_ms / 1000 / _CHECKS
 

@@ -142,7 +142,10 @@ class ReplicationSender:
         return put + self.transport.queued_bytes(node)
 
     def flush(self) -> None:
-        """Sends the queued stores, in one message per node if they fit."""
+        """Sends the record batches queued by ``put`` to their replicas.
+
+        Batches for the same node are combined into as few ``Stores`` messages as possible.
+        """
         if not self._outgoing:
             return
         outgoing, self._outgoing = self._outgoing, {}

@@ -200,10 +200,11 @@ class Handshake:
     # --- Listener -------------------------------------------------------------------------------
 
     def accept_hello(self, frame: bytes) -> bytes:
-        """Checks the dialler's first message and returns the response.
+        """Validates the connecting node's ``Hello``, and returns the ``Welcome`` frame to send.
 
         Raises:
-            PerdureError: send ``rejection``, then close the stream.
+            PerdureError: The node can't be accepted. The caller must send the frame returned by
+                ``rejection(error)``, and then close the stream.
         """
         hello = self._unpack(frame)
         if not isinstance(hello, Hello):

@@ -194,12 +194,14 @@ def _merge_options(
 
 
 def add_caller(context: ApplyContext, shared: InvocationId, sink: CallerSink | None) -> bytes:
-    """Attaches a caller to a shared invocation, and returns the suffix of its ``attachers`` row.
+    """Records a caller of a debounced or batched invocation in the ``attachers`` table.
 
-    Each call from a handler has its own row, because handlers can leave the invocation. Clients
-    can't, so they all share one row. A subscription counts its open invocations and uses the same
-    sink for several records. A second call with that sink therefore completes immediately, because
-    it doesn't add an invocation.
+    Returns the key suffix of the caller's row. ``sink`` is the destination for the result, or None
+    for a client. Each call from a handler has its own row, so that it can be withdrawn. Clients
+    can't withdraw their calls, so they all share one row.
+
+    A subscription uses one sink for several records, and counts its unfinished invocations. If its
+    sink is already attached, the call adds no invocation, so it is completed immediately.
     """
     if sink is None:
         sink = CallerSink(shared, 0, 0, MessageType.CALL_INVOCATION_ID_COMPLETION)

@@ -20,7 +20,11 @@ def after_start(arrival_us: int, rule: Rule, now_ms: int) -> int:
 
 
 def latest_arrival_us(arrival_us: int, rule: Rule, now_ms: int) -> int:
-    """Caps the arrival time after a rule change, so that the old rate doesn't delay starts."""
+    """Returns the theoretical arrival time to use after a pool's rule has changed to ``rule``.
+
+    A slower previous rate may have pushed ``arrival_us`` far into the future. The result is capped
+    so that the next start waits for at most one interval of the new rate.
+    """
     return min(arrival_us, now_ms * 1000 + rule.burst * _interval_us(rule))
 
 

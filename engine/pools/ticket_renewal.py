@@ -45,9 +45,11 @@ def report_members(context: ApplyContext, lost: int) -> None:
 
 
 def on_order_changed(context: ApplyContext) -> None:
-    """Makes waiting invocations release their slots and reacquire them in the new order.
+    """Requeues waiting invocations after a rule change has reordered the shared pools.
 
-    This prevents a deadlock between invocations that follow different orders.
+    An invocation acquires its slots one pool at a time, so two invocations that follow different
+    orders could deadlock. Any invocation that is still waiting in an outdated order therefore
+    releases its slots and starts over.
     """
     _renew(context, b"", _NEW_ORDER, last_number(context.store))
 

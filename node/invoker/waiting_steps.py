@@ -67,7 +67,10 @@ class WaitingSteps:
             self._leave_queue()
 
     def on_recalled(self) -> None:
-        """Called when the worker has ended the attempt in response to the recall."""
+        """Records that the worker has ended the attempt so that its step can move elsewhere.
+
+        ``on_attempt_end`` then keeps the slot reserved on the new worker, instead of releasing it.
+        """
         self._is_recalled = True
 
     def on_attempt_end(self) -> None:

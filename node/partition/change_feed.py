@@ -115,7 +115,10 @@ class ChangeFeed:
         return self._due_kinds[kind] > 0
 
     def add(self, topic: Topic) -> None:
-        """Notifies a topic's subscribers of a possible change, if the topic is due."""
+        """Notifies the pages watching ``topic`` that its data may have changed.
+
+        Does nothing if no page is watching, or if they all have an uncollected notification for it.
+        """
         if topic in self._due:
             self._settle(topic)
             for subscription in self._subscriptions:

@@ -87,14 +87,15 @@ class Template:
         return None if None in texts else "".join(filter(None, texts))
 
     def identify(self, values: TemplateValues, *, missing: str | None = None) -> Identity | None:
-        """Renders the template as a tuple that differs whenever the placeholders' values differ.
+        """Returns a key for deciding whether two requests have the same placeholder values.
 
-        The text alone can be ambiguous: ``{input:/a}/{input:/b}`` renders as ``x/y/z`` for both
-        ``("x/y", "z")`` and ``("x", "y/z")``. If a value contains the separator that follows it,
-        the tuple therefore also holds the length of each part. Otherwise, it holds only the text,
-        for compatibility with stored keys. Callers must add the call's target and scope themselves.
+        The key is normally ``(rendered_text,)``, for compatibility with stored keys. But the text
+        can be ambiguous: ``{input:/a}/{input:/b}`` renders as ``x/y/z`` for both ``("x/y", "z")``
+        and ``("x", "y/z")``. If a value contains the separator that follows it, the length of each
+        part is therefore appended. Callers must add the call's target and scope themselves.
 
-        Missing values are replaced by ``missing``, or make the result None if ``missing`` is None.
+        A placeholder without a value is rendered as ``missing``. If there is such a placeholder and
+        ``missing`` is None, the result is None.
         """
         texts: list[str] = []
         for text in self._resolve(values):

@@ -148,7 +148,11 @@ class Publication(msgspec.Struct, kw_only=True):
         return self._next_round(0)
 
     def on_unclear(self) -> PublicationStep:
-        """Retries with backoff after a lost response or contention in the store."""
+        """Returns the next step after a write to ``latest.json`` whose outcome is unknown.
+
+        This happens if the response is lost or the store reports contention. The step is a ``Read``
+        with a backoff delay, or ``GaveUp`` once the retry limit is reached.
+        """
         return self._next_round(self._backoff.next_delay_ms())
 
     def _next_round(self, delay_ms: int) -> PublicationStep:

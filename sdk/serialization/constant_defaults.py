@@ -72,10 +72,13 @@ class _Editor:
         self._first_member = re.compile(b'{"(?:%s)(?:,|(?=}))' % marked)
 
     def mark_difference(self, content: bytes, given: bytes) -> bytes | None:
-        """Returns ``content`` with its unset fields marked, or None if the slow path is needed.
+        """Marks the unset fields in a model's JSON, by inserting a tab before each one's colon.
 
-        ``content`` is the JSON of a value with all of its fields, and ``given`` is the JSON without
-        the unset ones.
+        ``content`` is the JSON with all fields, and ``given`` is the JSON with only the explicitly
+        set ones. Every field that equals its constant default is assumed to be unset.
+
+        Returns the marked copy of ``content``. Returns None if ``given`` contradicts the assumption
+        or may contain very small or large floats. The caller must then use the general codec.
         """
         parts = self._plain_member.split(content)
         parts[1::2] = map(self._marked.__getitem__, parts[1::2])

@@ -54,10 +54,14 @@ if TYPE_CHECKING:
 
 
 class ConnectedPrograms:
-    """Accepts worker connections, and registers the programs that the workers run.
+    """Accepts worker connections, and registers each worker's program as a deployment.
 
-    ``socket`` and ``audit`` are passed to ``ConnectEndpoint``. ``cluster`` is a pair: the relay to
-    other nodes (None on a single node), and the authenticator for relayed workers.
+    Args:
+        socket: Returns the Unix socket on which the node's own user needs no API key, or an empty
+            string if there is none.
+        audit: Returns the audit log, if there is one.
+        cluster: The relay to other nodes (None on a single node), and the authenticator for workers
+            that connect through another node.
     """
 
     def __init__(

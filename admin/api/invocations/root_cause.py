@@ -48,7 +48,12 @@ async def find_leads(context: Context, start: Link) -> AsyncGenerator[dict[str, 
 
 
 async def trace_failure(context: Context, start: Link) -> AsyncGenerator[list[Link], None]:
-    """Yields a growing chain from a failed invocation to the call that caused its failure."""
+    """Traces the failure of ``start`` through its nested calls, to find where the error began.
+
+    Repeatedly yields the path found so far: a list that begins with ``start``, in which each
+    invocation called the next. The last path ends at the most likely cause, unless it was cut off
+    at ``LINKS_MAX`` entries.
+    """
     reader, links = ChildReader(context), [start]
     while len(links) < LINKS_MAX and (reason := links[-1].reason) and reason.code == "failed":
         error = without_ciphertext(reason.error or "")

@@ -89,16 +89,19 @@ _OPTIONS: dict[str, tuple[type[Any], ...]] = {
 _TLS_OPTIONS = ("ca_file", "certificate_file", "key_file")
 _QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,36}")  # queue names become part of pool names
 _PAUSES_S = (0, 0.05, 0.1, 0.2, 0.4)
-"""Retry delays for ``get_result``, which can't find a task in transit between two partitions."""
+"""Retry delays for ``get_result``. A task is briefly invisible as it moves between partitions."""
 _TRANSIT_S = 2 * ROUTE_TIMEOUT_MS / 1000
 """The maximum transit time between partitions, allowing for a leader election."""
 _held = defaultdict[str, list[Any]](list)
-"""Tasks that tests have enqueued, by backend. Django creates a backend object for each thread."""
+"""Results of the tasks enqueued during tests, keyed by backend alias.
+
+This is global because Django creates a separate backend instance for each thread.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PerdureTask(Task):  # type: ignore[misc]  # Django has no types
-    """A task that accepts ``@task(tries=1)``, which requires Django 6.1 or later."""
+    """A ``Task`` with a ``tries`` option. Passing it to ``@task`` requires Django 6.1 or later."""
 
     tries: int | None = None
 
@@ -148,7 +151,11 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
 
     @property
     def results(self) -> list[Any]:
-        """The results of the tasks that tests have enqueued. These tasks aren't sent."""
+        """A list with a ``TaskResult`` for each task enqueued during tests.
+
+        By default, tests collect their tasks here instead of sending them to the server, so the
+        tasks don't run. Use ``clear`` to empty the list.
+        """
         return _held[self.alias]
 
     def clear(self) -> None:
@@ -163,9 +170,10 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             raise InvalidTask(f"tries must be a whole number of at least 1, not {tries!r}.")
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
-        """Sends a task when the transaction commits, or immediately if there is none.
+        """Enqueues a task and returns its ``TaskResult``.
 
-        Everything that could make the server reject the task is checked here, before the commit.
+        The task is sent when the current transaction commits, or immediately outside a transaction.
+        Everything that could make the server reject it is checked here, before the commit.
         """
         self.validate_task(task)
         if is_in_handler():
@@ -273,7 +281,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             after_commit(transactions, Batched(self._deliver_all, (entry, result)))
 
     def _deliver_all(self, tasks: list[tuple[outbox.Entry, Any]]) -> None:
-        """Delivers a transaction's tasks, in bulk where consecutive ones have the same options."""
+        """Delivers a transaction's tasks, batching consecutive tasks with the same options."""
         if len(tasks) == 1 or self.has_outbox or self._holds_tasks():
             for entry, result in tasks:
                 self._deliver(entry, result)
@@ -298,7 +306,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         notify(type(self), task_result=result)
 
     def _prepare(self, entry: outbox.Entry) -> tuple[SyncCall, Any]:
-        """Returns a client with a task's options, and the handler that runs the task."""
+        """Returns a ``SyncCall`` configured for the task, and the handler to send the task to."""
         options = call_options(entry.number, entry.call, timezone.now())
         handler = service_of(entry.separate_queue)(entry.path).run
         options["headers"] |= entry.context
@@ -311,7 +319,10 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         return holds_calls(self.options)
 
     def _find_entry(self, admin: SyncClient, result_id: str) -> outbox.Entry | None:
-        """Returns a task that is still in the outbox table or in transit from it, or None."""
+        """Looks up a task that is in the outbox or on its way from there to its queue.
+
+        Returns None if the task is in neither place.
+        """
         entry = call_outside_loop(self.database, partial(outbox.find, self.database, result_id))
         if entry is not None:
             return entry
@@ -335,13 +346,13 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
 
 
 def find_outboxes() -> list[Backend]:
-    """Returns the backends of this project that have an outbox."""
+    """Returns the perdure backends in ``TASKS`` whose ``outbox`` option is enabled."""
     found = map(task_backends.__getitem__, settings.TASKS)
     return [each for each in found if isinstance(each, Backend) and each.has_outbox]
 
 
 def send_stored(id: str, stored: str) -> None:
-    """Sends a task or message that a ``once`` step has stored."""
+    """Decodes and delivers a task or message that was saved in a ``once`` step's transaction."""
     if id.startswith(MESSAGE_PREFIX):
         delivery.send_stored(stored)
         return
@@ -377,9 +388,10 @@ def as_call(task: Any, /, *args: Any, **kwargs: Any) -> tuple[Any, Enqueued]:
 
 
 def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> outbox.Entry:
-    """Validates a task call and returns it as the worker will decode it.
+    """Validates a task and its arguments, and returns the ``Entry`` to send or store.
 
-    The arguments are copied, so mutating them before the commit doesn't affect the task.
+    ``key`` is the idempotency key, which is random by default. The arguments are copied through a
+    JSON round trip, so mutating them before the commit doesn't affect the task.
     """
     path = task.module_path
     if path.startswith("__main__."):
@@ -407,12 +419,12 @@ def _make_entry(task: Any, args: Any, kwargs: Any, key: str | None = None) -> ou
 def _client(
     url: str, token: str | None, timeout_s: float, payloads: Payloads, **tls_files: Any
 ) -> SyncClient:
-    """Returns the client that all threads of this process share."""
+    """Returns a cached client for the given settings, shared by all threads."""
     return SyncClient(url, token=token, timeout=timeout_s, codec=payloads, **tls_files)
 
 
 def _find_problem(option: str, value: Any) -> tuple[str, str | None]:
-    """Validates an option and returns an error message and a hint. Both are empty if it's valid."""
+    """Returns an error message and a hint for an invalid option, or ``("", None)`` if valid."""
     kinds = _OPTIONS.get(option)
     if kinds is None:
         return f"there is no option {option!r}", f"Valid options: {', '.join(_OPTIONS)}."

@@ -75,7 +75,7 @@ class DjangoClient(Client):
 
     @property
     def sent(self) -> list[SentMessage]:
-        """The sends, signals and cancellations that tests have committed, in order."""
+        """The sends, signals and cancellations recorded during tests, in commit order."""
         return sent[find_backend(self._alias).alias]
 
     @property
@@ -86,7 +86,7 @@ class DjangoClient(Client):
 
     @payloads.setter
     def payloads(self, _: Payloads) -> None:
-        """Ignores the default that ``Client`` assigns."""
+        """Does nothing, so that ``Client.__init__`` can't override the project's encoding."""
 
     if not TYPE_CHECKING:  # the signature is unchanged
 
@@ -105,7 +105,11 @@ class DjangoClient(Client):
         may_repeat: bool = True,
         wait_s: float | None = 0,
     ) -> Any:
-        """Makes a request, or defers it until the commit. See ``Client.fetch``."""
+        """Makes an HTTP request to the backend's server. See ``Client.fetch``.
+
+        Signals, cancellations and awakeable values are deferred until the transaction commits, and
+        return a placeholder response.
+        """
         backend = self._find_backend()
         if method == "POST" and (message := parse_change(path, body, headers)):
             arguments = () if is_remote(backend) else self._read_value(message)
@@ -143,15 +147,15 @@ class DjangoClient(Client):
         await self._run(delivery.submit)
 
     async def _run(self, function: Callable[[], T]) -> T:
-        """Calls a blocking function in the thread that has the caller's transactions."""
+        """Calls a blocking function in the thread that owns the caller's database connections."""
         result: T = await sync_to_async(function)()
         return result
 
     async def _wait(self, backend: "Backend", request: round_trips.Request) -> Any:
         """Makes a long-running request without occupying a thread.
 
-        It opens its own connection, because under WSGI each request has a new event loop, which a
-        connection pool can't outlive.
+        It opens its own HTTP connection. A shared pool wouldn't work under WSGI, where Django
+        creates a new event loop for each request.
         """
         await self._run(partial(round_trips.check_transaction, backend, request))
         transit = round_trips.Transit(backend, request)
@@ -203,9 +207,10 @@ class SyncDjangoClient(SyncClient):
 
     @property
     def sent(self) -> list[SentMessage]:
-        """The sends, signals and cancellations that tests have committed, in order.
+        """The sends, signals and cancellations recorded during tests, in commit order.
 
-        The ``durable`` fixture starts with an empty list. Otherwise, call ``sent.clear()``.
+        The ``durable`` fixture starts each test with an empty list. In tests that don't use the
+        fixture, call ``sent.clear()`` yourself.
         """
         return self._django_client.sent
 
@@ -242,7 +247,7 @@ class _Accepted:
 
 
 class _Recorder(Client):
-    """Captures the request that the SDK's own code builds for a send."""
+    """A client that saves its request in ``recorded`` instead of sending it."""
 
     recorded: tuple[str, bytes, dict[str, str]]
 
@@ -311,7 +316,7 @@ class _SyncCall(SyncCall):
 
 
 class _Unidentified(Handle[Any]):
-    """A ``Started`` whose ID is unknown until the server has accepted the send."""
+    """A handle for a send whose invocation ID is unknown until the server has accepted it."""
 
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery

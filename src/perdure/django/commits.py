@@ -1,4 +1,4 @@
-"""Runs a callback once the caller's transactions have committed, however they are managed.
+"""Commit callbacks that work with both ``atomic`` blocks and manual transactions.
 
 Django's ``on_commit`` covers only ``atomic`` blocks. It rejects manual transaction management,
 ignores manual savepoints, and runs callbacks after a commit that PostgreSQL turned into a rollback.
@@ -23,9 +23,9 @@ _log = logging.getLogger("perdure.django")
 
 
 class Batched:
-    """A callback that passes a list of items to a function.
+    """A commit callback that calls ``function`` with a list of ``items``.
 
-    Consecutive callbacks with the same function are merged, so that it is called only once.
+    Consecutive callbacks with the same function are merged into one call with all their items.
     """
 
     def __init__(self, function: Callable[[list[Any]], object], *items: Any) -> None:
@@ -36,7 +36,10 @@ class Batched:
 
 
 def find_transactions(database: str, *, includes_others: bool) -> list[Any]:
-    """Returns this thread's connections that are in a transaction managed through Django."""
+    """Returns this thread's connections that are in a Django-managed transaction.
+
+    Only the alias ``database`` is considered, unless ``includes_others`` is true.
+    """
     own = connections[database]
     found = [own] if own.in_atomic_block or _is_manual(own) else []
     for other in connections.all(initialized_only=True) if includes_others else ():
@@ -58,7 +61,10 @@ def has_raw_transaction(database: str) -> bool:
 
 
 def after_commit(transactions: Sequence[Any], callback: Callable[[], object]) -> None:
-    """Calls ``callback`` once all these connections have committed, or now if there are none."""
+    """Calls ``callback`` once every connection in ``transactions`` has committed.
+
+    If ``transactions`` is empty, the callback runs immediately.
+    """
     waiting = {connection.alias for connection in transactions}
 
     if not transactions:
@@ -92,9 +98,11 @@ def raise_after_callbacks(transactions: Sequence[Any], error: Exception) -> None
 
 
 def call_outside_loop(database: str, function: Callable[[], T]) -> T:
-    """Calls a function that uses the database, even from a coroutine, where Django forbids that.
+    """Calls a function that uses the database, switching threads if an event loop is running.
 
-    If synchronous code has called the coroutine within a transaction, the function joins it.
+    Django forbids database access on an event loop's thread. If the current coroutine was called
+    through ``async_to_sync`` inside a transaction, the function runs in that transaction. This
+    always blocks until the function returns.
     """
     if asyncio._get_running_loop() is None or connections[database].connection is not None:
         return function()  # inside an event loop, this requires DJANGO_ALLOW_ASYNC_UNSAFE
@@ -137,7 +145,10 @@ def _count_commit(waiting: set[str], alias: str, callback: Callable[[], object])
 
 @contextmanager
 def _collecting_errors(connection: Any) -> Iterator[None]:
-    """Raises the first error that ``raise_after_callbacks`` receives, and logs the others."""
+    """Collects the errors passed to ``raise_after_callbacks`` within the block.
+
+    On exit, the first error is raised and the rest are logged.
+    """
     errors, outer = list[Exception](), getattr(connection, "perdure_errors", None)
     connection.perdure_errors = errors
     try:
@@ -234,7 +245,10 @@ def _is_manual(connection: Any) -> bool:
 
 
 def _status(connection: Any) -> int | None:
-    """Returns the driver's transaction status, for PostgreSQL and SQLite."""
+    """Returns the transaction status as a libpq code, or None if it isn't available.
+
+    For SQLite, the result is ``_IN_TRANSACTION`` in a transaction and None otherwise.
+    """
     driver = connection.connection
     if driver is not None and connection.vendor == "postgresql":
         return int(driver.info.transaction_status)

@@ -15,7 +15,7 @@ from perdure.sdk.options import Duration
 
 T = TypeVar("T")
 ATTRIBUTE = "perdure_options"
-"""The attribute of a task's function that holds its options."""
+"""The name of the function attribute in which ``task_options`` stores a ``TaskOptions``."""
 
 
 class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,7 +29,7 @@ class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 _DEFAULTS = TaskOptions()
 scheduled_tasks = dict[str, Schedule | Duration | str]()
-"""The schedules that have been declared with ``task_options``, by the path of their task."""
+"""The schedules declared with ``task_options``, keyed by the task's dotted path."""
 
 
 def task_options(

@@ -1,4 +1,4 @@
-"""Delivers a client's messages when the caller's transactions commit."""
+"""Delivers sends, signals and cancellations once the caller's database transactions commit."""
 
 import logging
 from collections import defaultdict
@@ -35,7 +35,7 @@ _log = logging.getLogger("perdure.django")
 
 
 class SentMessage(msgspec.Struct, frozen=True, kw_only=True):
-    """A send, signal or cancellation that a test has committed, as listed in ``client.sent``.
+    """A send, signal or cancellation made during a test, as listed in ``client.sent``.
 
     Attributes:
         kind: ``"send"``, ``"resolve"``, ``"reject"`` or ``"cancel"``.
@@ -56,7 +56,7 @@ class SentMessage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 sent = defaultdict[str, list[SentMessage]](list)
-"""The messages that tests have committed, by backend."""
+"""The messages recorded during tests for ``client.sent``, keyed by backend alias."""
 
 
 class Delivery:
@@ -71,7 +71,11 @@ class Delivery:
     def __init__(
         self, backend: "Backend", message: Message, arguments: tuple[Any, Any] = ((), {})
     ) -> None:
-        """Prepares a delivery. In tests, ``client.sent`` lists ``arguments`` with the message."""
+        """Prepares ``message`` for delivery. Nothing is sent until ``submit`` is called.
+
+        ``arguments`` is the call's unencoded ``(args, kwargs)``. It is used only during tests, to
+        fill in the message's entry in ``client.sent``.
+        """
         self.message = msgspec.structs.replace(message, backend=backend.alias)
         self.id = message.id
         self.has_run = False
@@ -158,13 +162,13 @@ class Delivery:
 
 
 class _Marker(partial[None]):
-    """A callback that only records that the transaction has added a message to the outbox."""
+    """A no-op commit callback that lets ``find_unsent`` see an uncommitted outbox message."""
 
     has_no_effect = True
 
 
 def send_stored(stored: str) -> None:
-    """Sends a message that a ``once`` step has stored."""
+    """Decodes and delivers a message that was saved in a ``once`` step's transaction."""
     message = results.decode(stored.encode(), Message)
     Delivery(find_backend(message.backend, may_be_removed=True), message)._after_step()
 

@@ -119,7 +119,10 @@ class DjangoTask(Object, elsewhere=True):
 
 @cache
 def service_of(separate_queue: str | None) -> type[DjangoTask]:
-    """Returns the service for a separate queue, or the shared service if the queue is None."""
+    """Returns the service that runs the tasks of a queue listed in ``separate_queues``.
+
+    For None, returns ``DjangoTask``, which serves all other queues.
+    """
     if separate_queue is None:
         return DjangoTask
 
@@ -140,7 +143,7 @@ def separate_queue_of(backend: str, queue: str) -> str | None:
 
 
 def find_separate_queues() -> set[str]:
-    """Returns the separate queues of all backends."""
+    """Returns the queue names listed in any backend's ``separate_queues`` option."""
     options = (task_backends[alias].options for alias in getattr(settings, "TASKS", ()))
     return {queue for each in options for queue in each.get("separate_queues", ())}
 
@@ -195,7 +198,7 @@ def _import_before_fork() -> None:
 
 @cache
 def _step_of(name: str, is_async: bool, tries: int, options: TaskOptions) -> Callable[..., Any]:
-    """Returns a task's step. It is cached, because declaring a step analyses its return type."""
+    """Returns the step that runs a task. Cached, because declaring one analyses its return type."""
     work: Callable[..., Any] = _run_async if is_async else _run
     return step(
         work,
@@ -210,7 +213,10 @@ def _step_of(name: str, is_async: bool, tries: int, options: TaskOptions) -> Cal
 def _report_interruption(
     path: str, id: str, call: Enqueued, error: OriginalError, attempts: int
 ) -> Outcome:
-    """Raises ``TaskFailed`` for a task whose last attempt timed out or lost its process."""
+    """Sends ``task_finished`` and raises ``TaskFailed`` on behalf of an interrupted task.
+
+    A task can't do this itself if its last attempt timed out or its process died.
+    """
     result, exception = _begin(path, id, call), error.classes[0].replace(":", ".")
     set_fields(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
     set_fields(result, worker_ids=result.worker_ids[:1] * attempts)
@@ -267,7 +273,7 @@ def urgency_of(priority: int) -> int:
 
 
 def make_result(path: str, id: str, call: Enqueued) -> Any:
-    """Returns the ``TaskResult`` of a call that hasn't started."""
+    """Builds a ``TaskResult`` in the ``READY`` state for the task at the dotted ``path``."""
     task = restore_task(
         path,
         priority=call.priority,
@@ -328,7 +334,7 @@ async def _run_async(path: str, id: str, call: Enqueued) -> Outcome:
 
 
 def _begin(path: str, id: str, call: Enqueued) -> Any:
-    """Returns the ``TaskResult`` for an attempt that is starting."""
+    """Builds a ``TaskResult`` in the ``RUNNING`` state for the current attempt."""
     result, now = make_result(path, id, call), timezone.now()
     # Django counts attempts by worker ID. Earlier workers are unknown here, so repeat this one.
     workers = [f"{socket.gethostname()}:{getpid()}"] * current_step().attempt
@@ -343,7 +349,10 @@ def _arguments(result: Any) -> list[Any]:
 
 
 def _succeed(result: Any, value: Any) -> Outcome:
-    """Marks a task as successful. Raises if its return value can't be stored."""
+    """Marks ``result`` as successful, and returns the ``Outcome`` to record in the journal.
+
+    Raises ``TypeError`` or ``ValueError`` if ``value`` isn't JSON-serializable or is too large.
+    """
     value = to_json_value(value, allows_nan=True)
     outcome = Outcome(value=value, started_at=result.started_at, workers=[*result.worker_ids])
     check_size(codec_for(Outcome).record(outcome)[0], "the task's return value")

@@ -42,7 +42,10 @@ class FailedAttempt(NamedTuple):
 
 
 def read_failed_attempt(failure: Mapping[str, Any]) -> FailedAttempt | None:
-    """Parses a task's error from an event. Returns None for other failures, like a lost worker."""
+    """Extracts the worker's ID and the ``TaskError`` from an invocation's failure event.
+
+    Returns None if the task didn't cause the failure, for example if its worker disconnected.
+    """
     message = failure.get("message", "")
     if interruption := _INTERRUPTION.match(message):
         traceback = failure.get("stacktrace") or message

@@ -1,4 +1,4 @@
-"""Converts a task's arguments and return value to exactly what the other side will decode."""
+"""Normalizes task arguments and return values, so that callers and workers see the same data."""
 
 import json
 import math
@@ -9,11 +9,11 @@ from perdure.django.tasks_api import normalize_json
 
 
 def to_json_value(value: Any, *, allows_nan: bool = False) -> Any:
-    """Returns a copy of a value, as it is after Django's normalization and a JSON round trip.
+    """Returns a copy of ``value``, normalized by Django and converted to plain JSON types.
 
     Raises:
         TypeError: The value contains a type that Django doesn't support.
-        ValueError: JSON can't represent it.
+        ValueError: The value can't be represented in JSON.
     """
     try:
         return _convert(normalize_json(value), allows_nan, DJANGO_VALUE_DEPTH_MAX)

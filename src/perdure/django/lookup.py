@@ -40,9 +40,10 @@ def find_task(path: str) -> Any:
 
 
 def restore_task(path: str, **changes: Any) -> Any:
-    """Returns a task as it was enqueued, even if its function or its queue no longer exists.
+    """Returns a copy of the task at ``path``, with ``changes`` applied to its fields.
 
-    The function of a missing task raises ``LookupError``.
+    This works even if the task or its queue has been removed since it was enqueued. A missing task
+    gets a placeholder function that raises ``LookupError``.
     """
     try:
         found = find_task(path)

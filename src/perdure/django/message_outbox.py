@@ -52,10 +52,16 @@ HANDLER = f"{DjangoMessage.service_name}/deliver"
 
 @step
 def contact_server(message: Message) -> None:
-    """Delivers a send or, for any other message, checks that its target can still receive it.
+    """Posts a ``send`` message to the ingress, or checks the target of any other kind of message.
 
-    This uses a client so that rejections are reported. If the calling handler relied on its journal
-    alone, a message that the server rejected would be dropped silently.
+    Signals, awakeable values and cancellations are delivered afterwards by
+    ``DjangoMessage.deliver``, through its journal. The journal doesn't report rejections, so
+    without this check an undeliverable message would be dropped silently.
+
+    Raises:
+        TerminalError: The server rejected the request, or the invocation to be signalled or
+            cancelled has already completed.
+        PermissionError: The backend's token is invalid. The step will be retried.
     """
     client, run = connect(find_backend(message.backend, may_be_removed=True)), InlineRunner().run
     try:
@@ -86,12 +92,12 @@ def write(database: str, lane: str, content: str) -> None:
 
 
 def has_rows(database: str, lane: str) -> bool:
-    """Returns whether the outbox table has messages with the key ``lane`` that are still unread."""
+    """Returns whether any message with the key ``lane`` is still waiting in the outbox table."""
     return _exists(database, "key = %s", lane)
 
 
 def find_delay(database: str) -> tuple[str, str] | None:
-    """Returns a warning and a hint if the outbox has overdue messages, and None otherwise."""
+    """Returns a warning and a hint if messages are stuck in the outbox, and None otherwise."""
     try:
         if not _exists(database, "created_at < now() - %s * interval '1 minute'", _OVERDUE_MINUTES):
             return None

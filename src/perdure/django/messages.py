@@ -38,7 +38,10 @@ _CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The stored format of a send, signal or cancellation in the outbox or a ``once`` step."""
+    """A serializable send, signal or cancellation.
+
+    This is a stored format: both the outbox and ``once`` steps write it to the project's database.
+    """
 
     kind: Kind
     # The handler, for a send. Otherwise, the ID of the invocation or awakeable.
@@ -75,7 +78,9 @@ def make_send(
     scope: str | None,
     due_at: datetime | None,
 ) -> Message:
-    """Returns the message that starts a handler.
+    """Builds a ``Message`` from an ingress request that starts the handler ``target``.
+
+    Where possible, the invocation ID is computed locally, so that it is known before the commit.
 
     Raises:
         ValueError: The server would reject the request.
@@ -108,7 +113,10 @@ def make_send(
 
 
 def parse_change(path: str, body: bytes, headers: Mapping[str, str]) -> Message | None:
-    """Returns the message for a signal, cancellation or awakeable, or None for other requests.
+    """Converts a POST request to a ``Message``, so that it can be deferred until the commit.
+
+    This applies to requests that signal or cancel an invocation, or that resolve or reject an
+    awakeable. Returns None for any other ``path``.
 
     Raises:
         ValueError: The server would reject the request.
@@ -140,7 +148,10 @@ def parse_change(path: str, body: bytes, headers: Mapping[str, str]) -> Message 
 
 
 def find_due_time(delay: Duration | datetime, now: datetime) -> datetime | None:
-    """Converts a delay to an absolute time, so that waiting in the outbox doesn't extend it."""
+    """Converts a delay to an absolute start time, or returns None if there is no delay.
+
+    This way, time spent in the outbox counts towards the delay.
+    """
     if not delay:
         return None
     due = check_delay(delay)

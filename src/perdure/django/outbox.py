@@ -51,7 +51,10 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class DjangoOutbox(Workflow, elsewhere=True):
-    """Sends a task from the outbox. It is keyed by the task's ID, so each task is sent once."""
+    """Forwards a task from the outbox to its queue.
+
+    The workflow is keyed by the task's ID, so each task is forwarded only once.
+    """
 
     @handler
     async def run(self, entry: Entry) -> None:
@@ -125,7 +128,7 @@ def _list_schemas(connection: Any) -> dict[str, bool]:
 
 
 def table_of(database: str) -> str:
-    """Returns the table's qualified name, escaped for use in a parameterized statement."""
+    """Returns the outbox table's schema-qualified name, escaped for use in parameterized SQL."""
     schema = find_schema(database)
     if schema is None:
         raise ImproperlyConfigured(
@@ -141,7 +144,7 @@ def sender_id(id: str) -> str:
 
 
 def find_problem(database: str) -> tuple[str, str] | None:
-    """Returns an error message and a hint if a database doesn't support an outbox."""
+    """Returns an error message and a hint if the database can't host an outbox, or else None."""
     known, place = connections[database], place_of(database)
     if known.vendor != "postgresql":
         return (
@@ -158,7 +161,7 @@ def find_problem(database: str) -> tuple[str, str] | None:
 
 
 def find_lack(database: str) -> tuple[str, str] | None:
-    """Returns a warning and a hint if the server won't be able to read the outbox table."""
+    """Returns a warning and a hint if the server couldn't read the outbox table, or else None."""
     if find_spec("psycopg") is None:
         return (
             "the server needs psycopg 3 to read the outbox",

@@ -44,13 +44,18 @@ class _Wanted(msgspec.Struct, frozen=True):
 
 
 def subscribe_beside(outboxes: Sequence[Outbox]) -> None:
-    """Starts the subscriber in the background. The caller must then exec the server."""
+    """Starts a background process that subscribes the server to the given outboxes.
+
+    That process takes the caller's PID to be the server's, so the caller must exec the server next.
+    """
     wanted = msgspec.json.encode(_Wanted(os.getpid(), [*outboxes]))
     subprocess.run([sys.executable, "-m", __name__], input=wanted, check=True)
 
 
 def subscribe(outbox: Outbox, schema: str) -> bool:
-    """Subscribes a server to an outbox. Returns False if the server isn't ready yet.
+    """Registers the database with the server, and subscribes the outbox's handler to its table.
+
+    Returns True if the subscription now exists, and False if the server isn't ready yet.
 
     Raises:
         TerminalError: The server rejected the subscription.

@@ -8,7 +8,10 @@ from perdure.django.execution import find_separate_queues, service_of
 from perdure.django.tasks_api import task_backends
 
 SHARED_GROUP = "@shared"
-"""An alias for the shared services. Workers expand it, so that a reload picks up new services."""
+"""An ``--only`` value that selects every service not tied to a separate queue.
+
+Workers expand it themselves, so that a reload picks up new services.
+"""
 
 
 def find_shared_services(services: Iterable[str]) -> set[str]:
@@ -17,10 +20,10 @@ def find_shared_services(services: Iterable[str]) -> set[str]:
 
 
 def services_for(queues: Iterable[str]) -> list[str]:
-    """Returns the values of ``--only`` that select these queues.
+    """Returns the service names to pass to ``--only`` so that a worker serves the given queues.
 
-    Queues that aren't separate share one service, so they must be selected together or not at all.
-    Selecting them also selects the outbox and the project's own handlers.
+    Queues not listed in ``separate_queues`` share one service, so they must be selected together or
+    not at all. Selecting them also selects the outbox and the project's own handlers.
 
     Raises:
         ValueError: A queue is unknown, or shares its service with one that wasn't selected.

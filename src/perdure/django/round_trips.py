@@ -50,10 +50,12 @@ class Request(NamedTuple):
 
 
 def check_transaction(backend: "Backend", request: Request) -> None:
-    """Rejects a request that a rollback couldn't undo, or that would block until the commit.
+    """Checks that a request is safe to make inside the caller's open transactions, if any.
 
     Raises:
-        TransactionManagementError: The request has to be made after the commit.
+        TransactionManagementError: The request would change something on the server, which a
+            rollback couldn't undo. Also raised if it reads or waits for an invocation that may
+            depend on a message that won't be sent until the commit.
     """
     if request.method != "GET" and not _READING_POST.fullmatch(request.path):
         if is_in_transaction(backend):

@@ -56,7 +56,7 @@ class _PlannedCall(msgspec.Struct, frozen=True):
 
 
 def declare_schedules() -> None:
-    """Replaces the schedules of ``DjangoTask`` with the ones that the project declares.
+    """Adds a handler to ``DjangoTask`` for each periodic task, replacing any added earlier.
 
     Raises:
         ImproperlyConfigured: A schedule is invalid.

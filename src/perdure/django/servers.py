@@ -61,7 +61,7 @@ def connect(backend: "Backend", *, is_admin: bool = False) -> Client:
 
 
 def is_remote(backend: "Backend") -> bool:
-    """Returns whether requests go to a real server."""
+    """Returns whether requests go to a real server, instead of being intercepted for a test."""
     return redirection.engine is None and not backend._holds_tasks()
 
 

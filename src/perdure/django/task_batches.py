@@ -16,12 +16,12 @@ from perdure.sdk.errors import TerminalError
 def send_tasks(
     entries: Iterable[Entry], prepare: Callable[[Entry], tuple[SyncCall, Any]], accepted: set[str]
 ) -> None:
-    """Sends tasks, and adds the ``number`` of each one that the server accepts to ``accepted``.
+    """Sends tasks in bulk, and adds each accepted task's idempotency key to ``accepted``.
 
-    ``prepare`` returns a client with a task's options, and the handler that runs the task.
+    ``prepare`` returns a ``SyncCall`` configured for a task, and the handler to send the task to.
 
     Raises:
-        TerminalError: The server has refused a task. The others have been sent.
+        TerminalError: The server rejected a task. The others have been sent.
         Unreachable: The server can't be reached.
     """
     groups, errors = [[*group] for _, group in groupby(entries, _options_of)], list[TerminalError]()

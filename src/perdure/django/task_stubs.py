@@ -1,4 +1,4 @@
-"""Lets the pytest fixture replace the function of a task."""
+"""Support for stubbing Django tasks with the ``durable`` pytest fixture."""
 
 from collections.abc import Awaitable, Callable
 from functools import wraps

@@ -53,7 +53,11 @@ def holds_calls(options: Mapping[str, Any]) -> bool:
 
 
 def note_real_databases() -> None:
-    """Saves the real databases' identities in the environment, before tests replace them."""
+    """Records which databases are the real ones, before the test runner swaps in test databases.
+
+    The list is stored in an environment variable, so that ``check_worker`` can read it in
+    subprocesses.
+    """
     databases = [
         identify_database(database)
         for database in settings.DATABASES.values()
@@ -63,7 +67,10 @@ def note_real_databases() -> None:
 
 
 def check_command() -> None:
-    """Raises if a test runs ``manage.py perdure``, because it would replace the test process."""
+    """Raises ``CommandError`` in a test, whose process ``manage.py perdure`` would replace.
+
+    Outside a test process, this calls ``check_worker``.
+    """
     if is_django_test():
         raise CommandError("A test can't run this command. Use `Durable` or `Embedded` instead.")
     check_worker()

@@ -126,7 +126,10 @@ def _use_project_server(arguments: list[str]) -> None:
 
 
 def _project_paths() -> list[str]:
-    """Returns the start of ``sys.path``: ``--pythonpath``, the project and ``PYTHONPATH``."""
+    """Returns the ``sys.path`` entries that precede the standard library.
+
+    These come from ``--pythonpath``, the project's directory and ``PYTHONPATH``.
+    """
     standard = os.path.dirname(os.__file__)
     paths = takewhile(lambda path: path != standard, sys.path)
     return [*dict.fromkeys(path for path in map(os.path.abspath, paths) if os.path.exists(path))]
@@ -164,7 +167,10 @@ def _apply_concurrency(arguments: list[str]) -> list[str]:
 
 
 def _read_outboxes() -> Iterator[Outbox]:
-    """Yields the outboxes that the settings configure."""
+    """Yields the subscription settings for each backend that has an outbox.
+
+    As a side effect, database passwords are exported as environment variables for the server.
+    """
     for number, backend in enumerate(find_outboxes()):
         properties = properties_of(backend.database)
         # Pass the password through the environment, so that the server never stores it.
