@@ -42,7 +42,11 @@ def apply_command(context: ApplyContext, command: SourceCommand) -> Ingested | O
 
 
 def ingest(context: ApplyContext, command: Ingest) -> Ingested:
-    """Starts invocations for a batch of source records, unless the batch is stale."""
+    """Starts invocations for a batch of source records, and advances the read position.
+
+    The batch is rejected if the subscription has been changed, removed, paused or stopped, or if
+    the read position has moved since the batch was read.
+    """
     key, store = source_partition_key(command.subscription, command.part), context.store
     subscription = store.ruleset.subscriptions.get(command.subscription)
     row = store.sources.get(key) or SourcePartition(b"", 0)
@@ -87,12 +91,18 @@ def _count_samples(command: Ingest, era: int) -> int:
 
 
 def is_stopped(row: SourcePartition, subscription: Subscription) -> bool:
-    """Returns whether reading has stopped. It resumes when an operator changes the subscription."""
+    """Returns whether reading from a source partition has been stopped.
+
+    A stop applies to one version of the subscription, so any change to the subscription lifts it.
+    """
     return row.stop_version == subscription.version
 
 
 def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorResult:
-    """Deletes parked records, and starts any calls that the command provides for them."""
+    """Retries or discards parked records.
+
+    Each record is deleted. If the command pairs it with a call, that call is sent.
+    """
     key, store = source_partition_key(command.subscription, command.part), context.store
     row = store.sources.get(key)
     if row is None:
@@ -113,7 +123,11 @@ def release_parked(context: ApplyContext, command: ReleaseParked) -> OperatorRes
 
 
 def on_subscriptions_changed(context: ApplyContext, before: dict[str, Subscription]) -> None:
-    """Deletes the progress of subscriptions that were removed or recreated."""
+    """Deletes the read positions and parked records of removed or recreated subscriptions.
+
+    ``before`` holds the subscriptions as they were before the cluster rules changed. The leader is
+    notified of the change in any case.
+    """
     now = context.store.ruleset.subscriptions
     for id, known in before.items():
         present = now.get(id)
@@ -167,7 +181,10 @@ def end_sample(context: ApplyContext, sink: CallerSink) -> None:
 
 
 def forget_samples(context: ApplyContext) -> None:
-    """Resets all sample counts after data loss, because completions may have been lost."""
+    """Resets every source partition's count of unfinished invocations after data loss.
+
+    Completion reports may have been lost, in which case the counts would never return to zero.
+    """
     table, lower = context.store.sources, b""
     while rows := table.scan(lower, _SCAN_COUNT):
         for key, row in rows:

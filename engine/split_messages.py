@@ -33,19 +33,20 @@ _TIMERS_PER_SCAN = 1024
 def deliver_messages(
     stores: Sequence[PartitionStore], now_ms: int, on_applied: Callable[[PartitionStore], None]
 ) -> int:
-    """Applies every message in an outbox to its receiver. Returns how many were undelivered.
+    """Delivers messages between partitions until every outbox is empty.
 
-    Also completes renewals of pool tickets, because their timers contain partition numbers. The
-    result depends only on the tables and on ``now_ms``.
+    Returns the number of messages delivered, excluding duplicates. Any renewal of slot requests in
+    progress (see ``pools/ticket_renewal.py``) is also run to completion, because its timers contain
+    partition numbers. The result depends only on the tables and on ``now_ms``.
 
     Args:
-        stores: All partitions, in order and from the same moment.
-        now_ms: The time of the new records.
+        stores: The tables of all partitions, in partition order and from a consistent cut.
+        now_ms: The timestamp for the records that this function applies.
         on_applied: Called after each record, so that the caller can flush the store.
 
     Raises:
-        DataDirectoryTooNew: A later release wrote the tables.
-        SnapshotDamaged: Messages are missing.
+        DataDirectoryTooNew: The tables were written by a newer release.
+        SnapshotDamaged: There is a gap in the messages between two partitions.
     """
     partitions = _Partitions(stores, now_ms, on_applied)
     partitions.align_versions()
@@ -96,7 +97,11 @@ class _Partitions:
             lower = outbox.after(rows[-1][0])
 
     def apply(self, number: int, command: Command, origin: Origin | None = None) -> None:
-        """Applies a record, and then the rest of any ticket renewal that it has started."""
+        """Applies a command to partition ``number`` as if it were the next record in the log.
+
+        If the command sets a ``RENEW_TICKETS`` timer, the timer is fired immediately, because there
+        is no leader to fire it later.
+        """
         store, machine = self._stores[number], self._machines[number]
         while True:
             lsn = store.applied_lsn + 1

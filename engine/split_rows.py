@@ -70,7 +70,10 @@ _CHANNEL_COUNTERS = (inbound_counter(0)[:-_NUMBER_BYTES], outbox_counter(0)[:-_N
 
 
 class Split(msgspec.Struct, frozen=True, kw_only=True):
-    """A partition to split. Its outbox must be empty (see ``split_messages.py``)."""
+    """The parameters for splitting one partition into ``factor`` child partitions.
+
+    The partition's outbox must already have been drained (see ``split_messages.py``).
+    """
 
     tables: KeyValueStore
     partition: int
@@ -88,7 +91,10 @@ class Split(msgspec.Struct, frozen=True, kw_only=True):
         return range(self.partition * self.factor, (self.partition + 1) * self.factor)
 
     def child_of(self, partition_key: int, key: bytes) -> int:
-        """Returns the child that a partition key belongs to. ``key`` is for the error message."""
+        """Returns the number of the child partition that owns ``partition_key``.
+
+        ``key`` is the table key of the row being assigned, and is only used in the error message.
+        """
         child = partition_of(partition_key, self.partition_count)
         if child // self.factor != self.partition:
             raise SnapshotDamaged(
@@ -106,10 +112,12 @@ Division = Callable[[Split, TableId], Iterator[ChildRow]]
 
 
 def divide_rows(split: Split) -> Iterator[ChildRow]:
-    """Yields all rows of the children. Memory use doesn't depend on the number of rows.
+    """Yields the rows of the child partitions as ``(child number, key, value)`` tuples.
+
+    The parent's tables are streamed, so memory use doesn't depend on their size.
 
     Raises:
-        SnapshotDamaged: The partition has a row that doesn't belong in it.
+        SnapshotDamaged: The parent contains a row that doesn't belong in it.
     """
     for number in range(256):
         if number in DIVISIONS:

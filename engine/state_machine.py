@@ -1,6 +1,8 @@
-"""The engine: a pure function from the tables and a record to updated tables and actions.
+"""The deterministic state machine that applies a partition's log to its tables.
 
-Replicas that apply the same records have byte-for-byte identical tables (I-16).
+Applying a record updates the tables and returns actions for the leader to perform. The result
+depends only on the tables and the record, so replicas that apply the same records have
+byte-for-byte identical tables (I-16).
 """
 
 from typing import assert_never
@@ -118,7 +120,7 @@ class Origin(msgspec.Struct, frozen=True):
 
 
 class StateMachine:
-    """Applies the records of one partition.
+    """Applies a partition's log records to its tables, one at a time and in order.
 
     ``known_version`` is the latest apply version that this node supports.
     """
@@ -138,13 +140,15 @@ class StateMachine:
     def apply(
         self, lsn: int, epoch: int, now_ms: int, command: Command, origin: Origin | None = None
     ) -> tuple[Outcome, list[Action]]:
-        """Applies the next record.
+        """Applies the next log record to the tables.
 
-        Returns the outcome for its proposer, and actions for the leader.
+        Returns the outcome to report to whoever proposed the command, and the actions for the
+        leader to perform. ``origin`` is set if the command came from another partition, and is used
+        to skip duplicates.
 
         Raises:
             InvariantViolation: The record contradicts the tables, so the partition must halt.
-            DataDirectoryTooNew: The record starts an apply version that this release doesn't
+            DataDirectoryTooNew: The record switches to an apply version that this release doesn't
                 support.
         """
         store = self._store
@@ -182,6 +186,7 @@ class StateMachine:
         return outcome, context.actions
 
     def _is_next(self, context: ApplyContext, origin: Origin) -> bool:
+        """Acknowledges a message from another partition, and returns False if it's a duplicate."""
         counter = inbound_counter(origin.partition)
         last = self._store.sequences.get(counter) or 0
         # Duplicates are acknowledged too, because the first acknowledgement may have been lost.

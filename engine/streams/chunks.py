@@ -70,7 +70,7 @@ def standing(stream: Stream, at: StreamRewrite) -> int:
 
 
 def is_outdated(context: ApplyContext, stream: Stream, append: StreamAppend) -> bool:
-    """Returns whether a later attempt has already written to the append's chunk."""
+    """Returns whether an append is stale because a later attempt has written to the same chunk."""
     group, suffix = stream_group(stream.spec.number), chunk_suffix(append.chunk)
     known = context.store.stream_writers.get(group, suffix)
     if known is None or (known.edition and known.edition == append.edition):
@@ -157,7 +157,10 @@ def scan_items(
 def scan_pages(
     scan_from: Callable[[bytes, bytes, int], list[tuple[bytes, V]]], group: bytes, lower: bytes
 ) -> Iterator[tuple[bytes, V]]:
-    """Yields a group's rows page by page. The caller may modify rows it has already seen."""
+    """Yields the ``(key suffix, row)`` pairs under the key prefix ``group``, starting at ``lower``.
+
+    Rows are fetched a page at a time. The caller may modify rows that it has already seen.
+    """
     while True:
         rows = scan_from(group, lower, _PAGE_ROWS)
         yield from rows
@@ -167,7 +170,10 @@ def scan_pages(
 
 
 def _move_begin(context: ApplyContext, group: bytes, chunk: str, position: int, cut: int) -> None:
-    """Updates a chunk's start position if its first item has moved."""
+    """Updates a chunk's recorded start position after ``remove_items`` has shifted its items.
+
+    ``cut`` is where the first item was removed. Chunks that start before it are left alone.
+    """
     writers = context.store.stream_writers
     known = writers.get(group, chunk_suffix(chunk)) if chunk else None
     if known is not None and known.sequence >= cut:

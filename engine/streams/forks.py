@@ -39,7 +39,11 @@ from perdure.engine.tables.streams import (
 
 
 def fork(context: ApplyContext, command: ForkStream) -> None:
-    """Registers a fork with its source, and sends the fork its inherited ranges or a rejection."""
+    """Handles a request to fork a stream, in the partition that holds the source stream.
+
+    A valid request increments the source's fork count. The response is a ``ForkDecision``, which
+    carries either the ranges that the fork inherits or the reason for the rejection.
+    """
     key = stream_key(command.origin.source)
     source = context.store.streams.get(key)
     result = _check(source, command)
@@ -102,7 +106,10 @@ def _parts(source: Stream, end: int) -> tuple[StreamPart, ...]:
 
 
 def release(context: ApplyContext, command: ReleaseFork) -> None:
-    """Unregisters a deleted fork, and removes a deleted source once it has no forks left."""
+    """Drops a deleted fork's reference to its source stream.
+
+    If this was the last fork and the source is already marked as deleted, the source is removed.
+    """
     key = stream_key(command.source)
     source = context.store.streams.get(key)
     if source is None:
@@ -119,7 +126,7 @@ def release(context: ApplyContext, command: ReleaseFork) -> None:
 
 
 def decide(context: ApplyContext, command: ForkDecision) -> None:
-    """Opens or removes a pending fork, depending on its source's response."""
+    """Opens a pending fork if the source stream has accepted it, and removes the fork otherwise."""
     key = stream_key(command.fork)
     known = context.store.streams.get(key)
     result = StreamResult(command.result)

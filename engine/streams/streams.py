@@ -58,7 +58,10 @@ OpenStream = Callable[[ApplyContext, StreamAppend], Stream | StreamResult]
 
 
 def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
-    """Creates a stream. A fork opens only after its source has responded."""
+    """Creates a stream, unless it already exists.
+
+    A fork stays in the ``FORKING`` state until the source stream's partition has accepted it.
+    """
     store = context.store
     key = stream_key(command.name)
     known = store.streams.get(key)
@@ -101,7 +104,11 @@ def create(context: ApplyContext, command: CreateStream) -> StreamOutcome:
 
 
 def _compare(known: Stream, command: CreateStream) -> StreamOutcome:
-    """Returns the outcome of creating a stream that already exists."""
+    """Returns the outcome of a request to create a stream that already exists.
+
+    Creation is idempotent: a request with matching settings gets ``EXISTS``, or ``FORKING`` for a
+    pending fork. If the settings differ or the stream is marked as deleted, it gets ``TAKEN``.
+    """
     if known.state == StreamState.DELETED:
         return StreamOutcome(StreamResult.TAKEN, known)
     spec = known.spec
@@ -219,7 +226,7 @@ def _is_discarded(context: ApplyContext, stream: Stream, call: str) -> bool:
 
 
 def _is_superseded(context: ApplyContext, stream: Stream, append: StreamAppend) -> bool:
-    """Returns whether a later run or attempt has superseded the append's writer."""
+    """Returns whether an append comes from a run or attempt that a later one has replaced."""
     if append.attempt < stream.attempt or append.accepted_lsn not in (0, stream.spec.accepted_lsn):
         return True
     return bool(append.chunk) and is_outdated(context, stream, append)
@@ -252,7 +259,11 @@ def _extend(context: ApplyContext, extension: Extension) -> StreamOutcome:
 def _check_producer(
     context: ApplyContext, stream: Stream, append: StreamAppend, producer: Producer
 ) -> StreamOutcome | None:
-    """Returns a rejection if a producer's request is out of sequence, and otherwise None."""
+    """Validates the epoch and sequence number of an append from an idempotent producer.
+
+    Returns None if the append is the next one expected. For a duplicate, a gap or a stale epoch,
+    returns the outcome to report instead of appending.
+    """
     suffix = producer_suffix(0 if append.edition else append.attempt, producer.name)
     known = context.store.stream_writers.get(stream_group(stream.spec.number), suffix)
     if known is None or producer.epoch > known.epoch:
@@ -319,7 +330,7 @@ def delete(context: ApplyContext, command: DeleteStream) -> StreamOutcome:
 
 
 def remove(context: ApplyContext, key: bytes, stream: Stream) -> None:
-    """Removes all rows of a stream, and releases its source if it is a fork."""
+    """Deletes a stream's rows. For a fork, this also releases its reference to the source."""
     store, spec = context.store, stream.spec
     group = stream_group(spec.number)
     store.streams.delete(key)
@@ -360,5 +371,6 @@ def trim(context: ApplyContext, command: TrimStream) -> StreamOutcome:
 
 
 def _count_free(context: ApplyContext, change: int) -> None:
+    """Adjusts the count of streams that don't belong to an invocation."""
     sequences = context.store.sequences
     sequences.put(FREE_STREAM_COUNT, (sequences.get(FREE_STREAM_COUNT) or 0) + change)

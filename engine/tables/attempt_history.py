@@ -72,6 +72,9 @@ class AttemptHistory(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.attempts[-1]
 
     def stacktrace_at(self, position: int) -> str:
-        """Returns the stack trace of ``attempts[position]``."""
+        """Returns the stack trace of ``attempts[position]``.
+
+        When consecutive attempts have the same stack trace, only the last one stores it.
+        """
         stored = (each for each in self.attempts[position:] if not each.has_next_stacktrace)
         return next(stored).stacktrace

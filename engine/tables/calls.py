@@ -40,12 +40,12 @@ class CallSummary(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False)
 
 
 class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """A call that a retry of the calling handler would repeat.
+    """Records that a handler called this invocation, and would do so again if it were retried.
 
     Attributes:
-        id: The ID under which the caller's journal has recorded the call.
+        id: The call's ID in the caller's journal.
         caller_lsn: The ``accepted_lsn`` of the calling run, or 0 if it is unknown.
-        span: The range of bytes that the call has contributed to the input of a batch.
+        span: The byte range that the call's input occupies in the input of a batch.
     """
 
     id: InvocationId
@@ -55,11 +55,15 @@ class HandlerCall(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False)
 
 
 class Mark(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """A marker row that has no value."""
+    """An empty row whose presence serves as a flag, such as "this signal has been delivered"."""
 
 
 class KeyClaim(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Binds an idempotency key to a call with a unique key."""
+    """Reserves an idempotency key for the first call that used it together with a unique key.
+
+    Such calls are routed by their unique key, so two calls with the same idempotency key could
+    otherwise run in different partitions (see ``invocations/key_claims.py``).
+    """
 
     call: InvocationId
     claimed_at_ms: int

@@ -44,10 +44,10 @@ class CoalescingOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class CoalescingRow(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="gathering"):
-    """A handler's debouncing or batching settings, stored in the rules by ``Service/handler``.
+    """The cluster rule that overrides a handler's debouncing or batching settings.
 
-    ``apply`` doesn't read this row, which is stored only so that snapshots include it. See
-    ``CoalescingOptions`` for the undocumented fields.
+    It is keyed by ``Service/handler``. The state machine never reads it, and stores it only so that
+    snapshots include it. Most fields have the same meaning as in ``CoalescingOptions``.
     """
 
     # A template whose value determines a call's group.
@@ -78,11 +78,12 @@ class CoalescedInput(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class OpenGroup(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A group of calls whose shared invocation hasn't started yet.
+    """A group of debounced or batched calls whose shared invocation hasn't started yet.
 
     Attributes:
         bytes: The total size of the inputs in a batch.
-        next_number: The number of the next input. It exceeds ``count`` if callers have left.
+        next_number: The sequence number for the next input. It exceeds ``count`` if calls have been
+            withdrawn from the batch.
     """
 
     invocation: InvocationId

@@ -1,4 +1,7 @@
-"""The condition that a suspended invocation waits for: a tree of combinators and notifications."""
+"""Await trees, which describe what a suspended invocation is waiting for.
+
+The leaves are completions and signals. Inner nodes combine them, as in "all of" or "any of".
+"""
 
 from enum import IntEnum
 
@@ -6,7 +9,7 @@ import msgspec
 
 
 class Combinator(IntEnum):
-    """Determines when an await tree node completes. The values match protocol version 7."""
+    """The rule by which a ``Future`` waits for its children. Values match protocol version 7."""
 
     UNKNOWN = 0
     FIRST_COMPLETED = 1

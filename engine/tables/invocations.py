@@ -54,7 +54,10 @@ class Target(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SourceKind(IntEnum):
-    """The kind of caller. ``SERVICE_OF_HOOK`` is a service that was itself called by a hook."""
+    """What started an invocation.
+
+    ``SERVICE_OF_HOOK`` means that the caller is a handler that was itself triggered by a hook.
+    """
 
     INGRESS = 0
     SERVICE = 1
@@ -79,7 +82,7 @@ SOURCE_NAMES: dict[int, SourceName] = {
     SourceKind.SERVICE_OF_HOOK: "service",
     SourceKind.SUBSCRIPTION: "subscription",
 }
-"""The kinds as SQL and the admin API show them."""
+"""The name of each ``SourceKind`` in SQL results and in the admin API."""
 
 
 # Limits a lineage, which would otherwise grow in a handler that keeps sending to itself.
@@ -106,7 +109,7 @@ class Lineage(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Source(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The origin of an invocation."""
+    """Records what started an invocation, such as an ingress request, a handler or a schedule."""
 
     kind: int
     # The caller, or the invocation that was restarted.
@@ -141,7 +144,7 @@ class SinkType(IntEnum):
 
 
 class CallerSink(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The destination of a result, which is usually a completion in the caller's journal."""
+    """The return address for an invocation's result, usually a completion in a caller's journal."""
 
     caller: InvocationId
     # Distinguishes the caller from later runs and invocations with the same id.
@@ -253,7 +256,10 @@ class Worker(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class RunningSteps(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An encoded ``StepReport``, and the worker running the reported steps, if any."""
+    """A report on an invocation's steps in progress, and the worker running them, if any.
+
+    ``report`` is an encoded ``StepReport``.
+    """
 
     worker: Worker | None
     report: bytes
@@ -265,25 +271,25 @@ class CancelReason(IntEnum):
     REQUESTED = 0
     """The invocation was cancelled explicitly. Only this reason can interrupt its cleanup."""
     BULK = 1
-    """A bulk operation selected it."""
+    """The invocation was cancelled as part of a bulk operation."""
     PARENT = 2
-    """Its caller no longer waits for it."""
+    """The calling handler is no longer waiting for the result."""
     DEADLINE = 3
     REPLACED = 4
     """A newer call has the same unique key."""
     ABANDONED = 5
-    """All calls that shared it have left."""
+    """The invocation was shared by several calls, all of which have been withdrawn."""
     SCHEDULE = 6
     """The next run of its schedule is due."""
 
 
 class Cancellation(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The first request to cancel an invocation.
+    """Records why and when an invocation was first asked to cancel.
 
     Attributes:
         reason: A ``CancelReason``.
-        is_awaited: Whether a replacing invocation is waiting for the cleanup to finish. If so, this
-            invocation doesn't end until the calls that it has cancelled have ended.
+        is_awaited: Whether the invocation's replacement is waiting for its cleanup to finish. If
+            so, the invocation doesn't complete until all the calls it cancelled have completed.
     """
 
     reason: int
@@ -400,7 +406,7 @@ class Completed(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class Queued(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """An invocation that has already run, and needs a slot to continue."""
+    """An invocation that has already started, and is waiting for a slot so that it can resume."""
 
     spec: Spec
     progress: Progress
@@ -503,9 +509,10 @@ def split_status_key(key: bytes) -> tuple[Status, int, InvocationId]:
 
 
 def filed_service(service: str, flow: FlowControl | None) -> str:
-    """Returns the service name under which an object's rows are stored.
+    """Returns the scope-qualified service name that is used in an object's table keys.
 
-    Each scope has its own objects and workflows. Service names can't contain the separator.
+    Each scope has its own objects and workflows, so the scope, if any, is appended to the name. The
+    separator is ``SCOPE_MARK``, which can't occur in a service name.
     """
     if flow is None or not flow.scope:
         return service
@@ -547,7 +554,7 @@ def target_key(target: Target, created_at_ms: int, invocation: InvocationId) -> 
 
 
 def split_target_key(key: bytes) -> tuple[bytes, int, InvocationId]:
-    """Splits a key in ``targets`` into the group, creation time in ms and invocation id."""
+    """Splits a key in ``targets`` into the object's key prefix, creation time in ms and id."""
     time, id = -TIME_AND_ID_BYTES, -INVOCATION_ID_BYTES
     return key[:time], int.from_bytes(key[time:id]), InvocationId(key[id:])
 

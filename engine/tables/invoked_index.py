@@ -26,7 +26,10 @@ _SESSION_BYTES = 8
 _PAGE_ROWS = 1024
 
 Position = tuple[int, InvocationId]
-"""A session and its invocation. Positions sort like the rows of a queue."""
+"""An invocation's position in a ready queue, as ``(session, invocation id)``.
+
+The session is the LSN at which the invocation became runnable, so positions sort oldest first.
+"""
 
 CANCELLED_QUEUE = "*"
 """The pseudo-host for invocations that were cancelled before doing any work.
@@ -77,7 +80,7 @@ class InvokedIndex:
         self._set_count(group, (self._counts.get(group) or 0) - 1)
 
     def write_rows(self) -> None:
-        """Writes the buffered entries to the tables."""
+        """Converts the entries buffered by ``add`` into rows. Must run before any scan or flush."""
         unindexed = self._store.active.unindexed
         while unindexed:
             id, (spec, session, host) = unindexed.popitem()

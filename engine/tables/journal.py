@@ -107,7 +107,10 @@ def named_signal_suffix(name: str) -> bytes:
 
 
 def joined_suffix(shared: InvocationId) -> bytes:
-    """Returns the ``notifications`` key suffix that marks a shared invocation as joined."""
+    """Returns the ``notifications`` key suffix that records a call to a shared invocation.
+
+    The row belongs to the caller, and counts how many of its calls to ``shared`` were cancelled.
+    """
     return _JOINED + shared
 
 

@@ -149,7 +149,10 @@ class JournalTable:
 def restore_entry(
     invocation: bytes, entry: Entry, get_chunk: Callable[[bytes], bytes | None]
 ) -> Entry:
-    """Reassembles a stored entry's payload. ``get_chunk`` looks up a row in ``chunks``."""
+    """Returns a journal entry with its full payload, reassembled from chunks if necessary.
+
+    ``get_chunk`` looks up a key in the ``chunks`` table.
+    """
     if entry.root is None:
         return entry
     prefix = invocation[:PARTITION_KEY_BYTES]

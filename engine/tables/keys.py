@@ -1,11 +1,13 @@
 """Order-preserving encoding of table keys.
 
-Strings in a pair are escaped (0x00 becomes 0x00FF) and terminated with 0x0000. Pairs therefore sort
-by their first string and then by their second, and no pair is a prefix of another.
+Many keys consist of a *group*, which is a prefix shared by related rows, and a *suffix*. An
+object's group encodes its service name and key. Both strings are escaped (0x00 becomes 0x00FF) and
+terminated with 0x0000, so groups sort by service and then by key, and no group is a prefix of
+another.
 
-LMDB limits the length of keys, so a long key is truncated and followed by the SHA-256 of the full
-key. In a group, 0x0001 separates the two parts. Escaped strings never contain that sequence, so an
-unhashed group can't be a prefix of a hashed one.
+LMDB limits the length of keys, so a long group or suffix is truncated and followed by the SHA-256
+of its full value. In a group, 0x0001 separates the two parts. Escaped strings never contain that
+sequence, so an unhashed group can't be a prefix of a hashed one.
 """
 
 import hashlib
@@ -45,7 +47,10 @@ def object_group(service: str, key: str) -> bytes:
 
 
 def split_object_group(group: bytes) -> tuple[str, str] | None:
-    """Returns a group's service and key, or None if the group is hashed."""
+    """Decodes a key prefix built by ``object_group`` into the service name and object key.
+
+    Returns None if the prefix is malformed, or was shortened with a hash and so can't be decoded.
+    """
     if is_hashed_group(group):
         return None
     service, end = _unescape(group, 0)
@@ -58,12 +63,15 @@ def split_object_group(group: bytes) -> tuple[str, str] | None:
 
 
 def is_hashed_group(group: bytes) -> bool:
-    """Returns whether a group is hashed. Only hashed groups have the maximum length."""
+    """Returns whether ``object_group`` had to truncate this key prefix and append a hash.
+
+    Only hashed prefixes reach the maximum length.
+    """
     return len(group) == GROUP_BYTES_MAX
 
 
 def group_length(key: bytes) -> int:
-    """Returns the length of the object group at the start of a row key."""
+    """Returns the length of the ``object_group`` prefix at the start of a row key."""
     position = -1
     terminators = 0
     while terminators < 2:
@@ -114,12 +122,12 @@ def key_range(service: str, prefix: str) -> tuple[bytes, bytes]:
 
 
 def text_suffix(text: str) -> bytes:
-    """Returns a promise's key suffix within its workflow's group."""
+    """Encodes the name of a promise or signal as a key suffix. Long names are hashed to fit."""
     return _hash_if_long(text.encode(), SUFFIX_BYTES_MAX)
 
 
 def state_suffix(key: bytes) -> bytes:
-    """Returns a state entry's key suffix within its object's group."""
+    """Encodes an object's state key as a table key suffix. Long keys are hashed to fit."""
     return _hash_if_long(key, SUFFIX_BYTES_MAX)
 
 
@@ -133,10 +141,10 @@ def sequence_suffix(sequence: int) -> bytes:
 
 
 def invocation_key(invocation_id: InvocationId | bytes) -> bytes:
-    """Returns the key of an invocation's rows: its uuid, then its partition key.
+    """Converts an invocation id to a table key by moving its UUID in front of its partition key.
 
-    The uuids of new invocations begin with the time, so new rows are next to each other. DESIGN.md
-    explains why that matters.
+    The UUIDs of new invocations start with a timestamp, so new rows are stored next to each other.
+    DESIGN.md explains why that matters.
     """
     return invocation_id[PARTITION_KEY_BYTES:] + invocation_id[:PARTITION_KEY_BYTES]
 

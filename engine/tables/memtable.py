@@ -15,7 +15,7 @@ from perdure.engine.tables.invocations import Spec
 
 
 class Group:
-    """The buffered rows of one group."""
+    """The unflushed rows that share a key prefix, such as the entries of one journal."""
 
     __slots__ = ("cleared", "rows")
 
@@ -26,7 +26,10 @@ class Group:
 
 
 class Memtable:
-    """Buffered rows, indexed by table number. ``bytes`` is their estimated memory use."""
+    """An in-memory write buffer for all of a partition's tables.
+
+    ``rows`` and ``groups`` are indexed by table number. ``bytes`` is the estimated memory use.
+    """
 
     def __init__(self, table_count: int) -> None:
         self.rows: list[dict[bytes, object]] = [{} for _ in range(table_count)]
@@ -75,7 +78,7 @@ class Memtable:
         return keys
 
     def group(self, table: int, group: bytes) -> Group:
-        """Returns the rows of a group, and creates the group if necessary."""
+        """Returns the buffer for rows with the key prefix ``group``, creating it if necessary."""
         rows = self.groups[table].get(group)
         if rows is None:
             rows = self.groups[table][group] = Group()
@@ -83,7 +86,7 @@ class Memtable:
 
 
 MISSING: Final = object()
-"""The sentinel for a key that a layer has no entry for, as opposed to a tombstone (None)."""
+"""The sentinel for a key that isn't in a memtable. None can't be used: it marks a deleted row."""
 
 ROW_OVERHEAD_BYTES: Final = 300
 """The estimated memory per row for its key, dictionary entries and small objects.

@@ -20,7 +20,10 @@ _FIRST_KEY, _AFTER_KEYS = b"", b"\xff"  # keys begin with the number of their ta
 
 
 class Meta(msgspec.Struct, frozen=True, array_like=True):
-    """The identity and progress of a partition's tables, written by every flush."""
+    """Records which partition the tables belong to, and how much of its log they reflect.
+
+    Every flush rewrites this row in the same transaction as the data.
+    """
 
     format: int
     fingerprint: bytes

@@ -32,7 +32,7 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class WaitingInvocation(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """An invocation in an inbox."""
+    """An inbox entry for an invocation that is waiting for the object's lock."""
 
     id: InvocationId
 
@@ -46,7 +46,10 @@ class WaitingMutation(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=Fa
 
 
 class WaitingQueue(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """A pool queue whose exclusive calls are waiting for the lock."""
+    """An inbox entry that waits for the object's lock on behalf of a flow control queue.
+
+    Exclusive calls in a scope wait in their pool's queue, rather than in the inbox itself.
+    """
 
     # The queue's key in ``pools``.
     key: bytes
@@ -78,7 +81,7 @@ class Promise(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ObjectNames(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The original service name and key of a hashed group."""
+    """An object's full service name and key, stored when they are too long for its table keys."""
 
     service: str
     key: str

@@ -167,7 +167,7 @@ class PartitionStore(Layers):
         self.pool_members: Rows[PoolMember] = Rows(self, TableId.POOL_MEMBERS, PoolMember)
 
     def reset(self) -> None:
-        """Resets the store to LSN 0 before its LMDB tables are replaced."""
+        """Resets the in-memory state to LSN 0, in preparation for replacing the tables in LMDB."""
         invariant(self.frozen is None, "no flush is running", partition=self.opened_meta.partition)
         opened = self.opened_meta
         self.active = Memtable(TABLE_COUNT)
@@ -175,7 +175,7 @@ class PartitionStore(Layers):
         self.ruleset.clear()
 
     def reload(self) -> None:
-        """Discards the memtable, and loads the tables that were copied into LMDB."""
+        """Discards the memtable and rereads the metadata and rules from newly copied tables."""
         invariant(self.frozen is None, "no flush is running", partition=self.opened_meta.partition)
         self.kv_store.refresh()
         self.active = Memtable(TABLE_COUNT)
@@ -195,7 +195,10 @@ class PartitionStore(Layers):
         self.apply_release = meta.apply_release
 
     def next_object(self, lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the first object group in ``[lower, upper)`` that has state or invocations."""
+        """Finds the first object in ``[lower, upper)`` that has state or invocations.
+
+        Returns the object's key prefix (see ``object_group``), or None if there is no such object.
+        """
         while (group := self._next_of((TableId.TARGETS, TableId.STATE), lower, upper)) is not None:
             has_calls = next(self.targets.keys_back(group, after_prefix(group)), None) is not None
             if has_calls or not self.state.is_empty(group):
@@ -204,9 +207,10 @@ class PartitionStore(Layers):
         return group
 
     def next_scoped_object(self, lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the first group in ``[lower, upper)`` with state, promises or a lock.
+        """Finds the first object in ``[lower, upper)`` that has state, promises or a lock.
 
-        Unlike ``next_object``, this can't use the ``targets`` index, which ignores scopes.
+        Returns the object's key prefix, or None. This is the counterpart of ``next_object`` for
+        scoped objects, which can't be found through ``targets`` because that index ignores scopes.
         """
         tables = (TableId.STATE, TableId.PROMISES, TableId.LOCKS)
         while (group := self._next_of(tables, lower, upper)) is not None:
@@ -218,12 +222,15 @@ class PartitionStore(Layers):
         return group
 
     def _next_of(self, tables: tuple[TableId, ...], lower: bytes, upper: bytes) -> bytes | None:
-        """Returns the first group in the range in any of the tables, ignoring tombstones."""
+        """Returns the lowest object key prefix in ``[lower, upper)`` across the given tables.
+
+        The object's rows may have been deleted since the last flush, so the caller has to check.
+        """
         groups = (self._next_group(table, lower, upper) for table in tables)
         return min((each for each in groups if each is not None), default=None)
 
     def _next_group(self, table: TableId, lower: bytes, upper: bytes) -> bytes | None:
-        """Returns a table's first group in the range, even if its rows have been deleted."""
+        """Returns a table's lowest object key prefix in the range, even if it was just deleted."""
         prefix = bytes([table])
         stored = next(self.kv_store.scan(prefix + lower, prefix + upper), None)
         keys = [stored[0][1:]] if stored is not None else []
@@ -234,7 +241,7 @@ class PartitionStore(Layers):
         return min(key[: group_length(key)] for key in keys) if keys else None
 
     def is_dirty(self) -> bool:
-        """Returns whether a flush would advance the durable LSN."""
+        """Returns whether there are unflushed changes and no flush is already in progress."""
         return self.applied_lsn > self.durable_lsn and self.frozen is None
 
     def freeze(self) -> Flush:
@@ -273,9 +280,9 @@ class PartitionStore(Layers):
     def scan_statuses(
         self, first: Status, last: Status, lower: bytes, limit: int
     ) -> list[tuple[bytes, int]]:
-        """Returns up to ``limit`` index rows with a status from ``first`` to ``last``.
+        """Returns up to ``limit`` rows from the ``statuses`` index, starting at the key ``lower``.
 
-        The scan starts at the key ``lower``.
+        Only rows with a status between ``first`` and ``last``, inclusive, are returned.
         """
         rows = self.statuses.scan(max(lower, bytes([first])), limit)
         while rows and rows[-1][0][0] > last:

@@ -37,13 +37,14 @@ from perdure.engine.tables.invocations import (
 from perdure.engine.tables.keys import object_group
 
 STARTED = PRIORITY_LOWEST + 1
-"""The line offset for branches with resuming invocations, which are exempt from rate limits.
+"""The offset of the FIFO numbers for resuming invocations, which are exempt from rate limits.
 
-A branch's line number is its priority plus an offset, which is 0 for new invocations.
+Each node in the pool tree lists its waiting children in numbered FIFOs, called *lines*. A line's
+number is a priority plus an offset: 0 for new invocations, or else ``STARTED`` or ``RUNNING``.
 """
 
 RUNNING = 2 * STARTED
-"""The line offset for step retries, which count towards rate limits but need no slot."""
+"""The offset of the FIFO numbers for step retries, which are rate limited but need no slot."""
 
 STEPS_SUFFIX = "/steps"
 """Appended to a service name to form the name of its queue for step retries."""
@@ -67,7 +68,10 @@ class FifoRange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Pool(msgspec.Struct, frozen=True, array_like=True):
-    """A node of the pool tree: a pool, a branch or a queue. Unused nodes have no row."""
+    """The counters and FIFOs of one node in the pool tree. Idle nodes have no row.
+
+    A node is a pool, a queue of invocations, or the *branch* that groups a pool's queues.
+    """
 
     # The number of running invocations. Only maintained for pools.
     usage: int = 0
@@ -143,13 +147,16 @@ def pools_of(flow: FlowControl) -> tuple[bytes, ...]:
 
 @lru_cache(maxsize=4096)
 def path_of(pool: str) -> tuple[bytes, ...]:
-    """Returns the keys of a pool and its ancestors, outermost first."""
+    """Returns the keys of a pool and its ancestors: ``"a/b"`` gives ``(b"a", b"a/b")``."""
     parts = pool.split("/")
     return tuple("/".join(parts[:length]).encode() for length in range(1, len(parts) + 1))
 
 
 def innermost_pools(flow: FlowControl) -> tuple[str, ...]:
-    """Returns an invocation's innermost pool in its scope, followed by its shared pools."""
+    """Returns the names of the pools that an invocation belongs to, without their ancestors.
+
+    The pool for its scope and limit key comes first, if it has one, followed by its shared pools.
+    """
     return (pools_of(flow)[-1].decode(), *flow.pools) if flow.scope else flow.pools
 
 
@@ -160,7 +167,10 @@ def is_shared(key: bytes) -> bool:
 
 @lru_cache(maxsize=4096)
 def home_key(pool: str) -> int:
-    """Returns a shared pool's partition key, which depends only on its root."""
+    """Returns the partition key that determines where a shared pool is stored.
+
+    Only the first segment is hashed, so ``@openai/acme`` is in the same partition as ``@openai``.
+    """
     return key_partition_key(pool.partition("/")[0])
 
 
@@ -254,7 +264,7 @@ def lock_of_queue(key: bytes) -> bytes | None:
 
 
 def root_of(key: bytes) -> bytes:
-    """Returns the key of the outermost pool."""
+    """Returns the top-level pool that a key belongs to, such as ``acme`` for ``acme/growth``."""
     return key.partition(b"/")[0]
 
 

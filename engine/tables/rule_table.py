@@ -26,7 +26,7 @@ _ROWS_MAX = 1 << 20  # More rows than fit in a register.
 
 
 class RuleTable:
-    """The rules as of the last ``AdoptRules`` command.
+    """A write-through cache of the cluster rules, as of the last ``AdoptRules`` command.
 
     All dictionaries are built in key order, so that every replica iterates over them identically.
     """
@@ -76,7 +76,7 @@ class RuleTable:
         self._replace(dict(sorted(rows.items())), changed)
 
     def _replace(self, rows: dict[str, RuleRow], changed: list[RuleRow]) -> None:
-        """Replaces the cached rows, and rebuilds the indexes that ``changed`` affects."""
+        """Replaces the cached rows, and rebuilds the lookups for the row types in ``changed``."""
         self.rows = rows
         version = rows.get(VERSION_KEY)
         self.version = version.version if isinstance(version, RulesVersion) else 0

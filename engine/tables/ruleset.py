@@ -17,7 +17,7 @@ from perdure.engine.tables.invocations import Target
 
 VERSION_KEY = "version"
 RANK_DEFAULT = 50
-"""The rank of a shared pool if no rule or membership specifies one."""
+"""A shared pool's default position in the order in which invocations acquire their slots."""
 
 
 class RulesVersion(msgspec.Struct, frozen=True, tag="version"):
@@ -27,7 +27,10 @@ class RulesVersion(msgspec.Struct, frozen=True, tag="version"):
 
 
 class Rule(msgspec.Struct, frozen=True, omit_defaults=True, tag="rule"):
-    """The limits for all pools that match a pattern. Rules are keyed by their pattern."""
+    """The concurrency, rate and queue limits for pools that match a pattern such as ``acme/*``.
+
+    The pattern itself is stored in the row's key.
+    """
 
     # The maximum number of concurrent invocations, or None for no limit.
     concurrency: int | None = None
@@ -53,10 +56,10 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, tag="rule"):
 
 
 class Membership(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="membership"):
-    """A rule that puts calls in a shared pool if their handler matches a pattern.
+    """A rule that assigns calls to a shared pool if their handler matches a pattern.
 
-    ``apply`` doesn't read this row, because each call already lists its pools. The row is stored so
-    that snapshots include it.
+    The state machine doesn't need it to find a call's pools, because each call already lists them.
+    The row is stored so that snapshots include it.
     """
 
     # A pattern such as ``Agent/*``.
@@ -72,7 +75,10 @@ class Membership(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, 
 
 
 class Hook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="hook"):
-    """A hook that calls ``target`` for invocation events. Hooks are keyed by name."""
+    """A rule that notifies a URL or handler of invocation events, such as failures.
+
+    Each event is delivered by invoking ``target``. Hooks are keyed by name.
+    """
 
     # The events to deliver (see ``engine/hook_events.py``).
     events: tuple[str, ...]
@@ -94,10 +100,10 @@ class Hook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="h
 
 
 class Webhook(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True, tag="webhook"):
-    """An inbound webhook, through which another system calls a handler or an awakeable.
+    """An inbound webhook, which lets another system call a handler or complete an awakeable.
 
-    ``apply`` doesn't read this row, which is stored only so that snapshots include it. See
-    ``node/webhooks/inbound.py`` for the fields.
+    The state machine never reads this row, and stores it only so that snapshots include it. The
+    fields are described in ``node/webhooks/inbound.py``.
     """
 
     scheme: str

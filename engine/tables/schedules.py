@@ -50,7 +50,7 @@ class RunStatus(IntEnum):
 
     @property
     def is_open(self) -> bool:
-        """True if the run has been accepted but hasn't ended."""
+        """True if the run is queued, running or being cancelled."""
         return RunStatus.QUEUED <= self <= RunStatus.CANCELING
 
 
@@ -77,7 +77,7 @@ class Times(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Definition(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A schedule's call, its timing, and its policies for late and overlapping runs."""
+    """A schedule's configuration: what to call, when, and how to treat late or overlapping runs."""
 
     # The target, written as in an ingress URL.
     call: str
@@ -129,7 +129,7 @@ class Schedule(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ScheduleRun(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One run of a schedule."""
+    """An entry in a schedule's history. Missed and skipped runs are recorded too."""
 
     status: int
     cause: int
@@ -184,7 +184,7 @@ def schedule_address(name: str) -> InvocationId:
 
 
 def is_schedule_address(address: InvocationId) -> bool:
-    """Returns whether an address refers to a schedule rather than an invocation."""
+    """Returns whether a caller's id is a ``schedule_address`` rather than a real invocation id."""
     return len(address) > INVOCATION_ID_BYTES
 
 

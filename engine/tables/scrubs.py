@@ -1,4 +1,7 @@
-"""The deadline by which nodes must remove erased rows from their files.
+"""Deadlines for *scrubbing*, the physical removal of erased data from disk.
+
+Deleted rows linger in files such as logs and snapshots, so an erasure also sets a time by which the
+nodes must have removed those copies.
 
 | table | key | row |
 | --- | --- | --- |
@@ -25,7 +28,10 @@ class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
     forced_ms: int = 0
 
     def add(self, lsn: int, now_ms: int, delay_ms: int) -> "Scrub":
-        """Returns a copy that includes the erasure at ``lsn``, which is due within ``delay_ms``."""
+        """Returns a copy that schedules the data erased at ``lsn`` for removal from disk.
+
+        The removal is due after ``delay_ms``, or sooner if an earlier deadline is already pending.
+        """
         due_ms = now_ms + delay_ms
         if self.due_ms > now_ms:  # erasures share a scrub, and never postpone it
             due_ms = min(due_ms, self.due_ms)
@@ -33,7 +39,7 @@ class Scrub(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return Scrub(lsn, due_ms, self.due_lsn(now_ms), *forced)
 
     def due_lsn(self, now_ms: int) -> int:
-        """Returns the LSN of the last erasure that is due, or 0."""
+        """Returns the LSN of the latest erasure whose scrub deadline has passed, or 0."""
         return self.lsn if now_ms >= self.due_ms else self.overdue_lsn
 
     def is_urgent(self, now_ms: int) -> bool:

@@ -30,11 +30,11 @@ FREE_STREAM_COUNT = b"streams"
 """The key in ``sequences`` that counts standalone streams, which belong to no invocation."""
 
 STREAMS_SERVICE = "perdure.Streams"
-"""The built-in service that appends on behalf of its caller."""
+"""The built-in service that handlers call to append to a stream."""
 CALL_EDITION = "call"
-"""The edition of appends that come from calls to ``perdure.Streams``."""
+"""The ``StreamAppend.edition`` value that marks an append as made through ``perdure.Streams``."""
 CALL_CHUNK = ";"
-"""The prefix of the chunk name for such an append, followed by the call's id.
+"""The chunk name prefix for appends made through ``perdure.Streams``. The call's id follows it.
 
 User-defined chunk names can't start with this character.
 """
@@ -47,7 +47,7 @@ _HASH_BYTES = 32
 _INVOCATION_TEXT = 38
 _POSITION_MAX = (1 << 64) - 1
 ITEM_OVERHEAD_BYTES = 32
-"""The size that is charged for each item in addition to its payload."""
+"""The number of bytes that each item adds to a stream's size, on top of its payload."""
 
 
 class StreamRewrite(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -62,14 +62,17 @@ class StreamRewrite(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamPart(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A range inherited from another stream, from the end of the previous range to ``end``."""
+    """A range of content that a fork inherits from another stream.
+
+    It starts where the fork's previous range ends, or at 0, and extends to the position ``end``.
+    """
 
     stream: str
     end: int
 
 
 class ForkOrigin(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The source and position of a fork, as specified in the request."""
+    """The stream to fork and the position to fork it at, as given in the client's request."""
 
     source: str
     # The offset to fork at, or None for the end of the source.
@@ -150,9 +153,10 @@ class StreamItem(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StreamWriter(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A row in ``stream_writers``, which tracks the progress of a producer or of a chunk.
+    """A row in ``stream_writers``, used to reject duplicate and stale appends.
 
-    Rows of this type also serve as markers for a stream's forks and for discarded calls.
+    It tracks either an idempotent producer's last sequence number, or which attempt owns a chunk.
+    Rows of this type also serve as markers for a stream's forks and for calls discarded by a rerun.
     """
 
     # A producer's epoch, or the latest invocation attempt that wrote a chunk.
@@ -185,7 +189,10 @@ def split_stream_name(name: str) -> tuple[InvocationId, str] | None:
 
 @lru_cache(maxsize=4096)
 def stream_partition_key(name: str) -> int:
-    """Returns the owning invocation's partition key, or a hash of a standalone stream's name."""
+    """Returns the partition key that determines where a stream is stored.
+
+    An invocation's streams are stored with the invocation. Other streams are hashed by name.
+    """
     owner = split_stream_name(name)
     return partition_key_of(owner[0]) if owner is not None else hash_parts("stream", name)
 
@@ -232,7 +239,10 @@ def position_suffix(position: int) -> bytes:
 
 @lru_cache(maxsize=4096)
 def producer_suffix(attempt: int, producer: str) -> bytes:
-    """Returns a producer's key suffix. Each invocation attempt has its own producers."""
+    """Returns the ``stream_writers`` key suffix for an idempotent producer.
+
+    The suffix includes ``attempt``, so each attempt of an invocation has its own sequence numbers.
+    """
     return b"p" + attempt.to_bytes(8) + _fitted(producer.encode(), _KEY_BYTES_MAX)
 
 
@@ -250,17 +260,19 @@ def step_of_chunk(chunk: str) -> tuple[int, int] | None:
 
 
 def discarded_call_suffix(call: str) -> bytes:
-    """Returns the ``stream_writers`` key suffix that marks a call as discarded.
+    """Returns the ``stream_writers`` key suffix that blocks a call to ``perdure.Streams``.
 
-    A rerun adds these rows to the invocation's main stream.
+    When a rerun discards such a call, it adds this row to the invocation's main stream so that the
+    call's append is rejected if it arrives later.
     """
     return b"d" + _fitted(call.encode(), _KEY_BYTES_MAX)
 
 
 def is_attempt_producer(suffix: bytes) -> bool:
-    """Returns whether a suffix in ``stream_writers`` belongs to one of an attempt's producers.
+    """Returns whether a ``stream_writers`` key suffix is for a producer created by an attempt.
 
-    Calls to ``perdure.Streams`` are producers too, but are excluded.
+    Returns False for other kinds of row, and for the producers that represent calls to
+    ``perdure.Streams``.
     """
     return suffix.startswith(b"p") and not suffix.startswith(producer_suffix(0, "inv_"))
 

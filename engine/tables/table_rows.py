@@ -140,7 +140,7 @@ class Layers:
 
 
 class Rows(Generic[V]):
-    """A plain table: one row per key."""
+    """A typed key-value table. Writes go to the memtable, and reads fall through to LMDB."""
 
     __slots__ = ("_decode", "_decode_key", "_encode_key", "_prefix", "_store", "_table")
 
@@ -176,7 +176,7 @@ class Rows(Generic[V]):
         active.bytes += ROW_OVERHEAD_BYTES
 
     def after(self, key: bytes) -> bytes:
-        """Returns the ``lower`` bound of a scan that continues after ``key``."""
+        """Returns the ``lower`` bound to pass to ``scan`` to fetch the rows after ``key``."""
         return self._encode_key(key) + b"\0"
 
     def scan(self, lower: bytes, limit: int) -> list[tuple[bytes, V]]:
@@ -231,9 +231,9 @@ class Rows(Generic[V]):
                 yield key
 
     def _scan_memtables(self, lower: bytes) -> Iterator[tuple[bytes, bytes, Any]]:
-        """Yields ``(stored key, key, row)`` in ascending order, with None for tombstones.
+        """Yields unflushed rows as ``(encoded key, key, row)``, in key order from ``lower``.
 
-        The active memtable shadows the frozen one.
+        ``row`` is None for a deleted row. The active memtable takes precedence over the frozen one.
         """
         table, frozen, encode_key = self._table, self._store.frozen, self._encode_key
         active = self._store.active.rows[table]
@@ -252,7 +252,11 @@ class Rows(Generic[V]):
 
 
 class Groups(Generic[V]):
-    """A table whose keys consist of a group and a suffix. A group can be deleted as a whole."""
+    """A typed table with two-part keys: a prefix, called the *group*, and a suffix.
+
+    In the journal, for example, the group is an invocation id and the suffix is an entry's index.
+    All rows in a group can be scanned or deleted together.
+    """
 
     __slots__ = ("_decode", "_encode_key", "_prefix", "_store", "_table")
 
@@ -357,7 +361,7 @@ class Groups(Generic[V]):
         return self._store.kv_store.scan(prefix, after_prefix(prefix))
 
     def _merge(self, group: bytes, stored: Iterator[tuple[bytes, bytes]]) -> list[tuple[bytes, V]]:
-        """Merges the changes in the memtables into the stored rows."""
+        """Returns a group's rows in order, overlaying unflushed changes on the rows from LMDB."""
         overlay: dict[bytes, object] = {}
         for memtable in (self._store.active, self._store.frozen):
             if memtable is not None and (rows := memtable.groups[self._table].get(group)):

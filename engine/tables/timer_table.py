@@ -36,7 +36,7 @@ _HANDLERS_CACHED = 1024
 
 
 class TimerTable:
-    """Reads and writes timers by their keys, whichever queue they are in."""
+    """Stores timers, routing each key to either a per-handler queue or the shared queue."""
 
     def __init__(self, store: Layers, sequences: Rows[int]) -> None:
         self._store = store
@@ -55,7 +55,10 @@ class TimerTable:
     def key_of(
         self, at_ms: int, kind: TimerKind, id: InvocationId, spec: Spec, number: int = 0
     ) -> bytes:
-        """Returns the storage key for one of an invocation's timers."""
+        """Returns the key that identifies one of an invocation's timers.
+
+        The key ends with the id of the handler's queue, unless the timer is in the shared queue.
+        """
         key = timer_key(at_ms, kind, id, number)
         if self._store.apply_version < HANDLER_TIMERS:
             return key
@@ -106,12 +109,15 @@ class TimerTable:
 
 
 def deadline_queue(queue: bytes) -> bytes:
-    """Returns a handler's deadline queue, given either of its two queues."""
+    """Returns the id of a handler's deadline queue, given the id of either of its timer queues."""
     return queue[:-1] + bytes((queue[-1] | 1,))
 
 
 def decode_stored_key(stored: bytes) -> bytes:
-    """Converts a row key in ``handler_timers`` to a timer key."""
+    """Converts a stored ``handler_timers`` key to the timer key used in commands and actions.
+
+    The queue id moves from the front to the end, and the timer's number is expanded to four bytes.
+    """
     end = _QUEUE_BYTES + _NUMBER_OFFSET
     number = stored[end + 1 :] or _SHORT_NUMBER_PADDING + stored[end:]
     return stored[_QUEUE_BYTES:end] + number + stored[:_QUEUE_BYTES]
@@ -126,9 +132,10 @@ def _encode(key: bytes) -> bytes:
 
 @lru_cache(maxsize=_HANDLERS_CACHED)
 def _queue_of(service: str, handler: str, has_deadlines: bool) -> bytes:
-    """Returns a queue id, which consists of a 23-bit hash and the deadline flag.
+    """Returns the 3-byte id of one of a handler's two timer queues.
 
-    Collisions are harmless: the handlers simply share a queue.
+    The id is a 23-bit hash of the handler's name, followed by a bit that is set for the deadline
+    queue. Collisions are harmless: the handlers simply share a queue.
     """
     digest = crc32(f"{service}/{handler}".encode())
     return (digest >> 9 << 1 | has_deadlines).to_bytes(_QUEUE_BYTES)

@@ -52,7 +52,10 @@ def is_expiry(key: bytes) -> bool:
 
 
 def deadline_key(deadline_ms: int, invocation: InvocationId) -> bytes:
-    """Returns the key of a deadline in the shared queue. See ``TimerTable.deadline_key``."""
+    """Returns the key that an invocation's deadline timer has in the shared timer queue.
+
+    Use ``TimerTable.deadline_key`` if the timer may be in a per-handler queue.
+    """
     return timer_key(deadline_ms, TimerKind.DEADLINE, invocation, 0)
 
 
@@ -64,29 +67,36 @@ class Outgoing(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def outbox_counter(target_partition: int) -> bytes:
-    """Returns the counter key for the last sequence number sent to a partition."""
+    """Returns the key in ``sequences`` for the number of the last message sent to a partition."""
     return b"out" + target_partition.to_bytes(4)
 
 
 def inbound_counter(source_partition: int) -> bytes:
-    """Returns the counter key for the last sequence number applied from a partition."""
+    """Returns the key in ``sequences`` for the number of the last message from a partition."""
     return b"in" + source_partition.to_bytes(4)
 
 
 POOL_TICKET_COUNTER = b"ticket"
-"""The key that stores the last ticket number for shared pools."""
+"""The key in ``sequences`` for the counter that numbers slot requests to shared pools."""
 POOLS_TO_SCAN = b"pools"
-"""The key that stores the LSN at which a pending scan of all pools was requested."""
+"""The key in ``sequences`` that marks a pending scan of all pools. It holds the request's LSN."""
 UNINDEXED_OUTCOMES = b"outcomes"
-"""The key that stores the creation time up to which ``outcomes`` may be incomplete."""
+"""The key in ``sequences`` for the time at which the ``outcomes`` index becomes complete.
+
+Invocations created up to that time may be missing from the index.
+"""
 SHARED_TIMERS_UNTIL = b"timers"
-"""The key that stores the LSN before which runs use the shared timer queue, if any do."""
+"""The key in ``sequences`` for the LSN at which per-handler timer queues were enabled.
+
+Runs accepted earlier keep using the shared queue. The key is absent if that queue was empty.
+"""
 RESULT_REQUESTS = b"ask"
 
 
 def result_request_key(partition: int) -> bytes:
-    """Returns the key that marks unresolved data loss involving a partition.
+    """Returns the key in ``sequences`` that marks results from ``partition`` as possibly lost.
 
-    Its value is the LSN at which it became necessary to request that partition's results again.
+    The row exists while call results still have to be requested again after data loss. Its value is
+    the LSN at which this became necessary.
     """
     return RESULT_REQUESTS + partition.to_bytes(4)

@@ -13,7 +13,7 @@ from perdure.core.ids import InvocationId
 
 
 class OnConflict(IntEnum):
-    """What a call does if another invocation holds its key."""
+    """The policy for a call whose unique key is already held by another invocation."""
 
     JOIN = 1
     REPLACE = 2

@@ -1,8 +1,10 @@
-"""Uses of reusable workflow keys. Workflows that run once per key have no rows here.
+"""Tracks the successive workflows that are started with the same reusable key.
+
+Each of them is called a *use* of the key. Workflows that run once per key have no rows here.
 
 | table | key | row |
 | --- | --- | --- |
-| ``workflow_uses`` | id that is derived from a workflow's key, ``k`` | the key's latest ``Use`` |
+| ``workflow_uses`` | id derived from a workflow's key, ``k`` | the key's latest ``Use`` |
 | | the same id, ``p`` | the ``Use`` of a start that a shared pool may still reject |
 | | id of a workflow or of a call to its shared handler | the ``Use`` that it belongs to |
 """
@@ -30,7 +32,10 @@ class ReusableKind(IntEnum):
 
 
 class Use(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Identifies one of the successive workflows with a reusable key, including all of its runs."""
+    """Identifies one workflow among those that have been started with the same reusable key.
+
+    All runs of that workflow share the same ``Use``.
+    """
 
     id: InvocationId
     # The LSN of the first run. It is needed because an idempotency key can yield the same id again.

@@ -37,9 +37,10 @@ R = TypeVar("R")
 if TYPE_CHECKING:
 
     class _Awaited(DurableFuture[R], Coroutine[object, None, R]):
-        """Lets type checkers accept a call wherever asyncio wants a coroutine.
+        """A typing-only base class that lets a ``Call`` be passed where a coroutine is expected.
 
-        With ``Any`` for the values that coroutines exchange, mypy couldn't infer ``gather``.
+        The yield and send types aren't ``Any``, because mypy would then fail to infer the result of
+        ``asyncio.gather``.
         """
 
         def send(self, value: Any, /) -> Any: ...
@@ -115,7 +116,7 @@ class Sent(Generic[R]):
         self._payloads = payloads
 
     def __await__(self) -> Generator[None, None, Self]:
-        """Returns ``self``, so that ``await`` is allowed on ``send``, as it is in a client."""
+        """Returns ``self``, so that ``await handler.send(...)`` works as it does in a client."""
         yield from ()
         return self
 
@@ -317,7 +318,7 @@ def _refuse_host(invocation: Invocation) -> None:
 
 
 def target_of(called: Any) -> "tuple[Handler[..., Any], str | None]":
-    """Returns the handler to call and its object key, which is None for an unkeyed handler.
+    """Resolves a handler reference to its ``Handler`` and object key (None for a plain service).
 
     Raises:
         TypeError: The value is not a handler.

@@ -17,7 +17,10 @@ from perdure.sdk.runtime.invocation import is_in_handler
 from perdure.sdk.serialization.untyped import encode_message
 
 lock = threading.Lock()
-"""Serializes cancellation with a step's start, sleeps and commit. It is held only briefly."""
+"""Prevents cancellation from racing with a step that is starting, going to sleep or committing.
+
+The lock is only ever held briefly.
+"""
 
 
 class CurrentStep:
@@ -91,7 +94,10 @@ class CurrentStep:
         self.raise_if_cancelled()
 
     def _on_progress(self, content: bytes) -> None:
-        """Discards the progress of a step that was called directly. Subclasses override this."""
+        """Receives each encoded progress value. Subclasses override this to report it.
+
+        The base class is used for steps called outside a handler, so it discards the value.
+        """
 
     def _cancel(self) -> None:
         self.is_cancelled = True
@@ -101,7 +107,7 @@ class CurrentStep:
 
 running_step: ContextVar[CurrentStep | None] = ContextVar("running_step", default=None)
 stand_in: ContextVar[CurrentStep | None] = ContextVar("stand_in", default=None)
-"""What ``current_step()`` returns in a step that was called directly."""
+"""The placeholder that ``current_step()`` returns when a step is called outside a handler."""
 starters: "WeakKeyDictionary[threading.Thread, ref[CurrentStep]]" = WeakKeyDictionary()
 """The step that started each thread. See ``step_threads``."""
 executing = set[Any]()
@@ -148,7 +154,10 @@ def current_step() -> CurrentStep:
 
 
 def find_starter() -> CurrentStep | None:
-    """Returns the step that started this thread, if the step is running or was cancelled."""
+    """Returns the step that started the current thread.
+
+    Returns None if there is no such step, or if it has finished without being cancelled.
+    """
     reference = starters.get(threading.current_thread())
     step = reference() if reference is not None else None
     return step if step is not None and (step.is_cancelled or not step._is_over) else None
@@ -162,7 +171,8 @@ def qualified_name(target: object) -> str:
 def check_not_stubbed(target: object) -> None:
     """Raises ``PauseForPeople`` if a test has stubbed ``target`` in the parent process.
 
-    Stubs don't reach a step's process, so it would otherwise use the real step or resource.
+    A step with ``process=True`` runs in a subprocess, where stubs don't apply. Without this check,
+    it would silently use the real step or resource.
     """
     if stubbed_in_parent and (name := qualified_name(target)) in stubbed_in_parent:
         raise PauseForPeople(
@@ -172,9 +182,10 @@ def check_not_stubbed(target: object) -> None:
 
 
 class DirectCall:
-    """Provides a placeholder ``current_step()`` while a step runs outside a handler.
+    """A context manager that makes ``current_step()`` work in a step called outside a handler.
 
-    This is a class because ``contextmanager`` fails on frozen exceptions.
+    It is written as a class because ``contextlib.contextmanager`` assigns to ``__traceback__``,
+    which fails on immutable exceptions such as frozen dataclasses.
     """
 
     def __enter__(self) -> None:

@@ -33,7 +33,7 @@ def isolate_in_test(attempt: Any) -> None:
 
 
 def close_connections(*, only_old: bool = False) -> None:
-    """Closes this thread's connections.
+    """Closes the current thread's Django database connections. Errors are logged, not raised.
 
     With ``only_old``, closes only connections that are broken or older than ``CONN_MAX_AGE``.
     """
@@ -58,7 +58,10 @@ def close_connections(*, only_old: bool = False) -> None:
 
 
 async def run_like_request(work: Coroutine[Any, Any, Any]) -> Any:
-    """Runs a coroutine with its own thread for ``sync_to_async``, as an ASGI request does."""
+    """Awaits a coroutine, giving it a dedicated ``sync_to_async`` thread like an ASGI request.
+
+    Any database connections opened on that thread are closed afterwards.
+    """
     from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
 
     async with ThreadSensitiveContext() as context:

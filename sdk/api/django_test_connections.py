@@ -1,8 +1,9 @@
-"""Gives each attempt of a step its own Django connections while Django's tests are running.
+"""Gives each attempt of a step its own Django database connections during Django tests.
 
-If only the test's connection can see the test's data, the step's connection borrows its driver
-connection. The step's transactions then become savepoints, which run one at a time. To Django, the
-step is still in autocommit mode, so ``on_commit`` and ``once`` behave as they do in production.
+A test's data is often visible only to the test's connection, for example because ``TestCase`` never
+commits. In that case, the step's Django connection *borrows* the test's underlying driver
+connection, and steps' transactions become savepoints that run one at a time. To Django, the step is
+still in autocommit mode, so ``on_commit`` and ``once`` behave as they do in production.
 """
 
 import gc
@@ -44,7 +45,11 @@ def install() -> None:
 
 
 class _Storage:
-    """Replaces Django's thread-local storage, which has one attribute per connection alias."""
+    """A proxy for the thread-local storage behind ``django.db.connections``.
+
+    Each attribute is the connection for one database alias. Inside a step, lookups return a
+    connection that is private to the attempt and thread. Elsewhere, they go to Django's storage.
+    """
 
     def __init__(self, local: Any) -> None:
         vars(self)["_local"] = local
@@ -93,7 +98,7 @@ class _StepConnection:
             super().close_if_unusable_or_obsolete()  # type: ignore[misc]
 
     def release(self: Any) -> None:
-        """Closes the connection from any thread, even one with an event loop."""
+        """Closes the connection, bypassing Django's thread-ownership and async-safety checks."""
         self._close()
         self.connection = None
 
@@ -136,7 +141,7 @@ class _BorrowingConnection(_StepConnection):
             return result
 
     def _check_savepoint(self) -> None:
-        """Prevents an abandoned step from committing the rest of its transaction."""
+        """Rolls back and raises if the step has been abandoned, so that it can't commit."""
         if _is_left_running():
             self._rollback()
             _check_attempt()
@@ -246,9 +251,10 @@ def _connections_of(attempt: "StepAttempt") -> dict[tuple[int, str], Any]:
 
 
 def release_connections(attempt: "StepAttempt") -> None:
-    """Closes the connections of a step's attempt, so that the test database can be dropped.
+    """Closes a step attempt's database connections, so that the test database can be dropped.
 
-    If the step's function is still running, they stay open, and borrowed ones are rolled back.
+    If the step's function is still running, the connections are left open, but any savepoint that
+    the step holds on the test's connection is rolled back.
     """
     for connection in [*_by_attempt.get(attempt, {}).values()]:
         with suppress(Error):

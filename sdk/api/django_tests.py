@@ -17,7 +17,10 @@ from perdure.sdk.api.current_step import running_step
 from perdure.sdk.errors import NeedsCorrection
 
 REAL_DATABASES_VARIABLE = "_PERDURE_REAL_DATABASES"
-"""Holds the results of ``identify_database`` as JSON, so that subprocesses inherit them."""
+"""The environment variable that lists the project's real databases, which tests must not use.
+
+It holds a JSON list of ``identify_database`` results, and is inherited by subprocesses.
+"""
 _DEFAULT_URLS = ("http://localhost:8080", "http://localhost:9070")
 _LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1", "0.0.0.0", "::")
 _FIND_NAME = {
@@ -48,14 +51,18 @@ def refuse(reason: str) -> NoReturn:
 
 
 def sends_in_tests() -> bool:
-    """Returns whether the current settings let tests use the project's server."""
+    """Returns whether a ``TASKS`` backend sets ``send_in_tests`` to let tests use a real server."""
     from django.conf import settings
 
     return any(options.get("send_in_tests") for options in _backend_options(settings))
 
 
 def is_real_server(url: str) -> bool:
-    """Returns whether a URL is off limits to tests: a default URL or one in the settings."""
+    """Returns whether ``url`` points to a real server that the running Django test must not use.
+
+    The default local URLs and those in the project's ``TASKS`` setting count as real, unless an
+    embedded engine is listening there. Always False outside tests, or if ``send_in_tests`` is set.
+    """
     if not is_django_test() or sends_in_tests():
         return False
     urls = [*_DEFAULT_URLS]
@@ -75,7 +82,10 @@ def check_server(url: str) -> None:
 
 
 def check_data_directory(folder: str | os.PathLike[str]) -> None:
-    """Fails the test if its invocations could mix with real ones in the given data directory."""
+    """Fails the running Django test unless ``folder`` is a temporary directory.
+
+    Any other data directory, including one inside the project, may contain real invocations.
+    """
     if not is_django_test():
         return
     path, temporary = Path(folder).resolve(), Path(tempfile.gettempdir()).resolve()
@@ -89,7 +99,7 @@ def check_data_directory(folder: str | os.PathLike[str]) -> None:
 
 
 def identify_database(database: dict[str, Any]) -> list[str]:
-    """Returns the name, host and port of an entry of ``DATABASES``."""
+    """Returns ``[name, host, port]`` for an entry in Django's ``DATABASES`` setting."""
     name, host, port = (str(database.get(key) or "") for key in ("NAME", "HOST", "PORT"))
     is_file = database.get("ENGINE", "").endswith(("sqlite3", "spatialite"))
     return [os.path.realpath(name) if is_file else name, host, port]
@@ -126,7 +136,11 @@ def pack_overrides() -> bytes:
 
 
 def seal_process(overrides: bytes) -> None:
-    """Isolates a step's process from real data. Call this before ``django.setup``."""
+    """Configures Django in a step's subprocess so that a test can't touch real data.
+
+    This blocks database connections, applies the settings pickled by ``pack_overrides``, and
+    switches to in-memory caches and file storage. Call it before ``django.setup``.
+    """
     from django.conf import settings
     from django.db.backends.base.base import BaseDatabaseWrapper
     from django.test.utils import setup_test_environment
@@ -151,7 +165,7 @@ def seal_process(overrides: bytes) -> None:
 
 
 def _settings_layers() -> list[Any]:
-    """Returns the active overrides, innermost first, followed by the project's own settings."""
+    """Returns the ``override_settings`` layers, innermost first, then the project's settings."""
     from django.conf import settings
 
     layers = [settings._wrapped]
@@ -171,7 +185,7 @@ def _address_of(url: str) -> tuple[str | None, int]:
 
 
 def _find_project_directory() -> Path:
-    """Returns the directory that contains the top-level package of the settings."""
+    """Returns the Django project's root: the parent of the settings module's top-level package."""
     name = _settings_layers()[-1].SETTINGS_MODULE or ""
     module = sys.modules.get(name.partition(".")[0])
     location = next(iter(getattr(module, "__path__", ())), getattr(module, "__file__", None))

@@ -184,7 +184,11 @@ class Handler(Generic[P, R]):
         continue_as_new(*args, **kwargs)
 
     def run(self, invocation: Invocation) -> Coroutine[Any, Any, bytes]:
-        """Runs the function for an invocation, and returns its encoded result."""
+        """Returns a coroutine that runs one attempt of the invocation.
+
+        The coroutine decodes the input, calls the handler's function and returns the encoded
+        result.
+        """
         if propagated or around_handlers:
             invocation.context = make_context(invocation.journal.headers, invocation.context)
         if tracing.is_used():
@@ -234,7 +238,11 @@ class Handler(Generic[P, R]):
         raise found
 
     async def run_plainly(self, invocation: Invocation, /, *args: Any, **kwargs: Any) -> Any:
-        """Runs the function within an invocation, in a thread if it is synchronous."""
+        """Calls the undecorated function with arguments that have already been decoded.
+
+        A synchronous function runs in a thread. Unlike ``run``, this doesn't apply middleware,
+        translate errors or encode the result.
+        """
         call = partial(self.function, *args, **kwargs)
         result = call() if self.is_async else await HandlerThread(invocation, call).run()
         return await result if inspect.isawaitable(result) else result
@@ -252,7 +260,10 @@ class ServiceLike(Protocol):
     async def instance_for(
         self, invocation: Invocation, handler: Handler[..., Any]
     ) -> tuple[Any, ...]:
-        """Returns the leading arguments for the handler's function: ``self``, if it is a method."""
+        """Returns ``(instance,)`` if the handler is a method, or ``()`` if it is a function.
+
+        The tuple is prepended to the handler's arguments. The instance has its state loaded.
+        """
         ...
 
 
@@ -374,7 +385,7 @@ class BoundHandler(Generic[P, R]):
 
     @property
     def target(self) -> tuple[Handler[P, R], str | None]:
-        """The handler, and the key of its object."""
+        """The underlying ``Handler`` and the object key that it is bound to."""
         return self._handler, self._instance.key
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
@@ -607,7 +618,7 @@ class Object:
         self._set_up(key, None)
 
     def _set_up(self, key: str, states: States | None) -> None:
-        """Initializes the instance. ``states`` is None outside the object's own invocation."""
+        """Sets the object's key and state. ``states`` is None for a mere reference."""
         self._states = states
         vars(self)["key"] = key
 

@@ -35,12 +35,15 @@ if TYPE_CHECKING:
     from perdure.sdk.runtime.invocation import Invocation
 
 METADATA = "perdure.input"
-"""The handler metadata field whose history the server retains."""
+"""The handler metadata key under which the result of ``declare_input`` is registered.
+
+The server retains earlier values, so it can report which signature a call was made against.
+"""
 _PAUSE_S_MAX = 60
 _ENCODED = ENCRYPTED, b'["[encoded item: ', b'"[encoded task: '
 _NO_CODEC = "the input is encrypted, and this worker has no key: pass an AesGcmCodec to its App"
 _PLAIN = f":{crc32(msgspec.json.encode(PLAIN_RULES)):08x}"
-"""The suffix that declares a single ``bytes`` argument, whose payload is not JSON."""
+"""The suffix of the ``declare_input`` string for a handler that takes raw ``bytes``, not JSON."""
 
 
 class UnreadableInput(RetryLater):
@@ -64,7 +67,7 @@ def declare_input(signature: Signature) -> str:
 
 @lru_cache(maxsize=4096)
 def declared_by(handler: "Handler[..., Any]") -> str:
-    """Returns a handler's input declaration. See ``declare_input``."""
+    """Returns the ``declare_input`` summary of a handler's current signature, with caching."""
     return declare_input(handler.signature)
 
 
@@ -92,16 +95,20 @@ def read_input(handler: "Handler[..., Any]", invocation: "Invocation") -> dict[s
 
 
 def _is_same(declared: str, now: str) -> bool:
-    """Returns whether a stored input declaration matches the current one.
+    """Returns whether two ``declare_input`` strings describe the same signature.
 
-    Declarations from earlier releases lack the field names, so only their first two parts are
-    compared.
+    ``declared`` is the one stored by the server. If it comes from an earlier release, it lacks the
+    field names, so only the first two parts are compared.
     """
     return declared == now or (declared.count(":") == 1 and now.startswith(f"{declared}:"))
 
 
 def _read_former(signature: Signature, declared: str, payload: bytes) -> dict[str, Any]:
-    """Deserializes a payload that was accepted under a different declaration."""
+    """Deserializes an input that was sent to an earlier version of the handler's signature.
+
+    ``declared`` is the ``declare_input`` string for that version. Raises ``TerminalError`` if the
+    input can't be safely mapped to the current parameters.
+    """
     arguments, is_plain = signature.arguments, signature.content_type == BINARY
     quoted, _, types = declared.partition(":")
     names, fields = [unquote(name) for name in quoted.split(",") if name], types.partition(":")[2]
@@ -136,7 +143,7 @@ def _read_former(signature: Signature, declared: str, payload: bytes) -> dict[st
 
 
 def _has_begun(invocation: "Invocation") -> bool:
-    """Returns whether an earlier attempt has read the input."""
+    """Returns whether the journal shows that an earlier attempt decoded the input successfully."""
     recorded = invocation.journal.peek()
     return recorded is not None and recorded.kind != MessageType.OUTPUT_COMMAND
 

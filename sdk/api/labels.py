@@ -18,7 +18,7 @@ from perdure.sdk.runtime.invocation import current
 from perdure.sdk.runtime.labels import LabelState, current_labels
 
 LabelValues = Mapping[str, str | int | UUID | None]
-"""Labels by name. None removes a label."""
+"""A mapping of label names to values. A value of None removes the label."""
 
 
 def label(labels: LabelValues | None = None, /, **named: str | int | UUID | None) -> None:
@@ -61,7 +61,10 @@ def option_metadata(labels: Mapping[str, str] | None, deadline: Duration | None)
 
 
 def format_deadline(deadline: Duration | datetime) -> str:
-    """Formats a deadline. A negative duration becomes zero, meaning that it has already passed."""
+    """Formats a deadline for the server, as an ISO 8601 time or a duration such as ``1500ms``.
+
+    A negative duration becomes ``0ms``, which means that the deadline has already passed.
+    """
     if not isinstance(deadline, datetime):
         return f"{max(0, round(to_seconds('deadline', deadline) * 1000))}ms"
     if deadline.utcoffset() is None:
@@ -70,7 +73,10 @@ def format_deadline(deadline: Duration | datetime) -> str:
 
 
 def to_label_filter(labels: LabelValues) -> dict[str, str]:
-    """Validates a label filter. Empty values are rejected, because they are never stored."""
+    """Validates the labels to search for, and returns them with their values as strings.
+
+    An empty value raises ``ValueError``: empty labels are never stored, so it could never match.
+    """
     found = dict(to_labels(labels))
     for name, value in found.items():
         if not value:

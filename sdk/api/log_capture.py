@@ -19,7 +19,9 @@ _lines_max = 0
 
 
 def configure(setting: str) -> None:
-    """Applies the value of ``PERDURE_FAILURE_LOG_LINES`` to this process.
+    """Sets how many recent log lines this process includes in failure reports.
+
+    ``setting`` is the value of ``PERDURE_FAILURE_LOG_LINES``. ``"0"`` turns log capture off.
 
     Raises:
         ValueError: The setting isn't an integer in the allowed range.

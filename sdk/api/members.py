@@ -62,11 +62,11 @@ def _find_cure(kind: type[Any], name: str) -> str:
 
 
 def check_members(kind: type[Any], members: Mapping[str, object], handlers: Iterable[str]) -> None:
-    """Validates the members of an object's class.
+    """Checks an ``Object`` or ``Workflow`` subclass for common mistakes when it is defined.
 
-    Duplicate names cause a warning. So does a class attribute that is an empty list, dictionary or
-    set, since it was probably meant to be state. That isn't an error, because it could also be a
-    cache.
+    Warns if two handlers or two state fields have the same name. Also warns about a class attribute
+    that is an empty list, dictionary or set, which was probably meant to be state. That isn't an
+    error, because the attribute could be a cache.
 
     Raises:
         TypeError: A state field uses a reserved name, or a method is a ``process=True`` step.
