@@ -43,6 +43,6 @@ def check_is_running(handler: object, key: str | None) -> None:
     invocation = current()
     if handler is not invocation.handler or (key is not None and key != invocation.start.key):
         raise TypeError(
-            f"{find_user_code()} continues {handler!r} as new, but an invocation can only continue "
-            f"with its own handler and key. Use `send` to start another one"
+            f"{find_user_code()} calls continue_as_new on {handler!r}, but an invocation can only "
+            "continue with its own handler and key. Use `send` to start another one"
         )
