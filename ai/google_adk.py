@@ -100,7 +100,7 @@ class DurableModel(BaseLlm):  # type: ignore[misc]  # google-adk is an extra
 
 
 class DurableRunner(Runner):  # type: ignore[misc]
-    """An ADK ``Runner`` for use in handlers, whose event IDs and timestamps are deterministic.
+    """An ADK ``Runner`` for use in handlers. It gives events deterministic IDs and timestamps.
 
         runner = DurableRunner(agent=agent, app_name="shop", session_service=sessions)
 

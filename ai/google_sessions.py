@@ -28,7 +28,7 @@ from perdure.sdk import errors
 errors.results += (AlreadyExistsError, SessionNotFoundError)
 
 Stored = dict[str, Any]
-"""A session as JSON."""
+"""An ADK ``Session`` in its stored form, a JSON-compatible dictionary."""
 
 _SHARED = (State.APP_PREFIX, State.USER_PREFIX)
 
@@ -138,7 +138,10 @@ class StateSessions(BaseSessionService):  # type: ignore[misc]  # google-adk is 
         return (each for each in self._entries.values() if "events" in each)
 
     def _read(self, stored: Stored, events: list[Any], shared: dict[str, Any]) -> Session:
-        """Returns a copy of a session, with the shared user and app state merged in."""
+        """Builds a ``Session`` from its stored form and the given ``events``.
+
+        The state of the session's user and app is merged in from ``shared``.
+        """
         state = {k: v for k, v in stored["state"].items() if not k.startswith(State.TEMP_PREFIX)}
         for prefix in _SHARED:
             state |= shared.get(_shared_key(stored, prefix), {})

@@ -50,9 +50,10 @@ class Run(AbstractContextManager["Run"]):
         return self
 
     def call(self, function: Callable[..., R], *args: Any, **kwargs: Any) -> R:
-        """Calls the function, adding the answers to any graph config among its arguments.
+        """Calls ``function``, replacing any ``RunnableConfig`` argument with a patched copy.
 
-        The function may pass that config on to tools and subgraphs, which can interrupt too.
+        The function may pass its config on to tools and subgraphs. The copy lets their calls to
+        ``interrupt`` receive this run's answers too.
         """
         given = {name: self._with_answers(value) for name, value in kwargs.items()}
         return function(*map(self._with_answers, args), **given)
@@ -109,10 +110,11 @@ class Run(AbstractContextManager["Run"]):
 
 
 async def run_asking(record: Callable[[list[Any]], Awaitable[bytes]]) -> Any:
-    """Reruns a function until all its interrupts have been answered, and returns its result.
+    """Runs a node or tool as a step, relays its interrupts to LangGraph, and returns its result.
 
-    ``record`` executes a ``Run`` in a step with the answers so far, and returns its encoded
-    outcome.
+    ``record(answers)`` must execute the function in a new step and return ``Run.encode()``. If the
+    function stopped at an ``interrupt``, the question is raised here, in the handler. Once the
+    graph resumes, ``record`` is called again with the new answer appended.
     """
     config: Any = var_child_runnable_config.get()
     task = _task_of(config)
@@ -152,7 +154,10 @@ _questions: WeakKeyDictionary[Any, dict[Any, list[dict[str, Any]]]] = WeakKeyDic
 
 
 def _raise_again(raised: dict[str, Any]) -> None:
-    """Re-raises a step's exception in the handler, unless it is an interrupt."""
+    """Re-raises the ``ParentCommand`` or ``ToolException`` that ``Run`` caught inside a step.
+
+    Does nothing if ``raised`` describes an interrupt.
+    """
     if "command" in raised:
         raise ParentCommand(raised["command"])
     if "problem" in raised:

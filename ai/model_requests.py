@@ -22,10 +22,11 @@ async def request_model(
     request: Callable[[], Awaitable[Any]],
     is_final: Callable[[Exception], bool] = is_refused,
 ) -> Any:
-    """Runs a request as a step and returns its JSON-serializable result.
+    """Calls a model provider by running ``request`` as a step, and returns the response.
 
-    The step honours the provider's ``Retry-After`` header. Errors for which ``is_final`` returns
-    True aren't retried.
+    The response must be JSON-serializable. Retries honour the provider's ``Retry-After`` header,
+    and errors for which ``is_final`` returns True aren't retried. Outside a handler, ``request`` is
+    simply awaited.
     """
     if not is_in_handler():
         return await request()
@@ -46,7 +47,11 @@ async def request_model(
 
 
 def retry_after(error: Exception, now_ms: int) -> float | None:
-    """Returns the retry delay in seconds from the error's response headers, or None."""
+    """Returns how many seconds the provider asked us to wait before retrying, up to one day.
+
+    The delay comes from the ``retry-after-ms`` or ``Retry-After`` header of the HTTP response
+    attached to ``error``. Returns None if neither header has a valid value.
+    """
     headers = next(filter(None, map(_headers_of, causes_of(error))), None)
     if headers is None:
         return None

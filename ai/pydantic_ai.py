@@ -229,7 +229,10 @@ class Durable(BaseDurabilityCapability[AgentDepsT]):
         await asyncio.sleep(seconds)
 
     def external_event_waiter(self) -> ExternalEventWaiter:
-        """Returns a waiter that implements external events, using awakeable IDs as tokens."""
+        """Returns the object through which tools wait for external events, such as approvals.
+
+        Each wait creates an awakeable, whose ID serves as the event's token.
+        """
         return _Awakeables()
 
 
@@ -255,7 +258,7 @@ class _Tools:
 
 
 class _Steps(JournalCallableOperationBackend[StepOptions]):
-    """Runs the operations of an agent as steps."""
+    """The backend through which Pydantic AI runs model requests and tool calls as steps."""
 
     def __init__(self, agent_name: str, config: RoleBasedOperationConfig[StepOptions]) -> None:
         super().__init__(agent_name=agent_name, config=config)
@@ -317,7 +320,11 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
         return outcome["value"]
 
     def _readable(self, operation_id: DurableOperationId, name: str) -> str:
-        """Returns a step's display name: a tool's name, or a label such as ``helper model``."""
+        """Shortens Pydantic AI's internal name for an operation to a readable step name.
+
+        A tool call is named after the tool. Other operations are prefixed with the agent's name, as
+        in ``helper model``.
+        """
         operation = name.removeprefix(f"{self._agent_name}__")
         if isinstance(operation_id, ToolsetCallToolId) and ":" in operation:
             return operation.rpartition(":")[2]
@@ -327,7 +334,11 @@ class _Steps(JournalCallableOperationBackend[StepOptions]):
 
 
 class _Awakeables(ExternalEventWaiter):
-    """Waits for awakeables, which clients resolve with ``client.resolve(token, answer)``."""
+    """Implements Pydantic AI's external events with awakeables.
+
+    The token passed to ``ask`` is the awakeable's ID, so a client can deliver the event with
+    ``client.resolve(token, answer)``.
+    """
 
     async def wait(
         self,

@@ -1,4 +1,8 @@
-"""Deterministic timestamps for an agent's messages."""
+"""Deterministic timestamps for Pydantic AI messages.
+
+Pydantic AI stamps messages with the wall-clock time, which would differ on replay. This module
+replaces those timestamps with times derived from the journal.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,7 +25,7 @@ class RunClock:
 
     @contextmanager
     def installed(self) -> Iterator[None]:
-        """Makes this the current run's clock for the duration of the block."""
+        """Makes ``stamp`` and ``move_clock`` use this clock inside the ``with`` block."""
         token = _clock.set(self)
         try:
             yield
@@ -33,7 +37,7 @@ _clock: ContextVar[RunClock | None] = ContextVar("run_clock", default=None)
 
 
 def move_clock(moment_ms: int) -> None:
-    """Advances the current run's clock to the time at which a step finished."""
+    """Advances the installed ``RunClock`` to ``moment_ms``, the recorded end time of a step."""
     clock = _clock.get()
     if clock is not None:
         clock._latest = max(clock._latest, datetime.fromtimestamp(moment_ms / 1000, UTC))

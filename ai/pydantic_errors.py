@@ -34,9 +34,10 @@ def encode_error(error: Exception) -> dict[str, Any] | None:
 
 
 def decode_error(recorded: dict[str, Any]) -> Exception:
-    """Deserializes a recorded error.
+    """Rebuilds an exception from the output of ``encode_error``.
 
-    Falls back to ``StepFailed`` if the installed version of pydantic-ai can't construct its class.
+    Returns a ``StepFailed`` instead if the original class no longer exists in the installed version
+    of pydantic-ai, or takes different arguments.
     """
     kind = getattr(exceptions, recorded["class"], None)
     fields = dict(recorded["fields"])

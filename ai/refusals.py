@@ -53,7 +53,10 @@ def is_refused(error: BaseException) -> bool:
 
 
 def has_final_status(error: BaseException) -> bool:
-    """Returns whether the error's own status or code is non-retryable, ignoring its causes."""
+    """Returns whether an exception carries a non-retryable HTTP status or provider error code.
+
+    Unlike ``is_refused``, this doesn't follow the ``__cause__`` chain.
+    """
     return bool(_by_status(error))
 
 

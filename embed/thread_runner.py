@@ -11,7 +11,10 @@ T = TypeVar("T")
 
 
 class ThreadRunner:
-    """Like ``asyncio.Runner``, except that background tasks keep running between calls."""
+    """Runs coroutines from synchronous code, on an event loop in a background thread.
+
+    Unlike with ``asyncio.Runner``, background tasks keep running between calls to ``run``.
+    """
 
     def __init__(self, name: str) -> None:
         self.loop = asyncio.new_event_loop()
@@ -19,7 +22,10 @@ class ThreadRunner:
         self._thread.start()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Waits for a coroutine's result. Multiple threads can call this concurrently."""
+        """Runs a coroutine on the loop, blocks until it finishes, and returns its result.
+
+        Multiple threads can call this concurrently.
+        """
         return asyncio.run_coroutine_threadsafe(work, self.loop).result()
 
     def close(self) -> None:

@@ -57,7 +57,11 @@ Message = (
 
 
 class ApplyContext:
-    """The working state for applying a single log record."""
+    """The state shared by all engine code while it applies one log record.
+
+    It provides the partition's tables and the record's timestamp, and collects the actions and
+    local messages that the record produces.
+    """
 
     __slots__ = (
         "actions",
@@ -121,7 +125,10 @@ class ApplyContext:
     def set_timer(
         self, fire_at_ms: int, kind: TimerKind, target: InvocationId, spec: Spec, number: int = 0
     ) -> None:
-        """Stores a timer that starts, wakes or cancels an invocation."""
+        """Stores a timer that will start, wake or cancel the invocation ``target``.
+
+        A ``SetTimer`` action tells the leader about the new deadline.
+        """
         timers = self.store.timers
         key = timers.key_of(min(fire_at_ms, TIME_MS_MAX), kind, target, spec, number)
         timers.put(key, spec.accepted_lsn)
@@ -130,15 +137,19 @@ class ApplyContext:
     def set_shared_timer(
         self, fire_at_ms: int, kind: TimerKind, target: InvocationId, lsn: int, number: int = 0
     ) -> None:
-        """Stores a timer outside the per-handler queues. Used for retention and pool timers."""
+        """Stores a housekeeping timer, such as a retention expiry or a pool's wake-up time.
+
+        Unlike ``set_timer``, this never files the timer under a particular handler.
+        """
         key = timer_key(min(fire_at_ms, TIME_MS_MAX), kind, target, number)
         timers_of(self.store, kind).put(key, lsn)
         self.actions.append(SetTimer(key))
 
     def object(self, service: str, key: str) -> bytes:
-        """Returns the group (key prefix) of an object's rows.
+        """Returns the key prefix ("group") of an object's rows in the state and lock tables.
 
-        A long group is hashed, so its service name and key are stored separately in ``names``.
+        A prefix that would be too long is hashed. In that case, this also saves the original
+        service name and key in the ``names`` table, so that they can be looked up later.
         """
         group = object_group(service, key)
         if is_hashed_group(group):
@@ -148,7 +159,7 @@ class ApplyContext:
         return group
 
     def object_of(self, spec: Spec) -> bytes:
-        """Returns the group of the object or workflow that an invocation calls."""
+        """Returns the key prefix for the rows of the object or workflow targeted by ``spec``."""
         assert spec.target.key is not None
         return self.object(filed_service(spec.target.service, spec.flow), spec.target.key)
 

@@ -80,7 +80,11 @@ LOST = Failure(_LOST.http_status, str(_LOST))
 
 
 def renumber_messages(context: ApplyContext, command: DataLoss) -> None:
-    """Starts a new range of message numbers, and informs all partitions of the loss."""
+    """Begins recovery after this partition has lost log records, and notifies the other partitions.
+
+    Outbox sequence numbers jump ahead to an unused range. Otherwise, new messages could reuse the
+    numbers of forgotten ones, and receivers would discard them as duplicates.
+    """
     store = context.store
     if command.epoch <= store.lost_epoch:
         return
@@ -122,7 +126,7 @@ def may_skip(store: PartitionStore, partition: int, sequence: int) -> bool:
 
 
 def skip_messages(context: ApplyContext, command: SkipMessages) -> None:
-    """Advances the inbound counter past a gap in the message numbers."""
+    """Marks another partition's lost messages as received, so that later ones can be applied."""
     counter = inbound_counter(command.partition)
     if command.sequence > (context.store.sequences.get(counter) or 0):
         invariant(
@@ -241,7 +245,7 @@ def _has_input(context: ApplyContext, call: Invoke, callee: InvocationId) -> boo
 
 
 def _is_run_of_another(spec: Spec, request: RequestResult) -> bool:
-    """Returns whether another caller has started this workflow run."""
+    """Returns whether ``spec`` is a workflow started by someone other than the requester."""
     if spec.target.kind != HandlerKind.WORKFLOW_RUN or spec.sink == request.sink:
         return False
     return request.call is None or request.call.target.kind != ReusableKind.START

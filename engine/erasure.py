@@ -1,8 +1,8 @@
-"""Erases invocations and state without leaving hook events, history or traces behind.
+"""Permanent deletion of a person's data, including invocations and object state.
 
-An erasure propagates through the calls recorded in journals. The admin API scans for invocations
-that can't be reached this way, and ``admin/api/erasure/inventory.py`` lists how each table is
-covered.
+An erasure emits no hook events, and leaves no history or traces. It spreads to related invocations
+by following the calls recorded in journals. The admin API scans for invocations that can't be
+reached this way, and ``admin/api/erasure/inventory.py`` lists how each table is covered.
 """
 
 import hashlib
@@ -73,19 +73,30 @@ def object_selector(group: bytes) -> bytes:
 
 
 def is_selected(spec: Spec, selector: bytes, label: str) -> bool:
-    """Returns whether an invocation's label or object matches a selector."""
+    """Returns whether an invocation is a direct target of an erasure.
+
+    ``selector`` is a hash of the value to erase. It is compared with the invocation's value for
+    ``label`` or, if ``label`` is empty, with the object that the invocation runs on.
+    """
     if label:
         return _has_value(spec.labels, selector, label)
     return spec.target.key is not None and object_selector(object_of(spec)) == selector
 
 
 def caller_of(spec: Spec) -> InvocationId | None:
-    """Returns the caller's id, if any. The caller's journal contains a copy of the input."""
+    """Returns the ID of the invocation that made this call, or None if no handler made it.
+
+    Erasure has to consider the caller too, because its journal contains a copy of the input.
+    """
     return spec.source.invocation if spec.source.kind in FROM_SERVICES else None
 
 
 def calls_of(store: PartitionStore, target: InvocationId) -> dict[bytes, CallerSink]:
-    """Returns the calls sharing an unfinished invocation, keyed by their ``attachers`` suffix."""
+    """Returns the return address of each call that shares the unfinished invocation ``target``.
+
+    The keys identify rows in the ``attachers`` table. Callers that merely attached to wait for the
+    result are omitted.
+    """
     return {
         suffix: sink
         for suffix, sink in store.attachers.scan(target)
@@ -145,9 +156,10 @@ def _is_child_in_version_6(store: PartitionStore, command: Erase, spec: Spec) ->
 
 
 def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool:
-    """Removes the erased calls from an invocation. Returns True if no calls remain.
+    """Detaches the calls covered by an erasure from an invocation that other calls may share.
 
-    A call whose label has a different value, such as another customer's id, is kept even if its
+    Returns True if all its calls are covered, in which case the whole invocation must be deleted. A
+    call whose label has a different value, such as another customer's ID, is kept even if its
     caller is being erased.
     """
     store, parent = context.store, command.parent
@@ -171,7 +183,11 @@ def _erase_calls(context: ApplyContext, command: Erase, row: Invocation) -> bool
 def _erase_inputs(
     context: ApplyContext, command: Erase, row: Scheduled, inputs: dict[bytes, CoalescedInput]
 ) -> bool:
-    """Removes the erased inputs from a batch. Returns True if no inputs remain."""
+    """Removes the inputs covered by an erasure from a batch that hasn't started yet.
+
+    If every input is covered, this changes nothing and returns True, so that the caller deletes the
+    whole batch.
+    """
     store, batch = context.store, command.id
     calls = calls_of(store, batch)
     own = {suffix for suffix, sink in calls.items() if sink.caller == command.parent}
@@ -226,7 +242,10 @@ def _clear_first_input(store: PartitionStore, batch: InvocationId) -> None:
 
 
 def _redact_source(store: PartitionStore, target: InvocationId, row: Invocation) -> None:
-    """Redacts an erased caller's key from an invocation that isn't being erased."""
+    """Removes an erased caller's object key from the ``source`` of a surviving invocation.
+
+    For example, ``Cart/alice/checkout`` becomes ``Cart/(erased)/checkout``.
+    """
     source = row.spec.source
     if source.target and (redacted := _without_key(source.target)) != source.target:
         spec = replace(row.spec, source=replace(source, target=redacted))

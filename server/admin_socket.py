@@ -1,8 +1,9 @@
 """The node's Unix socket, which serves the admin API and accepts connections from local workers.
 
-Only the node's user and root can use it. ``<node's folder>/admin.sock`` is the socket itself or, if
-that path is too long or its file system doesn't support sockets, a link to a socket in the user's
-runtime directory. Cleaners of temporary files may delete it there, so the node recreates it.
+Only root and the user running the node can connect. The socket is normally ``admin.sock`` in the
+node's data directory. If that path is too long, or its file system doesn't support sockets, it is a
+symlink to a socket in a runtime or temporary directory. A cleanup job may delete the socket from
+there, in which case the node recreates it.
 """
 
 import os
@@ -30,9 +31,10 @@ _DIGITS = 16
 
 
 class AdminSocket:
-    """Manages a node's socket file.
+    """Creates and removes the ``admin.sock`` file in a node's data directory.
 
-    The node must hold the lock on its folder, so any existing socket file is stale and is replaced.
+    The caller must hold the directory's lock. Any existing socket file is therefore left over from
+    an earlier process, and is replaced.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -77,7 +79,7 @@ class AdminSocket:
                     path.unlink(missing_ok=True)
 
     def _bind_elsewhere(self) -> socket.socket:
-        """Creates the socket in the first runtime directory that allows it, and links to it."""
+        """Binds the socket in a runtime or temporary directory, and symlinks ``path`` to it."""
         failure = OSError()
         for path in _runtime_paths(self.path):
             try:
@@ -104,7 +106,10 @@ class AdminSocket:
 
 
 class SocketApplication:
-    """Routes the socket's requests: workers go to ``connect``, everything else to ``admin``."""
+    """The HTTP application served on the Unix socket.
+
+    It routes worker connections to the ``connect`` endpoint, and other requests to the admin API.
+    """
 
     def __init__(
         self,
@@ -119,7 +124,10 @@ class SocketApplication:
         self._connect = connect
         self._gate = gate
         self.scrape: Callable[[Exchange], None] | None = None
-        """Serves ``/metrics`` to the engine process that combines the machine's metrics."""
+        """An optional request handler for ``/metrics``.
+
+        Another engine process fetches this path when it aggregates the metrics of the machine.
+        """
 
     def on_head(self, exchange: Exchange) -> None:
         """Authenticates the caller by API key if there is one, or else as the local user."""

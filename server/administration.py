@@ -132,7 +132,10 @@ class Administration:
         return readiness_blockers(cluster.status, self._target_lsns)
 
     def _count_processes(self) -> dict[str, int]:
-        """Returns the number of workers that accept new calls, for each worker-based service."""
+        """Returns how many workers are accepting new calls, keyed by service name.
+
+        Only services that run on connected workers are included.
+        """
         registry = self._node.registry
         processes = Counter(each.deployment for each in self._node.processes())
         return count_workers(registry.registry, registry.presence, processes)

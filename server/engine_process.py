@@ -1,6 +1,7 @@
-"""Connects a cluster node to the other engine processes on the same machine.
+"""Status reporting for a cluster node that is one of several engine processes on its machine.
 
-It publishes the node's status, and records whether the node has been drained.
+Each process periodically writes its health to shared memory, where the others can read it. It also
+records in a marker file whether it has been drained.
 """
 
 import asyncio
@@ -48,14 +49,17 @@ class EngineProcess:
         return self._machine.find_failing(self._name, Status.HEALTHY)
 
     async def run(self) -> None:
-        """Publishes the status until the task is cancelled."""
+        """Periodically updates this node's entry in ``MachineStatus``, until cancelled."""
         while True:
             self._machine.report(self._name, self._read_status())
             self._record_drain()
             await asyncio.sleep(ENGINE_REPORT_MS / 1000)
 
     def close(self) -> None:
-        """Updates the drain marker, and drops the node's components before they are closed."""
+        """Updates the ``DRAINED`` marker file one last time during shutdown.
+
+        From then on, the node is reported as not serving, and its components can safely be closed.
+        """
         self._record_drain()
         self.context = None
 

@@ -1,4 +1,7 @@
-"""Restores an empty standalone node from a backup, or checks that it may start without data."""
+"""Backup handling for a standalone node that starts with no data.
+
+The node either restores a backup, or verifies that it isn't overlooking one by starting empty.
+"""
 
 import os
 from collections.abc import Callable
@@ -19,7 +22,10 @@ def has_data(config: Config) -> bool:
 
 
 def needs_preparation(config: Config) -> bool:
-    """Returns whether this is an empty single node with a snapshot store to check."""
+    """Returns whether ``prepare_single_node`` has to run before the node starts.
+
+    It does if the node is standalone, has no data yet, and has a snapshot store configured.
+    """
     has_store = config.cluster.restore_from is not None or config.snapshots.destination is not None
     return has_store and not config.is_clustered and not has_data(config)
 

@@ -1,4 +1,4 @@
-"""The dependencies that a node takes from its host process, which embedders can replace."""
+"""Dependency injection for a node, so that tests and embedding programs can replace its parts."""
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -21,12 +21,12 @@ class HostProcess(msgspec.Struct, frozen=True):
     """The parts of a node that an embedding program can replace. The defaults suit a server.
 
     Attributes:
-        make_thread: Creates a thread with the given name.
-        storage: Replaces the data directory from the configuration.
-        services: The services in this process, keyed by the host in their URLs.
-        is_embedded: Whether the process operates the node itself, and so needs no admin socket.
+        make_thread: Creates a single-threaded executor with the given name.
+        storage: The storage to use instead of the configured data directory.
+        services: The services that run in this process, keyed by the hostname in their URLs.
+        is_embedded: Whether the node runs inside an application, and so needs no admin socket.
         sibling_sockets: The admin sockets of the other engine processes behind the same ports.
-        machine: The status of these processes, if they belong to a cluster of several machines.
+        machine: The status table shared with those processes, in a multi-machine cluster.
     """
 
     clock: Clock = msgspec.field(default_factory=SystemClock)
@@ -41,5 +41,8 @@ class HostProcess(msgspec.Struct, frozen=True):
 
     @property
     def has_operators(self) -> bool:
-        """True if the node isn't embedded in a program, and uses the configured data directory."""
+        """Whether the node is a regular server, which needs admin tools such as the Unix socket.
+
+        This is False if the node is embedded in an application or uses injected storage.
+        """
         return self.storage is None and not self.is_embedded

@@ -44,7 +44,7 @@ _HEALTH_PATHS = ("/health", *HEALTH_PATHS)
 
 
 class Guarded(Application, Protocol):
-    """An application that inspects each request before its body arrives."""
+    """An HTTP application that can reject a request by its headers, before the body is read."""
 
     def on_head(self, exchange: Exchange) -> None:
         """Called when a request's headers arrive. It may respond without waiting for the body."""
@@ -82,7 +82,10 @@ class HttpListeners:
         self.gates: dict[Listener, Authenticator] = {}
 
     def is_wanted(self, name: Listener) -> bool:
-        """Returns whether a listener is reachable from outside this process."""
+        """Returns whether the given listener should open a network port.
+
+        This is always True here. A subclass can override it to run a node without some ports.
+        """
         return True
 
     @property
@@ -179,7 +182,10 @@ class HttpListeners:
             self._socket_keeper = asyncio.create_task(keeping, name="admin.socket")
 
     def socket_path(self) -> str:
-        """Returns the Unix socket's stable path, which may be a link, or an empty string."""
+        """Returns the path of ``admin.sock``, or an empty string if the socket isn't open.
+
+        The path may be a symlink, and stays valid if the socket has to be recreated elsewhere.
+        """
         if self._socket is None or self._socket_server is None:
             return ""
         return str(self._socket.path)
@@ -267,7 +273,7 @@ def _in_use(name: Listener, address: Address, error: OSError) -> AddressInUse:
 
 
 def open_certificate(tls: TlsConfig) -> "CurrentContext | None":
-    """Loads the certificate for the ports, if one is configured.
+    """Loads the TLS certificate for the HTTP listeners, or returns None if TLS isn't configured.
 
     Raises:
         InvalidConfiguration: a setting is missing, or a file can't be used.

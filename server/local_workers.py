@@ -1,7 +1,7 @@
-"""The workers that a node starts and supervises: ``perdure up shop.py``.
+"""Worker subprocesses for a node that is started with a program, as in ``perdure up shop.py``.
 
-They are separate processes, so neither a crash in user code nor a blocked event loop affects the
-engine. They connect to the node's Unix socket.
+Handlers run in separate processes, so neither a crash in user code nor a blocked event loop affects
+the engine. The node supervises these workers, and they connect to its Unix socket.
 """
 
 import os
@@ -27,7 +27,7 @@ PROCESSES_MAX = 4
 
 
 class HandlerOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """Options for the program whose workers run alongside a node."""
+    """Specifies which user program a node runs in its worker subprocesses, and how to run it."""
 
     program: str
     # The number of workers. The default is one per CPU, up to ``PROCESSES_MAX``.
@@ -49,9 +49,10 @@ def _usable_cpus() -> int:
 
 
 class LocalWorkers:
-    """The workers that a node supervises.
+    """Tracks a node's worker subprocesses and whether they have connected to it.
 
-    It is created before the node, so that the node isn't reported as ready until they connect.
+    This object is created before the node, so that the readiness check can fail until a worker has
+    connected.
     """
 
     def __init__(self, options: HandlerOptions) -> None:
@@ -61,7 +62,10 @@ class LocalWorkers:
         self._connected: ConnectedWorkers | None = None
 
     def start(self, group: WorkerGroup, connected: "ConnectedWorkers") -> None:
-        """Starts the workers in ``group``, which appear in ``connected`` once they are up."""
+        """Launches the processes in ``group``.
+
+        ``connected`` is the node's table of connected workers, which shows when they are up.
+        """
         self.group, self._connected = group, connected
         group.start()
 
@@ -84,7 +88,10 @@ class LocalWorkers:
 
 
 def start_local_workers(node: "Node", workers: LocalWorkers, clock: Clock) -> None:
-    """Starts a node's workers. The node must already be running."""
+    """Launches the user's program in ``perdure run`` subprocesses that connect to ``node``.
+
+    The node must already be running, because the workers need its Unix socket.
+    """
     options = workers.options
     command = [sys.executable, "-P", "-m", "perdure", "run", options.program]
     command += ["--connect", f"unix:{node.socket_path()}", *options.worker.to_arguments()]

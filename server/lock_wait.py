@@ -20,10 +20,11 @@ LOCK_POLL_MS = 50
 
 
 def wait_until_unlocked(folder: Path, timeout_ms: int) -> bool:
-    """Waits until no other process holds the lock on a folder, or until the timeout.
+    """Waits up to ``timeout_ms`` for another process to release the lock on a data directory.
 
-    The caller then takes the lock as usual, which reports a folder that is still in use. Returns
-    False if a signal has asked this process to stop in the meantime.
+    Returns False if a stop signal interrupts the wait, and True otherwise, even after a timeout.
+    This doesn't acquire the lock, so if it is still held, the caller's own attempt fails with the
+    usual error.
     """
     if not timeout_ms or (conflict := _find_conflict(folder)) is None:
         return True

@@ -22,7 +22,9 @@ DRAINED = "DRAINED"
 
 
 def machine_configs(config: Config, count: int) -> list[Config]:
-    """Returns the configuration of each process, without changing the data directory.
+    """Derives a configuration for each engine process on a machine that belongs to a cluster.
+
+    Nothing is written to disk.
 
     Raises:
         InvalidConfiguration: the derived names or ports are invalid, or ``count`` omits a process
@@ -110,7 +112,7 @@ def _check_overlap(configs: list[Config]) -> None:
 
 
 def _check_omitted(config: Config, count: int) -> None:
-    """Checks that ``count`` includes every engine process whose data may still be needed."""
+    """Refuses to lower the process count if that would drop a node that hasn't been drained."""
     needed = {number: name for number, name in _find_needed(config).items() if number > count}
     if needed:
         drains = " and ".join(f"`perdure nodes remove {name} --drain`" for name in needed.values())

@@ -29,10 +29,11 @@ class Status(IntFlag):
 
 
 class MachineStatus:
-    """A table with one slot per process, which must be created before forking.
+    """A table in shared memory that holds the latest ``Status`` of each engine process.
 
-    A slot is a single aligned word, so it needs no lock. It holds the time of the last report and
-    the status, or 0 while the process isn't running.
+    Create it before forking, so that every process inherits the mapping. Each entry is one aligned
+    64-bit word, so no lock is needed. The word packs the status with the time it was reported, and
+    is 0 while the process isn't running.
     """
 
     def __init__(self, names: Sequence[str], clock: Clock) -> None:
@@ -49,7 +50,11 @@ class MachineStatus:
         self._slots[self.names.index(name)] = 0
 
     def find_failing(self, own: str, check: Status) -> str:
-        """Returns why a process other than ``own`` fails a check, or an empty string."""
+        """Checks that every process except the one named ``own`` reports the status ``check``.
+
+        Returns a message about the first one that doesn't, such as "engine process a-p2 is not
+        ready", or an empty string if they all do.
+        """
         for name, slot in self._others(own):
             if not slot:
                 return f"engine process {name} is not running"
@@ -77,7 +82,10 @@ class MachineStatus:
 
 
 class Siblings:
-    """Reports the status of a machine's other engine processes to one process's ``NodeHealth``."""
+    """A view of ``MachineStatus`` that excludes the current process.
+
+    ``NodeHealth`` uses it to include the machine's other engine processes in its health checks.
+    """
 
     def __init__(self, machine: MachineStatus, own: str) -> None:
         self._machine = machine

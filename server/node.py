@@ -41,7 +41,7 @@ SENDS_END_MS = 500
 
 
 class SupervisedWorkers(WorkerHealth, Protocol):
-    """The workers of a node that was started with a program."""
+    """The interface through which a ``Node`` monitors and stops its own worker subprocesses."""
 
     # None until the workers are started, which happens after the node has started.
     group: "WorkerGroup | None"
@@ -187,7 +187,7 @@ class Node:
 
     @property
     def programs(self) -> "ConnectedPrograms":
-        """The programs whose workers connect to this node."""
+        """The components that manage workers connected to this node, created on first use."""
         return self.components.programs.get()
 
     @property

@@ -1,4 +1,8 @@
-"""Imports modules ahead of their first use: in a thread, or before engine processes are forked."""
+"""Eager loading of modules that are otherwise imported lazily.
+
+A node imports them in a background thread while it is already serving calls. The supervisor imports
+them before forking, so that the engine processes share the memory.
+"""
 
 import gc
 from collections.abc import Iterable
@@ -14,7 +18,7 @@ CLUSTER_MODULES = (
 
 
 def preload(modules: Iterable[str]) -> None:
-    """Imports modules, and excludes their objects from all later garbage collections."""
+    """Imports ``modules``, then calls ``gc.freeze`` so that later collections skip them."""
     was_collecting = gc.isenabled()
     gc.disable()  # Imports leave almost no garbage, so collecting would only cost time.
     for name in modules:

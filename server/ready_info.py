@@ -1,4 +1,4 @@
-"""The addresses of a running node, and its startup log events."""
+"""Reports that a node has finished starting, both in the log and to the code that started it."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -41,7 +41,11 @@ def report_ready(
     authenticators: PortAuthenticators,
     fixed_settings: dict[str, str],
 ) -> ReadyInfo:
-    """Logs that the node has started, with warnings about exposed ports or a torn log tail."""
+    """Logs the ``node.started`` event and returns the node's ``ReadyInfo``.
+
+    Also warns if a port is exposed without authentication, or if the write-ahead log ended in an
+    incomplete write.
+    """
     boot = runtime.boot_statistics
     info = ReadyInfo(
         ingress_url=urls[Listener.INGRESS],

@@ -38,7 +38,7 @@ _Close = Callable[[], Awaitable[None] | None]
 
 
 class Shutdown:
-    """The callbacks that close whatever startup has opened so far."""
+    """Collects cleanup callbacks during startup, and runs them in ``StopStep`` order on exit."""
 
     def __init__(self) -> None:
         # True as soon as the node has been asked to stop, or to cancel its startup.

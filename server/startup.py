@@ -117,7 +117,7 @@ class NodeMetadata(msgspec.Struct, frozen=True):
 
 
 class _Stores(msgspec.Struct, frozen=True):
-    """The components that are loaded from the metadata."""
+    """Components set up before the partitions open, most of them loaded from the metadata store."""
 
     authenticators: PortAuthenticators
     registry: RegistryStore
@@ -129,7 +129,10 @@ class _Stores(msgspec.Struct, frozen=True):
 
 
 class LazyPrograms:
-    """Creates ``ConnectedPrograms`` on first use, so that nodes without workers never import it."""
+    """A lazy proxy for ``ConnectedPrograms``, so that nodes without workers never import it.
+
+    Only ``get`` creates the real object. Until then, the other methods return empty results.
+    """
 
     def __init__(self, make: "Callable[[], ConnectedPrograms]") -> None:
         self._make = make
@@ -291,9 +294,9 @@ class Startup:
     async def _serve_metrics(
         self, engine_process: "EngineProcess | None"
     ) -> "MetricsEndpoint | None":
-        """Opens the node's own port, so that /health responds while startup is waiting.
+        """Opens the health and metrics port early, so that probes are answered during startup.
 
-        Returns None for an embedded node, whose listeners never create the endpoint.
+        Returns None for an embedded node, which has no such port.
         """
         config = self._config
         metrics: MetricsEndpoint | None = None
@@ -346,7 +349,10 @@ class Startup:
         return NodeMetadata(cluster.registers, cluster.identity, cluster)
 
     async def _continue_split(self, registers: Registers) -> None:
-        """Runs this node's steps of a partition split, which may replace its tables and log."""
+        """Resumes this node's part in a partition split, if one is in progress.
+
+        This runs before the partitions open, because it may replace their tables and log on disk.
+        """
         from perdure.node.runtime.split_protocol import SplitParticipant
         from perdure.node.runtime.split_steps import NodeSplitSteps
 
@@ -414,7 +420,7 @@ class Startup:
         return rule_store, webhooks
 
     async def _open_snapshots(self, disk: Disk, metadata: NodeMetadata) -> "NodeSnapshots | None":
-        """Prepares snapshots, if the node takes or reads any."""
+        """Sets up the snapshot store and scheduler, or returns None if the node needs neither."""
         config = self._config
         has_snapshots = config.snapshots.destination is not None or config.is_clustered
         if not has_snapshots or not isinstance(self._storage, FolderStorage):

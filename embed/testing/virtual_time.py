@@ -1,4 +1,7 @@
-"""Virtual time, which skips to the engine's next event whenever the program is idle."""
+"""Virtual time for tests, so that sleeps, timeouts and retry delays finish without a real wait.
+
+Whenever the event loop is idle, the clock jumps ahead to the next timer or engine event.
+"""
 
 import asyncio
 import selectors
@@ -20,7 +23,7 @@ _TURNS_BETWEEN_POLLS = 16
 
 
 class VirtualClock:
-    """The system clock plus all skipped time. Implements ``core.clock.Clock``."""
+    """A ``core.clock.Clock`` that runs in real time, but can also be fast-forwarded."""
 
     def __init__(self) -> None:
         self._system = SystemClock()
@@ -38,16 +41,17 @@ class VirtualClock:
         return round(self._skipped_s * 1000)
 
     def skip(self, seconds: float) -> None:
-        """Moves the time forward."""
+        """Fast-forwards the clock by ``seconds``. Negative values are ignored."""
         self._skipped_s += max(seconds, 0.0)
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop that takes its time from a ``VirtualClock``.
+    """An event loop that fast-forwards a ``VirtualClock`` instead of sleeping until a timer is due.
 
-    ``is_working`` returns whether work that takes real time is in progress outside the loop. When
-    the loop is idle, ``on_idle`` receives the number of seconds until the next timer. It returns
-    False if the loop has to wait in real time.
+    No time is skipped while ``is_working()`` is true, which means that real work is in progress
+    outside the loop. Otherwise, the loop skips short waits by itself. Before a longer wait, it
+    calls ``on_idle`` with the seconds until the next timer, or None if there is no timer. The loop
+    only sleeps if that call returns False.
     """
 
     def __init__(

@@ -1,4 +1,7 @@
-"""The results of applying a command: actions for the leader, and an outcome for the proposer.
+"""The results of applying a command: actions and an outcome.
+
+An action tells the leader to do something outside the state machine, such as starting an attempt.
+The outcome is the return value for the code that proposed the command.
 
 Actions are only hints. Followers ignore them, and a new leader finds the same work in the tables,
 so nothing is lost if a leader fails before performing an action.
@@ -20,7 +23,10 @@ from perdure.engine.tables.schedules import RunStatus
 
 
 class StartAttempt(msgspec.Struct, frozen=True):
-    """Tells the leader to start an attempt in ``session``, skipping any retry delay."""
+    """Tells the leader to start an attempt of the invocation, skipping any retry delay.
+
+    The attempt's effects are tagged with ``session``, so that outdated ones can be ignored.
+    """
 
     id: InvocationId
     session: int
@@ -29,7 +35,10 @@ class StartAttempt(msgspec.Struct, frozen=True):
 
 
 class QueueChanged(msgspec.Struct, frozen=True):
-    """The invocation has moved to another queue of the ``invoked`` index."""
+    """Tells the leader that an invocation now waits for its next attempt in a different queue.
+
+    The queues are stored in the ``invoked`` index.
+    """
 
     id: InvocationId
 
@@ -52,14 +61,17 @@ class FinishAttempt(msgspec.Struct, frozen=True):
 
 
 class PermitGranted(msgspec.Struct, frozen=True):
-    """A pool allows the running attempt to retry a step."""
+    """Tells the leader that a pool's rate limit now allows the invocation to retry a step."""
 
     id: InvocationId
     pool: str
 
 
 class NotificationsAppended(msgspec.Struct, frozen=True):
-    """Tells the leader to send new notifications to the running attempt, if there is one."""
+    """Tells the leader that new completions or signals were added to an invocation's journal.
+
+    The leader forwards them to the running attempt, if there is one.
+    """
 
     id: InvocationId
     journal_length: int
@@ -85,13 +97,13 @@ class InvocationEnded(msgspec.Struct, frozen=True, eq=False):
 
 
 class SetTimer(msgspec.Struct, frozen=True):
-    """A timer was stored in ``timers`` or ``expiries``."""
+    """Tells the leader that a timer was stored, so that it can wake up when the timer is due."""
 
     key: bytes
 
 
 class SendMessage(msgspec.Struct, frozen=True):
-    """A message to another partition was stored in the outbox."""
+    """Tells the leader to deliver a new outbox message to another partition."""
 
     partition: int
     sequence: int
@@ -105,7 +117,10 @@ class MessageApplied(msgspec.Struct, frozen=True):
 
 
 class ScanLostCalls(msgspec.Struct, frozen=True):
-    """Tells the leader to propose ``RequestResults``, because a partition has lost records."""
+    """Tells the leader to look for invocations whose calls may be affected by data loss.
+
+    The leader then proposes ``RequestResults`` commands to ask for the missing results again.
+    """
 
 
 class ScanPools(msgspec.Struct, frozen=True):
@@ -133,7 +148,10 @@ class WorkflowDropped(msgspec.Struct, frozen=True):
 
 
 class ScheduleDue(msgspec.Struct, frozen=True):
-    """A schedule's next wake-up time was stored in ``schedule_times``."""
+    """Tells the leader that a schedule has a new wake-up time, which may be in the future.
+
+    ``key`` identifies the row in the ``schedule_times`` table.
+    """
 
     key: bytes
 
@@ -145,7 +163,7 @@ class ScheduleChanged(msgspec.Struct, frozen=True):
 
 
 class RunCounted(msgspec.Struct, frozen=True):
-    """The status of a schedule's run has changed."""
+    """A run of a schedule has reached ``status``. Used only for statistics."""
 
     status: RunStatus
 
@@ -221,7 +239,7 @@ Action = (
 
 
 class OperatorResult(Enum):
-    """Result of an operator's request."""
+    """The outcome of an administrative command, such as ``Cancel``, ``Purge`` or ``Rerun``."""
 
     DONE = "done"
     ACCEPTED = "accepted"
@@ -237,7 +255,7 @@ class OperatorResult(Enum):
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """The call was accepted."""
+    """The outcome of a call that created a new invocation or joined a shared one."""
 
     # The scheduled start time, or 0 to start immediately.
     execute_at_ms: int
@@ -246,7 +264,7 @@ class Accepted(msgspec.Struct, frozen=True):
 
 
 class Existing(msgspec.Struct, frozen=True):
-    """An invocation with this id already exists."""
+    """The outcome of a duplicate call: an invocation with the same ID already exists."""
 
     execute_at_ms: int
     # The result and its expiry time are set only if the invocation has completed.
@@ -269,7 +287,7 @@ class Rejected(msgspec.Struct, frozen=True):
 
 
 class Recorded(msgspec.Struct, frozen=True, gc=False):
-    """An attempt's effects were recorded."""
+    """The outcome of a successful ``Effects`` command, which locates its new journal entries."""
 
     # The journal index of each appended command or step result, in order.
     indices: tuple[int, ...]
@@ -281,11 +299,14 @@ class Recorded(msgspec.Struct, frozen=True, gc=False):
 
 
 class Stale(msgspec.Struct, frozen=True):
-    """The effects were ignored, because their session has ended."""
+    """The outcome of an ``Effects`` command that was ignored because its attempt is outdated."""
 
 
 class NoOutput(msgspec.Struct, frozen=True):
-    """The attempt ended without an Output in the journal, so it failed."""
+    """The outcome of an ``Effects`` command that ends an attempt without a result.
+
+    The journal has no Output entry, so the attempt counts as failed.
+    """
 
     recorded: Recorded
 

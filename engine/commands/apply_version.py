@@ -25,11 +25,11 @@ APPLY_VERSION = max(VERSIONS)
 """The latest version that this release supports."""
 
 ALL_DROP_WORKFLOWS = 2
-"""All replicas drop the state of a workflow whose run isn't retained."""
+"""Every replica deletes a workflow's state on completion, unless it has a retention period."""
 EARLY_SIGNALS = 2
-"""Signals for an invocation that hasn't started are kept."""
+"""A signal that arrives before its invocation has started is kept instead of being dropped."""
 SEEDS_BY_TIME = 2
-"""The random seed also depends on the time of acceptance."""
+"""An invocation's random seed depends on when the call was accepted, as well as on its ID."""
 RESULTS_HAVE_TYPES = 2
 """Results have the content type that their handler declared."""
 COMPARES_TABLES = 2
@@ -40,9 +40,9 @@ OPERATORS_COMPLETE_PROMISES = 2
 FLOW_CONTROL = 3
 """Invocations have scopes and limit keys, and rules limit how many run at the same time."""
 SCHEDULES = 3
-"""Schedules start invocations."""
+"""Partitions store schedules, and call their handlers at the planned times."""
 STREAMS = 3
-"""Streams store what services publish."""
+"""Partitions store streams, which handlers can write to while clients read them."""
 RULE_SET = 3
 """Partitions receive the cluster's rules, including hooks, through ``AdoptRules``."""
 
@@ -63,13 +63,13 @@ CONNECTED_HANDLERS = 5
 STEP_OWNERS = 6
 """An invocation's row records the worker that is running its steps, and their progress."""
 SAMPLED_AWAITS = 6
-"""A suspended invocation watches only a sample of the results of a very large gather."""
+"""While suspended in a huge ``gather``, an invocation watches only a sample of its results."""
 STICKY_HOSTS = 6
 """A sticky invocation's row records its host, which ``Move`` can change."""
 CHUNKED_STATE = 6
 """Large state values in journals are stored as shared chunks."""
 INVOKED_INDEX = 6
-"""Invoked invocations are indexed and counted by handler."""
+"""The ``invoked`` index lists and counts each handler's ready, running and failing invocations."""
 LABELS = 6
 """Invocations have labels, which are indexed, and deadlines."""
 RUNS = 6
@@ -77,18 +77,21 @@ RUNS = 6
 UNIQUE_KEYS = 6
 """Calls with a unique key join or replace the invocation that holds it."""
 DECLARED_LIMITS = 6
-"""A rule records the services that declare it."""
+"""A limit that is declared in code records which services declared it."""
 POOL_HOLDS = 6
-"""An attempt can put a shared pool on hold."""
+"""A handler can temporarily stop a shared pool from starting invocations, with ``HoldBack``."""
 ERASURE = 6
 """Invocations can be erased, and all nodes scrub their files afterwards."""
 INCREMENTAL_SNAPSHOTS = 6
-"""All nodes read and prune snapshots that share packs of rows."""
+"""All nodes can read and prune incremental snapshots, which reuse files from earlier ones."""
 
 INSPECT_PERMISSION = 7
 """All nodes can read grants that list the ``inspect`` permission."""
 LIFECYCLE = 7
-"""Cancellations and outcomes are stored, and the transition table governs all resources."""
+"""An invocation's row records any cancellation request, and how the invocation ended.
+
+The lifecycle's transition table determines which resources each status change takes or releases.
+"""
 ACCOUNTED_CALLS = 7
 """A call that shares an invocation is deduplicated for as long as the invocation is retained."""
 REUSABLE_WORKFLOWS = 7
@@ -96,9 +99,15 @@ REUSABLE_WORKFLOWS = 7
 COMPLETE_ERASURE = 7
 """Erasure reaches every table that holds users' data."""
 TRIGGER_OPTIONS = 7
-"""A schedule starts a queued run's deadline when it makes the call, and tracks unique keys."""
+"""Schedules support deadlines and unique keys on the calls that they make.
+
+The deadline of a queued run counts from when the call is made, not from when the run was queued.
+"""
 TIMED_KEYS = 7
-"""All nodes use the timestamp in a client's timed idempotency key as the start of the uuid."""
+"""If an idempotency key embeds a timestamp, the invocation's UUID starts with that timestamp.
+
+This keeps new rows adjacent on disk. Older releases derive a different ID from the same key.
+"""
 WORKER_HEARTBEATS = 7
 """All nodes forward the heartbeats of workers whose event loop is blocked."""
 HOST_QUEUES = 7
@@ -112,7 +121,7 @@ CODE_MOVES = 7
 SPLITS_IN_PLACE = 7
 """All nodes take part in ``perdure cluster split``."""
 HANDLER_TIMERS = 7
-"""The timers of invocations are queued by handler."""
+"""Invocation timers are stored in a separate queue for each handler."""
 PACKED_ROWS = 7
 """All nodes can read table files whose rows are packed into compressed blocks."""
 ATTEMPT_HISTORIES = 7

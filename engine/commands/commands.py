@@ -88,7 +88,11 @@ class ClaimKey(msgspec.Struct, frozen=True, array_like=True, tag=68, gc=False):
 
 
 class Effects(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """Applies an attempt's effects in order. ``pin`` is stored with the first journal entry."""
+    """Records what a running attempt has done, such as adding journal entries or suspending.
+
+    The effects are applied in order, unless ``session`` shows that the attempt is outdated. ``pin``
+    identifies the deployment running the attempt, and is stored with its first journal entry.
+    """
 
     id: InvocationId
     session: int
@@ -122,7 +126,7 @@ class SignalOnce(msgspec.Struct, frozen=True, array_like=True, tag=67, gc=False)
 
 
 class Complete(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """Delivers a result to the caller identified by ``sink``."""
+    """Delivers a callee's result to the caller that awaits it. ``sink`` is the return address."""
 
     sink: CallerSink
     # The notification to store in the journal. For a schedule, this is a single byte with the
@@ -132,9 +136,9 @@ class Complete(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class Attach(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """Requests the result of an invocation for a caller.
+    """Asks for an existing invocation's result to be sent to the return address ``sink``.
 
-    Without ``wait``, the caller gets an empty completion if there is no result yet.
+    If there is no result yet and ``wait`` is false, an empty completion is sent instead.
     """
 
     id: InvocationId
@@ -237,17 +241,21 @@ class Pause(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
 
 
 class CurrentOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The flow control options and labels that an invocation would get if it were called now."""
+    """The flow control options and labels that a new call to the handler would get.
+
+    ``Restart`` and ``Rerun`` use them in place of the original invocation's values.
+    """
 
     flow: FlowControl | None
     labels: Labels
 
 
 class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
-    """Runs a completed invocation again as ``new_id``, with its journal up to ``from_index``.
+    """Copies a completed invocation's journal up to ``from_index``, and runs it as ``new_id``.
 
-    Both ids are in the same partition. If ``pin`` is None, the new invocation inherits the old pin,
-    or is unpinned if only the Input is retained. See ``Rerun`` for the other fields.
+    Both IDs belong to the same partition. ``pin`` selects the deployment. If it is None, the
+    original deployment is kept, unless only the input is copied, in which case the new invocation
+    is unpinned. The other fields are as in ``Rerun``.
     """
 
     id: InvocationId
@@ -261,7 +269,7 @@ class Restart(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
 
 
 class Rerun(msgspec.Struct, frozen=True, array_like=True, tag=57, gc=False):
-    """Reruns an invocation, retaining the start of its journal."""
+    """Starts a new run of an invocation, which replays the first ``cut`` journal entries."""
 
     id: InvocationId
     # Identifies the run to repeat.
@@ -299,7 +307,7 @@ class DataLoss(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
 
 
 class PeerDataLoss(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=False):
-    """Notifies the receiver that ``partition`` has lost records."""
+    """A message from ``partition`` to another partition, announcing that it lost log records."""
 
     partition: int
     # If true, the message instead acknowledges the receiver's own loss.
@@ -322,10 +330,10 @@ class RequestResults(msgspec.Struct, frozen=True, array_like=True, tag=19, gc=Fa
 
 
 class RequestResult(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
-    """Like ``Attach``, for a caller that may have received the result already.
+    """Asks again for an invocation's result, because data loss may have swallowed the reply.
 
-    ``call`` creates the invocation if it doesn't exist. Without ``call``, the caller is informed
-    that the invocation was lost.
+    This works like ``Attach``. If the invocation itself no longer exists, it is recreated from
+    ``call``. If ``call`` is None, the caller gets a ``CallLost`` failure instead.
     """
 
     id: InvocationId

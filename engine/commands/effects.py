@@ -10,7 +10,10 @@ from perdure.engine.tables.journal import AttemptFailure, CallInfo
 
 
 class Append(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
-    """Appends a service's command to the journal. ``call`` is set for Call and OneWayCall."""
+    """Appends an entry to the journal for an operation that the handler has performed.
+
+    ``call`` is set if the operation calls another handler (Call or OneWayCall).
+    """
 
     type_code: int
     payload: bytes
@@ -18,7 +21,10 @@ class Append(msgspec.Struct, frozen=True, array_like=True, tag=0, gc=False):
 
 
 class CompleteRun(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """The service has proposed a step's result. ``payload`` is the notification to store."""
+    """Records the result of a step, which the service protocol calls a "run".
+
+    ``payload`` is the encoded completion to append to the journal.
+    """
 
     completion_id: int
     payload: bytes
@@ -43,7 +49,7 @@ class End(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
 
 
 class Fail(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """The invocation ends with this failure, regardless of its journal."""
+    """Fails the invocation permanently, even if its journal already contains an output."""
 
     failure: Failure
     event: AttemptFailure | None = None
@@ -88,7 +94,10 @@ class BackOff(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
 
 
 class Attempted(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
-    """Reports the session's attempt count for hook events. Only logged if hooks exist."""
+    """Carries the number of attempts so far, so that hook events can include it.
+
+    The leader logs this effect only if hooks are configured.
+    """
 
     attempts: int
     # The latest failure. It is set only to trigger the ``retrying`` event.
@@ -127,13 +136,19 @@ class HoldBack(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
 
 
 class RequestPermit(msgspec.Struct, frozen=True, array_like=True, tag=16, gc=False):
-    """Requests a permit to retry a step. Ignored unless the invocation belongs to the pool."""
+    """Asks for permission to retry a step, which is subject to the rate limit of ``pool``.
+
+    Ignored unless the invocation belongs to the pool.
+    """
 
     pool: str
 
 
 class RecordAttempt(msgspec.Struct, frozen=True, array_like=True, tag=17, gc=False):
-    """Adds an attempt to the history of a step, or of the handler if ``completion`` is 0."""
+    """Adds a failed or interrupted attempt to the invocation's attempt history.
+
+    ``completion`` is the completion ID of the step, or 0 for an attempt of the handler itself.
+    """
 
     completion: int
     step: str

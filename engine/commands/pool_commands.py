@@ -18,7 +18,11 @@ class RefreshPools(msgspec.Struct, frozen=True, array_like=True, tag=25, gc=Fals
 
 
 class AcquireSlot(msgspec.Struct, frozen=True, array_like=True, tag=26, gc=False):
-    """Requests a slot from a shared pool's home partition."""
+    """Requests a slot in a shared pool for the invocation ``id``.
+
+    It is sent to the partition that stores the pool (its "home"), which replies with
+    ``SlotDecision``.
+    """
 
     id: InvocationId
     ticket: int
@@ -58,9 +62,10 @@ class SlotDecision(msgspec.Struct, frozen=True, array_like=True, tag=28, gc=Fals
 
 
 class ForgetMembers(msgspec.Struct, frozen=True, array_like=True, tag=29, gc=False):
-    """Tells shared pools to forget all members from ``partition`` after data loss.
+    """Discards all shared pool slots held or requested by the invocations in ``partition``.
 
-    That partition then registers its running and waiting invocations again.
+    That partition sends this after data loss, and then registers its running and waiting
+    invocations again.
     """
 
     partition: int

@@ -29,7 +29,10 @@ class CreateStream(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=Fals
 
 
 class Producer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An idempotent producer. Its sequence numbers restart at 0 in each epoch."""
+    """Identifies an append by its writer and sequence number, so that retries are deduplicated.
+
+    Sequence numbers restart at 0 in each epoch.
+    """
 
     name: str
     epoch: int
@@ -113,7 +116,7 @@ class TrimStream(msgspec.Struct, frozen=True, array_like=True, tag=47, gc=False)
 
 
 class ForkStream(msgspec.Struct, frozen=True, array_like=True, tag=48, gc=False):
-    """Asks a source stream to register a fork and report what the fork inherits."""
+    """Asks the stream being forked to register the new fork and reply with ``ForkDecision``."""
 
     fork: str
     # The fork's stream number.
@@ -124,7 +127,10 @@ class ForkStream(msgspec.Struct, frozen=True, array_like=True, tag=48, gc=False)
 
 
 class ForkDecision(msgspec.Struct, frozen=True, array_like=True, tag=49, gc=False):
-    """The source's response to ``ForkStream``. The fork is created only if ``result`` is DONE."""
+    """The reply to ``ForkStream``, with the properties and content that the fork inherits.
+
+    The fork is created only if ``result`` is ``StreamResult.DONE``.
+    """
 
     fork: str
     number: int
@@ -138,7 +144,7 @@ class ForkDecision(msgspec.Struct, frozen=True, array_like=True, tag=49, gc=Fals
 
 
 class ReleaseFork(msgspec.Struct, frozen=True, array_like=True, tag=50, gc=False):
-    """Notifies a source stream that one of its forks has been deleted."""
+    """Tells the stream ``source`` that a fork was deleted and no longer needs its data."""
 
     source: str
     fork: str
@@ -183,7 +189,7 @@ class StreamOutcome(msgspec.Struct, frozen=True):
 
 
 class Published(msgspec.Struct, frozen=True):
-    """Outcomes of a record's appends and extensions, in order."""
+    """The outcome of ``Publish``: one ``StreamOutcome`` per append or extension, in order."""
 
     outcomes: tuple[StreamOutcome, ...]
 

@@ -76,7 +76,10 @@ def check_not_for_engine_processes(base_dir: Path) -> None:
 
 
 def process_configs(config: Config, count: int) -> list[Config]:
-    """Returns each engine process's configuration, for a standalone or a clustered machine.
+    """Returns one configuration for each of the ``count`` engine processes to start.
+
+    This covers every case: a single process, a standalone machine with several processes, and a
+    machine that belongs to a cluster.
 
     Raises:
         InvalidConfiguration: ``count`` is incompatible with the data directory or the settings.
@@ -118,10 +121,12 @@ def prepare_engine_processes(config: Config, count: int, entropy: Entropy) -> li
 
 
 def engine_configs(config: Config, count: int) -> list[Config]:
-    """Returns each engine process's configuration, without changing the data directory.
+    """Derives a configuration for each engine process on a standalone machine.
+
+    Unlike ``prepare_engine_processes``, this writes nothing to disk.
 
     Raises:
-        InvalidConfiguration: see ``prepare_engine_processes``.
+        InvalidConfiguration: ``count`` is incompatible with the data directory or the settings.
     """
     _check(config, count)
     known = engine_process_count(config.base_dir)
@@ -155,7 +160,7 @@ def _check(config: Config, count: int) -> None:
 
 
 def _check_new(base: Path, count: int) -> None:
-    """Checks that the directory doesn't contain a single node's data.
+    """Raises ``InvalidConfiguration`` if ``base`` already holds data from a single-process server.
 
     ``worker-<n>`` directories are allowed, since an interrupted first start may have left them.
     """

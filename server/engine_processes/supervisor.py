@@ -38,7 +38,10 @@ ENGINE_RESTART_MS_MAX = 10_000
 
 
 Work = Callable[[Config, Callable[[ReadyInfo], None]], int]
-"""The main function of a forked engine process, which returns its exit code."""
+"""The main function of a forked engine process.
+
+It receives the process's configuration and an ``on_ready`` callback, and returns the exit code.
+"""
 
 # The exit code for failures that a restart may fix, such as the first process not being up yet.
 _TRANSIENT_FAILURE = 1
@@ -68,7 +71,7 @@ class _Engine(msgspec.Struct):
 
 
 class EngineSupervisor:
-    """Runs one engine process for each configuration."""
+    """Forks one engine process per configuration, and restarts crashed ones with a backoff."""
 
     def __init__(
         self,
@@ -135,7 +138,7 @@ class EngineSupervisor:
         return any(number in self._stop_signals for number in self._signals)
 
     def _forward_reports(self) -> None:
-        """Forwards diagnostic signals to every engine process."""
+        """Forwards any pending SIGUSR1 or SIGUSR2 (diagnostic dumps) to every engine process."""
         for number in REPORT_SIGNALS:
             while number in self._signals:
                 self._signals.remove(number)
@@ -143,7 +146,10 @@ class EngineSupervisor:
                     self._send(engine, number)
 
     def _wait(self, until: float | None = None) -> None:
-        """Waits for a signal, child output or ``until``, which defaults to the next restart."""
+        """Blocks until a signal arrives, a child writes to its pipe, or a deadline passes.
+
+        ``until`` is the deadline, in monotonic time. It defaults to the next scheduled restart.
+        """
         times = [engine.restart_at for engine in self._engines if engine.restart_at is not None]
         if until is not None:
             times = [until]
@@ -282,7 +288,10 @@ class EngineSupervisor:
 
     @staticmethod
     def _is_running(engine: _Engine, codes: list[int]) -> bool:
-        """Returns whether the process is running. If it just exited, adds its code to ``codes``."""
+        """Polls an engine process and returns whether it is still running.
+
+        If it has exited since the last poll, its exit code is appended to ``codes``.
+        """
         if engine.process is None:
             return False
         if (code := engine.process.poll()) is None:
@@ -305,7 +314,7 @@ def _read_path(kind: type, raw: object) -> object:
 
 
 class SharedPorts:
-    """The addresses that all engine processes listen on.
+    """Reserves the ports that the engine processes share through ``SO_REUSEPORT``.
 
     The supervisor keeps them bound, so that no other program can take them during a restart.
     """

@@ -24,7 +24,7 @@ _FOLDER = "audit"
 
 
 class HostProcess(Protocol):
-    """The host process's clock and thread factory."""
+    """The subset of ``server.host_process.HostProcess`` that the audit log needs."""
 
     @property
     def clock(self) -> Clock: ...

@@ -25,9 +25,10 @@ log = logger("access")
 def make_authenticators(
     config: Config, metadata: Registers, clock: Clock, entropy: Entropy, start: Start
 ) -> PortAuthenticators:
-    """Returns an authenticator for each port. Load their ``store`` before opening any port.
+    """Creates the authenticators for the ingress, admin and metrics ports.
 
-    ``start`` is used to spawn background tasks.
+    They know no API keys until the caller awaits ``store.load()`` on the result, which must happen
+    before the ports accept requests. ``start`` is used to spawn background tasks.
     """
     digests = FileDigests(metadata, config.node_name) if config.is_clustered else None
     if config.auth.access_file is None:

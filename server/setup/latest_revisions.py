@@ -1,6 +1,6 @@
-"""Keeps the registry's latest revisions up to date as workers connect and disconnect.
+"""Updates which revision of each service receives new calls, as workers come and go.
 
-The decisions are made in ``node/workers/stand_ins.py``. This module persists them.
+The policy is in ``node/workers/stand_ins.py``. This module writes its decisions to the registry.
 """
 
 import asyncio
@@ -18,10 +18,10 @@ log = logger("handlers")
 
 
 class LatestRevisions:
-    """Keeps each service's latest revision pointing at a program version that has workers.
+    """Keeps each service's "latest" revision pointing at code that some worker is running.
 
-    After a rollback, the older version becomes the latest revision. The newer version takes over
-    again if its workers reconnect.
+    For example, if a rollback replaces all v2 workers with v1 workers, v1 becomes the latest
+    revision. If v2 workers reconnect later, v2 takes over again.
     """
 
     def __init__(self, registry: RegistryStore, start_task: StartTask) -> None:
@@ -35,10 +35,10 @@ class LatestRevisions:
         start_task("handlers.reconnect", self._wait_for_workers())
 
     async def on_announced(self, deployment: Deployment) -> None:
-        """Updates the latest revisions for a worker of ``deployment`` that is about to connect.
+        """Recomputes the latest revisions, counting a new worker of ``deployment`` as connected.
 
-        The worker's version doesn't take over a service while a preferred version still has
-        workers.
+        This is called during the worker's handshake. Its deployment doesn't take over a service
+        from a preferred version that still has workers.
 
         Raises:
             MetadataConflict, MetadataUnavailable: The registry can't be written now.

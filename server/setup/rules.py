@@ -1,4 +1,4 @@
-"""Sets up the cluster rules on a node, along with incoming and outgoing webhooks."""
+"""Sets up a node's webhooks and its copy of the cluster-wide rules, such as limits and hooks."""
 
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -25,10 +25,10 @@ def add_schedule_service(
     process: tuple[Clock, Entropy],
     partitions: Callable[[], Sequence[LocalPartition]],
 ) -> None:
-    """Registers ``perdure.Schedules``.
+    """Adds the virtual object ``perdure.Schedules`` to the node's built-in services.
 
-    Each call runs in the partition that stores its schedule, so a local gateway is sufficient.
-    ``partitions`` is a function because the partitions aren't open yet.
+    Each call runs in the partition that stores its schedule, so it never has to reach another node.
+    ``partitions`` is a callable because the partitions are opened later in startup.
     """
 
     async def run(handler: str, call: Call) -> bytes:

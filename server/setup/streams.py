@@ -38,9 +38,11 @@ from perdure.node.webhooks.signatures import SigningKey
 
 
 class NodeStreams:
-    """Provides streams to a node's ingress, its services and other nodes.
+    """Wires up the components that let clients, handlers and other nodes read and write streams.
 
-    ``find_url`` returns the ingress URL, or an empty string if the ingress isn't listening yet.
+    The constructor registers the built-in stream services, and ``open`` connects them once the
+    partitions are running. ``find_url`` returns the ingress URL, or an empty string if the ingress
+    isn't listening yet.
     """
 
     def __init__(

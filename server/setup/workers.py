@@ -113,9 +113,10 @@ class ConnectedPrograms:
             workers.is_node_dead = cluster_runtime.is_node_dead
 
     def accept(self, process: WorkerInfo, is_local: bool) -> Callable[[asyncio.Transport], None]:
-        """Returns a callback that takes over a worker connection relayed by another node.
+        """Accepts a worker that connected to another node, which relays its connection to this one.
 
-        If ``is_local`` is true, the worker runs as that node's user and has no credentials.
+        Returns a callback to call with the connection's transport. ``is_local`` means that the
+        worker runs as the same OS user as the relaying node, and so needs no credentials.
 
         Raises:
             DeploymentNotFound: see ``ConnectEndpoint.accept``.
