@@ -162,7 +162,7 @@ class ConnectedPrograms:
             RightMissing: The caller lacks permission to serve or take over one of the services.
             PerdureError: The program can't be registered.
         """
-        self._runtime.gateway.check_version(CONNECTED_HANDLERS, "handlers that connect")
+        self._runtime.gateway.check_version(CONNECTED_HANDLERS, "connected workers")
         discovered = parse_manifest(bytes(announcement.manifest), announcement.sdk)
         names = {each.name for each in discovered.services}
         check_connect(caller, names)
