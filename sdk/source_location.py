@@ -16,7 +16,10 @@ _INSTALLED = ("/site-packages/", "/dist-packages/")
 
 
 def find_user_code() -> str:
-    """Returns a location such as ``shop.py:41 in buy``, or ``?`` if no user code is running."""
+    """Returns the location of the user code that called the SDK, such as ``shop.py:41 in buy``.
+
+    Returns ``?`` if there is no user code on the stack.
+    """
     frame = sys._getframe(1).f_back  # skip the caller, which is always SDK code
     while frame is not None:
         code = frame.f_code
@@ -34,7 +37,7 @@ def describe_line(frame: FrameType) -> str:
 
 
 def find_raising_line(error: BaseException) -> str:
-    """Returns the last line of user code in an error's traceback, or an empty string."""
+    """Returns the location of the innermost user code in an error's traceback, or "" if none."""
     found = ""
     trace = error.__traceback__
     while trace is not None:
@@ -92,7 +95,10 @@ def _describe(path: str, line: int, function: str) -> str:
 
 
 def find_waiting_line(tasks: Iterable[object]) -> str:
-    """Returns the source location of the first task that is waiting in user code."""
+    """Returns where the first of ``tasks`` with user code is waiting, as in ``shop.py:41 in buy``.
+
+    If none has a frame in user code, this returns "the handler", which fits in the same messages.
+    """
     for task in tasks:
         place: Any = task.get_coro() if isinstance(task, asyncio.Task) else None
         found = ""

@@ -1,7 +1,7 @@
-"""The access file, ``access.toml``: authentication modes, API keys and identity rules.
+"""Parses ``access.toml``, which configures authentication modes, API keys and identity rules.
 
 The file contains digests of API keys, never the keys themselves. Its entries take precedence over
-the ``access`` register.
+the settings made through the admin API, which are kept in the metadata store.
 """
 
 import tomllib

@@ -1,8 +1,8 @@
 """The audit log's line format, hash chain and verification.
 
 Each line is a JSON object whose ``chain`` field is the SHA-256 digest of the previous line, so
-changing, removing or inserting a line breaks the chain. No line protects the last one, so the head
-of the chain is also published outside the log.
+changing, removing or inserting a line breaks the chain. The last line has no successor to protect
+it, so its number and digest (the chain's *head*) are also published outside the log.
 """
 
 import re
@@ -23,7 +23,7 @@ DELETED = "delete_audit_lines"
 REDACTED = "redact_audit_line"
 ERASED_TEXT = "(erased)"
 SHOWN_VALUE_MAX = 200
-"""Request fields are truncated to this length in a subject."""
+"""The length to which a request's field values are truncated in the audit log."""
 PENDING_FILE = "pending-audit"
 """A file in the data directory that holds an ``AuditedRequest`` to record at the next startup."""
 REJECTED = "refused"
@@ -31,7 +31,7 @@ REJECTED = "refused"
 
 
 class AuditedRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """The caller, operation and subject of an audited request."""
+    """What the audit log records about a request: who performed which operation, and on what."""
 
     caller: str
     # The client's address.
@@ -114,16 +114,21 @@ def digest_of(line: bytes) -> str:
 
 
 def shown_forms(values: Sequence[str]) -> frozenset[str]:
-    """Returns every form in which the values can appear in a line's ``subject`` field.
+    """Returns the strings to search for when redacting ``values`` from the audit log.
 
-    Long values may be truncated when they are logged, so their truncated forms are included.
+    Long values may have been truncated when they were logged, so the result includes their
+    truncated forms as well as the values themselves.
     """
     long = (value for value in values if len(value) > SHOWN_VALUE_MAX)
     return frozenset({*values, *(f"{value[:SHOWN_VALUE_MAX]}…" for value in long)})
 
 
 def redact(data: bytes, erased: frozenset[str]) -> bytes:
-    """Removes erased values from a line, recording its original digest to preserve the chain."""
+    """Replaces the object keys and label values listed in ``erased`` with "(erased)" in a line.
+
+    A changed line keeps its original digest in ``was``, so that the hash chain still verifies.
+    Lines that contain none of the values, or can't be parsed, are returned unchanged.
+    """
     try:
         line = msgspec.json.decode(data, type=Line)
     except msgspec.DecodeError:

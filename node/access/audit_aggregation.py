@@ -29,7 +29,11 @@ class RepeatedEvents(Generic[E]):
         self._kinds: dict[Hashable, _Kind[E]] = {}
 
     def is_first(self, kind: Hashable, event: E, now_ms: int) -> bool:
-        """Returns whether the event should be logged now. Repeats are counted instead."""
+        """Returns True if the event is the first of its kind, and so should be logged now.
+
+        A repeat is counted for ``take_due`` instead. While ``kinds_max`` kinds are being tracked,
+        events of any new kind are dropped.
+        """
         known = self._kinds.get(kind)
         if known is not None:
             known.event = event

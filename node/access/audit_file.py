@@ -44,7 +44,7 @@ _READ_BYTES = 1 * MIB
 
 
 class AuditFiles:
-    """The only writer of a node's audit files."""
+    """Appends to, rotates and redacts a node's audit log files. It must be their only writer."""
 
     def __init__(
         self,
@@ -57,9 +57,10 @@ class AuditFiles:
     ) -> None:
         """Creates the writer without opening any file.
 
-        ``published`` is the most recently published head. The chain continues from there unless the
-        files extend beyond it, so later lines reveal whether the log was truncated or its last line
-        was changed. ``echo`` is called with every line that is written.
+        ``published`` is the head of the hash chain as last saved in the metadata store. New lines
+        are chained to it unless the files contain later lines. That way, verification still fails
+        if someone truncated the log or edited its last line while the node was down. ``echo`` is
+        called with every line that is written.
         """
         self.head = published
         self.folder = folder
@@ -94,13 +95,13 @@ class AuditFiles:
         return lines
 
     def redact(self, values: Sequence[str], now_ms: int) -> int:
-        """Removes erased values from all lines, and returns the number of changed lines.
+        """Redacts the given values in every file, and returns the number of changed lines.
 
         Before a file is rewritten, the new digests of its changed lines are appended to the log.
         The hash chain therefore still verifies if the node crashes partway through.
 
         Raises:
-            OSError: the disk is full, or failed.
+            OSError: the disk is full or has failed.
         """
         erased, count = shown_forms(values), 0
 
@@ -130,8 +131,9 @@ class AuditFiles:
     def _open(self) -> None:
         """Opens the newest file for appending after its last complete line.
 
-        If that line is not the log's head, a new file is started instead, because sequence numbers
-        are derived from file names.
+        If that line doesn't match ``self.head``, for example because the file was truncated, a new
+        file is started instead. Recovery derives sequence numbers from a file's name and line
+        count, so a file must not have gaps.
         """
         if self._file is not None:
             if self._file.is_at(self._path, self._size):

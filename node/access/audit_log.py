@@ -1,9 +1,9 @@
 """A node's audit log, which records what callers do through the admin API.
 
-A change doesn't proceed until its line is synced. Rejections and reads are logged in the
-background, and their repeats are coalesced. Shortly after each write, the head of the hash chain is
-published in a register and as a log event, so that truncating the log can be detected even if it
-happens while the node is down.
+A request that changes something doesn't proceed until its audit line is synced to disk. Rejected
+requests and reads are logged in the background, with repeats coalesced. Shortly after each write,
+the last line's number and digest (the *head* of the hash chain) are published to the metadata store
+and the server log. This makes truncation detectable, even if it happens while the node is down.
 """
 
 import asyncio
@@ -55,7 +55,7 @@ class AuditStatistics(msgspec.Struct, frozen=True):
 
 
 class AuditLog:
-    """Writes audit events in submission order, with one sync per batch."""
+    """Queues audit events and writes them in order on a thread, syncing once per batch."""
 
     def __init__(
         self,
@@ -92,7 +92,9 @@ class AuditLog:
     # --- Recording ------------------------------------------------------------------------------
 
     async def begin(self, audited: AuditedRequest) -> int:
-        """Records the start of a change, waits for the sync, and returns the sequence number.
+        """Records that a request is about to make a change, and waits until the line is on disk.
+
+        Returns the line's sequence number, which must be passed to ``end``.
 
         Raises:
             AuditUnwritable: the line can't be written, so the change must not be made.
@@ -104,7 +106,10 @@ class AuditLog:
         return await written
 
     def end(self, audited: AuditedRequest, number: int, status: int | None) -> None:
-        """Records the outcome of a change. ``status`` is None if the client disconnected."""
+        """Records the HTTP status of the request for which ``begin`` returned ``number``.
+
+        ``status`` is None if the client disconnected before the response.
+        """
         outcome = _DISCONNECTED if status is None else status
         self._append(replace(self._event(audited), of=number, outcome=outcome))
 
@@ -145,7 +150,7 @@ class AuditLog:
     # --- Reading --------------------------------------------------------------------------------
 
     async def run_reader(self, job: Callable[[], T]) -> T:
-        """Runs a job on the reader thread, so that it doesn't delay writes."""
+        """Runs a blocking read of the audit files on a thread that isn't used for writes."""
         return await run_in_executor(self._reader, job)
 
     @property
@@ -156,7 +161,11 @@ class AuditLog:
     # --- Publishing and closing -----------------------------------------------------------------
 
     async def run(self) -> None:
-        """Publishes the head and writes coalesced events until the log is closed."""
+        """Runs the log's background work until it is closed.
+
+        This publishes the head of the hash chain after new lines, writes the counts of repeated
+        events and, after a failed write, checks whether the disk has recovered.
+        """
         while not self._is_closed:
             with suppress(TimeoutError):
                 async with asyncio.timeout(AUDIT_AGGREGATION_MS / 1000):
@@ -251,7 +260,10 @@ class AuditLog:
 
 
 class HeadRegister:
-    """The register in which a node publishes its audit log's head. No other node writes to it."""
+    """Keeps the head of a node's audit hash chain in the metadata store, under ``audit/<node>``.
+
+    No other node writes to that key.
+    """
 
     def __init__(self, metadata: MetadataStore, node: str) -> None:
         self._metadata = metadata

@@ -71,7 +71,11 @@ OnHead = Callable[[Exchange], None]
 
 
 class Identities(Protocol):
-    """Identifies callers that have no API key. See ``Authenticator.admit`` for the errors."""
+    """Identifies callers by token, session cookie, client certificate or proxy headers.
+
+    ``IdentityRules`` implements this. Its methods raise the errors listed in
+    ``Authenticator.admit``.
+    """
 
     def hold(self, token: str, exchange: Exchange, on_head: OnHead) -> bool: ...
 
@@ -87,7 +91,7 @@ class Identities(Protocol):
 
 
 class KnownKey(msgspec.Struct, frozen=True):
-    """An API key secret's owner and expiry time."""
+    """The result of looking up an API key by digest: the caller it identifies, and its expiry."""
 
     caller: Caller
     expires_at_ms: int | None
@@ -119,7 +123,8 @@ class PortStatistics(msgspec.Struct, frozen=True):
     """Authentication statistics for one port."""
 
     port: Port
-    # See ``Authenticator.is_exposed``.
+    # True if other machines can use the port without credentials, unless the node's configuration
+    # explicitly allows that.
     is_exposed: bool
     # The number of requests with invalid credentials.
     refused: int
@@ -129,7 +134,8 @@ class Authenticator:
     """Authenticates the requests that arrive on one port.
 
     Args:
-        setting: The node's configured mode, which overrides the register unless it is ``AUTO``.
+        setting: The port's mode in the node's configuration. Unless it is ``AUTO``, it overrides
+            the mode in ``table``.
         table: Returns the current keys and authentication modes.
         is_local: Whether the port listens on a loopback address.
         sessions: Returns the cookie signing keys. None if browsers can't sign in on this port.
@@ -265,7 +271,11 @@ class Authenticator:
         return self.sign_in_user(self._table().by_digest[digest_of(key)].newest)
 
     def sign_in_user(self, content: bytes) -> str:
-        """Returns a session cookie value for an API key's digest or an encoded user."""
+        """Returns a signed session cookie value that expires after ``SESSION_MS``.
+
+        ``content`` says who has signed in. It is either an API key's digest or a JSON-encoded
+        ``SignedIn`` user.
+        """
         assert self._sessions is not None
         return sign(content, self._sessions(), self._clock.now_ms() + SESSION_MS)
 
@@ -406,7 +416,11 @@ def check_permission(
     handler: str | None = None,
     key: str | None = None,
 ) -> None:
-    """Raises ``RightMissing`` unless ``Caller.may`` allows access to the target."""
+    """Raises ``RightMissing`` unless the caller has the permission for the given target.
+
+    Passing None for ``service``, ``handler`` or ``key`` requires the permission for all services,
+    handlers or objects, respectively.
+    """
     if caller.may(permission, service, handler, key):
         return
     require_any_target(caller, permission)
@@ -418,7 +432,10 @@ def check_permission(
 
 
 def require_any_target(caller: Caller, permission: Permission) -> None:
-    """Raises ``RightMissing`` unless the caller has the permission for at least one target."""
+    """Raises ``RightMissing`` if the caller lacks the permission entirely.
+
+    A permission that is restricted to certain services, handlers or objects passes this check.
+    """
     if permission not in caller.permissions:
         roles = ", ".join(role for role in Role if permission in ROLE_PERMISSIONS[role])
         advice = f": use a key with one of the roles {roles}" if roles else ""

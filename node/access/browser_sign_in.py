@@ -43,7 +43,7 @@ class Attempt(msgspec.Struct, frozen=True):
 
 
 class SignedIn(msgspec.Struct, frozen=True):
-    """A signed-in user, with the claims that the rules depend on."""
+    """A user as stored in a session cookie, with the token claims that access rules match on."""
 
     issuer: str
     subject: str
@@ -80,7 +80,10 @@ def authorization_url(endpoint: str, issuer: Issuer, attempt: Attempt) -> str:
 
 
 def redemption(attempt: Attempt, code: str) -> dict[str, str]:
-    """Builds the form that exchanges a code for tokens, without the client's credentials."""
+    """Returns the form fields of the OAuth request that exchanges ``code`` for tokens.
+
+    The client's credentials aren't included. They come from ``authenticate``.
+    """
     return {
         "grant_type": "authorization_code",
         "code": code,

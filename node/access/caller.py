@@ -32,7 +32,7 @@ class Caller:
         self._everywhere = _union(each for each in self.grants if not each.is_limited)
         self._limited = [(each.all_permissions(), each) for each in self.grants if each.is_limited]
         self.permissions = _union(self.grants)
-        """The permissions that the caller has for at least one target."""
+        """All of the caller's permissions, including those restricted to certain targets."""
 
     def may(
         self,
@@ -52,7 +52,7 @@ class Caller:
         )
 
     def has_partial_access(self, permission: Permission, service: str) -> bool:
-        """Returns whether the caller has a permission for at least part of a service."""
+        """Returns whether the caller has a permission for any handler or object of a service."""
         return permission in self._everywhere or any(
             permission in permissions and grant.reaches_part(service)
             for permissions, grant in self._limited

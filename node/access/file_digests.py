@@ -9,7 +9,7 @@ _NO_FILE = b""
 
 
 class FileDigests:
-    """Shares access file digests between nodes, using one register per node."""
+    """Shares each node's access file digest with the others through the metadata store."""
 
     def __init__(self, registers: Registers, node: str) -> None:
         self._registers = registers

@@ -31,7 +31,7 @@ _WITHOUT_BODY = ("GET", "HEAD", "DELETE")
 
 
 class IdentityRules:
-    """Identifies callers according to the current issuers and rules."""
+    """Authenticates callers without an API key, and grants permissions by the configured rules."""
 
     def __init__(self, issuers: Issuers) -> None:
         self.issuers = issuers
@@ -97,7 +97,9 @@ class IdentityRules:
         return Caller(name, find_grants(rules, claims, name))
 
     def behind_proxy(self, proxy: Caller, exchange: Exchange) -> Caller:
-        """Returns the user on whose behalf a proxy is acting, or the proxy if there is no user.
+        """Returns the user named in a trusted proxy's headers, or ``proxy`` if they name nobody.
+
+        This also sets ``exchange.client_address`` to the address that the proxy reports.
 
         Raises:
             CredentialsRefused: a cross-site request used the user's proxy session.
@@ -174,7 +176,11 @@ class _HeldRequests:
         self._count = 0
 
     def add(self, fetch: asyncio.Future[None], exchange: Exchange, on_head: OnHead) -> bool:
-        """Calls ``on_head`` once the fetch ends or times out. Returns False if over a limit."""
+        """Pauses a request until ``fetch`` finishes or the wait times out, then calls ``on_head``.
+
+        Returns False without pausing the request if too many are already waiting, or if its body
+        may be too large.
+        """
         size = exchange.content_length()
         is_small = size <= HELD_BODY_BYTES_MAX if size else exchange.method in _WITHOUT_BODY
         if self._count >= HELD_REQUESTS_MAX or not is_small:

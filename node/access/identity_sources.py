@@ -1,4 +1,4 @@
-"""Edits to the identity sources and their rules in the ``access`` register.
+"""Functions that edit the identity sources and their rules, returning a new ``Access`` value.
 
 An identity source is a token issuer or one of two built-in sources: client certificates and the
 reverse proxy. Rules are identified by content rather than by position, so that operators who edit
@@ -69,7 +69,9 @@ def set_proxy(access: Access, proxy: Proxy) -> Access:
 
 
 def remove_source(access: Access, source: str) -> Access:
-    """Returns a copy with an issuer removed, or with a built-in source reset.
+    """Returns a copy of ``access`` without the given identity source and its rules.
+
+    ``source`` is an issuer's name, ``certificates`` or ``proxy``.
 
     Raises:
         NotFound: there is no such issuer.

@@ -52,7 +52,7 @@ _NAME_SAFE = "/:|@+=,~ "  # in addition to letters, digits and _.-
 
 
 class IssuerStatus(msgspec.Struct, frozen=True):
-    """An issuer's number of cached keys, and the error if the last fetch failed."""
+    """An issuer's status: how many public keys are cached, and any error from the last fetch."""
 
     name: str
     url: str
@@ -98,7 +98,10 @@ class _Source:
 
 
 class Issuers:
-    """Identifies callers by their tokens. Requires ``run`` to be running in the background."""
+    """Authenticates callers by JSON Web Tokens from trusted issuers.
+
+    ``run`` must be running as a background task, because it fetches the issuers' public keys.
+    """
 
     def __init__(self, clock: Clock, entropy: Entropy) -> None:
         self._clock = clock
@@ -129,10 +132,11 @@ class Issuers:
     # --- Tokens -----------------------------------------------------------------------------------
 
     def find_fetch(self, token: str) -> asyncio.Future[None] | None:
-        """Requests the signing key of a token, and returns a future that completes after the fetch.
+        """Triggers a fetch of the issuer's public keys if the one that signed ``token`` is missing.
 
-        Returns None if there is nothing to wait for: the key is already cached, the token is
-        malformed or from an unknown issuer, or the previous fetch was too recent to start another.
+        Returns a future that completes when the fetch ends, successfully or not. Returns None if
+        there is nothing to wait for: the key is already cached, the token is malformed or from an
+        unknown issuer, or the previous fetch was too recent to start another.
         """
         if sha256(token.encode()).digest() in self._known:
             return None
@@ -176,7 +180,10 @@ class Issuers:
         return caller
 
     async def wait_for_key(self, token: str) -> None:
-        """Waits for a fetch that may provide the token's key, if one is running or due."""
+        """Waits up to ``HELD_REQUEST_MS`` for the key that signed ``token`` to be fetched.
+
+        Returns immediately if the key is already cached, or if no fetch can be started.
+        """
         fetch = self.find_fetch(token)
         if fetch is not None:
             await asyncio.wait((fetch,), timeout=HELD_REQUEST_MS / 1000)

@@ -1,7 +1,8 @@
 """Tracks when each API key secret was last used.
 
-To keep requests cheap, a request only adds the secret's digest to a set. A background task assigns
-timestamps, and writes them to a per-node register once an hour.
+To keep requests cheap, a request only adds the secret's digest to a set. A background task
+timestamps the digests once a minute, and saves this node's times to the metadata store once an
+hour.
 """
 
 import asyncio
@@ -21,7 +22,7 @@ KEY_USE_WRITE_MS = 3_600_000
 
 _PREFIX = "access-used/"
 Times = dict[bytes, int]
-"""Milliseconds since the epoch, by digest."""
+"""Maps the digest of an API key secret to its last use, in milliseconds since the epoch."""
 
 
 class KeyUse:
@@ -57,7 +58,9 @@ class KeyUse:
                 await self.write(digests())
 
     async def write(self, digests: Collection[bytes]) -> None:
-        """Updates the register if anything changed, dropping secrets that aren't in ``digests``.
+        """Saves this node's last-use times to the metadata store, if they have changed.
+
+        ``digests`` lists the secrets that still exist. Times for any others are discarded.
 
         Raises:
             MetadataUnavailable: the register can't be written.

@@ -16,7 +16,12 @@ _UNKNOWN = -1  # matches no user
 
 
 def admit_local_user(exchange: Exchange) -> None:
-    """Grants the admin role to root and the node's own user, and rejects other local users."""
+    """Authenticates a request on the node's Unix socket by the client's operating system user.
+
+    Root and the user running the node get the admin role, and anyone else gets a 403 response.
+    Requests that carry an API key, or didn't arrive on a Unix socket, are left for the
+    ``Authenticator``.
+    """
     user = local_user(exchange)
     if user is None or find_credentials(exchange.headers).key is not None:
         return  # the key applies, even if it has fewer permissions

@@ -88,7 +88,11 @@ class Grant(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return bool(self.services or self.handlers or self.keys)
 
     def all_permissions(self) -> frozenset[Permission]:
-        """Returns the permissions that this grant confers on at least one target."""
+        """Returns the role's permissions together with the individually granted ones.
+
+        If the grant is restricted to certain services, handlers or keys, cluster-wide permissions
+        (``UNLIMITED_ONLY``) are left out.
+        """
         permissions = frozenset(self.rights) | (
             ROLE_PERMISSIONS[self.role] if self.role else frozenset()
         )

@@ -6,7 +6,10 @@ _WITH_CREDENTIALS = frozenset({"authorization", "cookie", "proxy-authorization"}
 
 
 class RecordedHeaders:
-    """Filters out the lowercase header names listed in ``ingress.headers-not-recorded``."""
+    """Keeps the request headers listed in ``ingress.headers-not-recorded`` out of journals.
+
+    The names in ``excluded`` must be lowercase.
+    """
 
     def __init__(self, excluded: Iterable[str] = ()) -> None:
         self._excluded = frozenset(excluded)

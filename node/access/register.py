@@ -1,8 +1,9 @@
-"""The ``access`` register, which stores a cluster's authentication modes, keys and rules.
+"""A cluster's authentication modes, API keys and identity rules, and functions to edit them.
 
-Edits are pure functions that return a new value, so they can be retried after a compare-and-set
-conflict. An API key has one digest per valid secret, and therefore several during a rotation. Times
-are in milliseconds since the epoch.
+These settings are kept in the metadata store as a single value, the ``access`` register. Edits are
+pure functions that return a new value, so they can be retried after a compare-and-set conflict. An
+API key has one digest per valid secret, and therefore several during a rotation. Times are in
+milliseconds since the epoch.
 """
 
 import re
@@ -65,7 +66,7 @@ class ApiKey(msgspec.Struct, frozen=True, kw_only=True):
     grant: Grant
     # The name of the caller that created the key.
     made_by: str
-    # See ``Limits`` for these two fields.
+    # The maximum requests per second and concurrent requests, per node and port. None is unlimited.
     rate: int | None = None
     at_once: int | None = None
 
@@ -75,7 +76,10 @@ class ApiKey(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
-    """The value of the ``access`` register. A new cluster starts with the defaults."""
+    """A cluster's access settings: which ports require authentication, and who may use them.
+
+    This is the value stored in the ``access`` register. A new cluster starts with the defaults.
+    """
 
     ingress: AuthMode = AuthMode.AUTO
     admin: AuthMode = AuthMode.AUTO
@@ -95,7 +99,10 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
 
 
 LEGACY_ACCESS = Access(admin=AuthMode.OPEN)
-"""The value assumed if an earlier release created no register, so that upgrades close no port."""
+"""The settings for a cluster that predates the ``access`` register.
+
+The admin port is open, so that an upgrade doesn't lock out existing clients.
+"""
 
 
 def expiring_keys(access: Access, now_ms: int) -> dict[str, int]:
@@ -113,7 +120,7 @@ def expiring_keys(access: Access, now_ms: int) -> dict[str, int]:
 
 
 def overlay(register: Access, file: Access) -> Access:
-    """Merges the register with the access file, which takes precedence."""
+    """Merges the stored settings with those from the access file, which take precedence."""
     return replace(
         register,
         ingress=file.ingress if file.ingress is not AuthMode.AUTO else register.ingress,

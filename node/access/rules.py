@@ -1,7 +1,8 @@
-"""Identity rules, which map a caller's claims to grants.
+"""Identity rules, which grant permissions to callers based on their claims.
 
 Claims are the fields of a token, the names in a certificate, or the headers from a trusted proxy. A
-rule matches if all of its conditions hold. Grants are additive, so rule order doesn't matter.
+rule matches if all of its conditions hold. A caller gets the permissions of every matching rule, so
+the order of rules doesn't matter.
 """
 
 from collections.abc import Iterable, Mapping
@@ -39,7 +40,7 @@ class Rule(msgspec.Struct, frozen=True):
 
 
 class Issuer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A trusted token issuer, and the rules for its callers."""
+    """The settings for a trusted token issuer, and the rules that grant its users permissions."""
 
     url: str
     audience: str
@@ -130,7 +131,7 @@ def check_issuer(issuer: Issuer) -> None:
 
 
 def check_issuer_url(url: str) -> None:
-    """Checks that keys fetched from a URL can't be replaced in transit.
+    """Requires HTTPS for an issuer's URL, so that its keys can't be replaced in transit.
 
     Raises:
         ValueError: the URL doesn't use HTTPS, and its host is not a loopback address.

@@ -1,9 +1,9 @@
 """Browser sessions, stored in signed cookies.
 
-A session cookie contains either a user or the digest of an API key, in which case the session ends
-when the key does. Any node can verify a cookie, because the signing keys are in the
-``access-sessions`` register. That register is excluded from backups. A separate cookie holds the
-state of a pending OpenID Connect sign-in.
+A session cookie contains either a user's identity or the digest of an API key. In the latter case,
+the session ends when the key expires or is removed. Any node can verify a cookie, because the
+signing keys are in the metadata store, in the ``access-sessions`` register. That register is
+excluded from backups. A separate cookie holds the state of a pending OpenID Connect sign-in.
 
 Browsers send cookies to every port of a host, so each cluster uses a different cookie name.
 """
@@ -29,7 +29,10 @@ COOKIE = "perdure"
 _SECURE = "__Host-"
 """Browsers accept cookies with this prefix only over HTTPS, and only for the exact host."""
 SIGN_IN_COOKIE = "perdure-sign-in"
-"""The base name of the sign-in cookie. The state is appended, so that tabs don't interfere."""
+"""The base name of the cookie for a pending sign-in.
+
+Part of the OAuth ``state`` is appended, so that sign-ins in different tabs use different cookies.
+"""
 SECRET_BITS = 256
 _SUFFIX_LETTERS = 8
 _STATE_LETTERS = 16
@@ -49,7 +52,11 @@ class SigningKey(msgspec.Struct, frozen=True):
 
 
 class Sessions(msgspec.Struct, frozen=True):
-    """The value of the ``access-sessions`` register."""
+    """The cookie signing keys and session revocations that all nodes share.
+
+    This is the value stored in the ``access-sessions`` register. The sessions themselves exist only
+    in cookies.
+    """
 
     # Newest first.
     keys: tuple[SigningKey, ...] = ()

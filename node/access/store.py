@@ -30,10 +30,10 @@ _AUTH_PORTS = (Port.INGRESS, Port.ADMIN)
 
 
 async def create_access(metadata: MetadataStore) -> None:
-    """Creates the ``access`` register. This must happen before a new cluster is provisioned.
+    """Writes the default access settings to the metadata store, unless it already has some.
 
-    A cluster without the register is assumed to come from an earlier release, and its ports stay
-    open.
+    This must happen before a new cluster is provisioned. A cluster without the ``access`` register
+    is assumed to come from an earlier release, and its ports stay open.
     """
     await edit_register(metadata, KEY, Access, lambda known: Access() if known is None else None)
 
@@ -124,7 +124,9 @@ class AccessStore(WatchedRegister[Access]):
         await self.announce()
 
     async def change(self, edit: Callable[[Access], Access]) -> Access:
-        """Edits the register, and waits until all live nodes have seen the change.
+        """Applies ``edit`` to the stored access settings, and returns the new settings.
+
+        This waits until all live nodes have seen the change.
 
         Raises:
             MetadataConflict, MetadataUnavailable: the register can't be written.
@@ -153,7 +155,7 @@ class AccessStore(WatchedRegister[Access]):
         return name in self._from_file.keys
 
     def check_changeable(self, name: str) -> None:
-        """Raises ``Conflict`` if the key is defined in the access file."""
+        """Raises ``Conflict`` if an API key can only be changed by editing the access file."""
         if self._file is not None and self.is_in_file(name):
             raise Conflict(f"key {name} is defined in {self._file.path}: change it there")
 

@@ -49,10 +49,10 @@ class Throttle:
         usage.allowance -= 1
 
     def begin(self, caller: Caller) -> None:
-        """Acquires a concurrency slot, which must be released with ``end``.
+        """Counts a request against the caller's concurrency limit, until ``end`` is called.
 
         Raises:
-            KeyLimitReached: the key has too many open requests.
+            KeyLimitReached: the key has too many requests in flight.
         """
         limit = caller.limits.at_once
         if limit is None:
@@ -66,7 +66,7 @@ class Throttle:
         usage.open += 1
 
     def end(self, caller: Caller) -> None:
-        """Releases the slot acquired by ``begin``."""
+        """Stops counting a finished request against the caller's concurrency limit."""
         if caller.limits.at_once is not None:
             usage = self._usage(caller)
             usage.open = max(usage.open - 1, 0)  # the limit may be newer than the request

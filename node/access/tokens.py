@@ -159,7 +159,7 @@ def check_claims(claims: Claims, issuer: str, audience: str, now_s: float) -> No
 
 
 def is_older(token: UnverifiedToken, time_s: float) -> bool:
-    """Returns whether a token claims to predate ``time_s``, allowing for clock skew."""
+    """Returns whether a token's ``iat`` claim is before ``time_s``, allowing for clock skew."""
     issued = token.claims.get("iat")
     return isinstance(issued, int | float) and issued + TOKEN_LEEWAY_S < time_s
 

@@ -5,13 +5,16 @@ from perdure.cluster.protocol.message_codec import Message, Request
 
 
 class StorageCreated(Message, frozen=True, tag=0x0311):
-    """Confirms that storage exists for the cluster with the given fingerprint."""
+    """The response to ``CreateStorage``. ``cluster`` is the cluster's fingerprint (unique ID)."""
 
     cluster: str
 
 
 class CreateStorage(Request[StorageCreated], frozen=True, tag=0x0310):
-    """Asks a node to create its metadata member's storage, unless it already exists."""
+    """Asks a voter of a new cluster to create its Raft storage, unless it already has.
+
+    ``cluster`` is the cluster's fingerprint, and ``storages`` maps member numbers to storage IDs.
+    """
 
     cluster: str
     storages: dict[int, str]
@@ -27,7 +30,11 @@ class InitialRegisters(Message, frozen=True, tag=0x0321):
 
 
 class GetInitialRegisters(Request[InitialRegisters], frozen=True, tag=0x0320):
-    """Asks whether a node has storage for a quorum, and optionally for its initial registers."""
+    """Asks whether a node has created its Raft storage for the given metadata quorum.
+
+    With ``with_content``, the response also includes the metadata that the quorum started with, so
+    that another new voter can create its storage from the same copy.
+    """
 
     cluster: str
     quorum: int
@@ -35,7 +42,7 @@ class GetInitialRegisters(Request[InitialRegisters], frozen=True, tag=0x0320):
 
 
 class CurrentQuorum(Message, frozen=True, tag=0x0323):
-    """The quorum that a node is using."""
+    """The response to ``GetCurrentQuorum``: the metadata quorum that the node is using."""
 
     cluster: str
     quorums: Quorums
@@ -56,6 +63,9 @@ class MemberPortsChecked(Message, frozen=True, tag=0x0325):
 
 
 class CheckMemberPorts(Request[MemberPortsChecked], frozen=True, tag=0x0324):
-    """Asks a node to listen on its member port temporarily, and to dial the given addresses."""
+    """Asks a prospective voter to test the port that metadata members use to reach each other.
+
+    The node listens on that port temporarily, and tries to connect to each of ``addresses``.
+    """
 
     addresses: tuple[str, ...]

@@ -1,6 +1,7 @@
-"""Cluster bootstrap: opens the metadata, joins the cluster and prepares the transport.
+"""Cluster bootstrap: opens the metadata store, joins the cluster and prepares the transport.
 
-A new cluster is formed in three steps:
+The metadata consists of small versioned values called *registers*. It is replicated with Raft by
+*metadata members*, one on each voter. A new cluster is formed in three steps:
 
 1. The first node in ``cluster.members`` generates the cluster's fingerprint and a storage ID for
    each metadata member, saves them, and sends them to the other members. A member never creates
@@ -8,8 +9,8 @@ A new cluster is formed in three steps:
 2. Each of these nodes runs its metadata member in a separate process, and forwards other nodes'
    requests to it.
 3. The first node writes the ``cluster`` register, or imports all of its registers if it was
-   promoted from a single node (see ``promotion``). Every node then joins, which assigns its next
-   generation.
+   promoted from a single node (see ``promotion``). Every node then joins, which increments its
+   generation (the counter that fences off its earlier runs).
 
 With etcd, there are no metadata members, so the first two steps are skipped.
 """
@@ -110,7 +111,7 @@ class _StorageLost(Exception):
 
 
 class OpenRegisters(Registers, Protocol):
-    """The cluster's registers, held by metadata members or by etcd."""
+    """An open client for the cluster's metadata store, which is either the Raft quorum or etcd."""
 
     async def import_registers(self, registers: dict[str, Versioned]) -> None:
         """Imports registers into an empty store, preserving their versions."""
@@ -134,7 +135,7 @@ class BootstrapResult(msgspec.Struct, frozen=True):
         return identity_of(self.joined)
 
     def ports(self, supervisor: Supervisor) -> ClusterPorts:
-        """Returns the cluster dependencies for this node's partitions."""
+        """Bundles the metadata store, transport and callbacks that this node's partitions need."""
         return ClusterPorts(
             joined=self.joined,
             registers=self.registers,
@@ -266,10 +267,11 @@ class ClusterBootstrap:
     # --- Storage of the first metadata members --------------------------------------------------
 
     async def _obtain_storage(self, guest: Fabric, number: int) -> None:
-        """Waits until storage exists for this node's member in the first metadata quorum.
+        """Waits until this node has Raft storage as member ``number`` of the initial quorum.
 
-        Also returns if the storage turns out to be lost, in which case the node runs no member of
-        that quorum.
+        Member 1 tells the other members to create their storage, and they wait for that request. If
+        the cluster turns out to exist already, missing storage must have been lost. This then
+        returns without creating any, and the node doesn't vote in that quorum.
         """
         self._disk.make_folder(MEMBER_FOLDER)
         disk = OsDisk(self._member_folder)
@@ -311,7 +313,11 @@ class ClusterBootstrap:
     async def _distribute_storages(
         self, guest: Fabric, disk: Disk, plan: PromotionPlan | None
     ) -> None:
-        """Makes all other members create their storage, then creates this node's own."""
+        """Asks every other voter to create its Raft storage, then creates this node's own.
+
+        Only the first node in ``cluster.members`` does this. The generated IDs are saved
+        beforehand, and come back as ``plan`` after a restart, so that a retry sends the same ones.
+        """
         if plan is None:
             fingerprint = f"{self._entropy.bits(128):032x}"
             storages = draw_storages(range(1, len(self._members) + 1), self._entropy)
@@ -518,7 +524,11 @@ class ClusterBootstrap:
     # --- Transport ------------------------------------------------------------------------------
 
     def make_guest_fabric(self) -> Fabric:
-        """Creates a transport for use before this node has joined, without starting to listen."""
+        """Creates a transport that connects to other nodes as a guest, without a node ID.
+
+        It is used before this node has joined, and to ask other nodes whether it has been removed.
+        The transport isn't listening yet.
+        """
         guest = self._make_fabric(Peer(GUEST, 0, self._entropy.bits(60), b""), b"")
         guest.serve(Identify, lambda _, probe, respond: respond(guest.me), guests=True)
         return guest
@@ -541,9 +551,11 @@ class ClusterBootstrap:
 
 
 async def _hold_upgrade(registers: Registers) -> None:
-    """Keeps the cluster at its current apply version if this node's release is an upgrade.
+    """Implements ``hold-upgrade``: keeps the cluster on its oldest node's apply version.
 
-    Call this before joining, because joining publishes the node's new release.
+    The apply version determines how log records are applied. Nothing happens unless this release
+    supports a newer one. Call this before joining, because joining publishes the node's new
+    release.
     """
     nodes = decode_nodes(await registers.scan(NODES_PREFIX))
     await place_hold(registers, oldest_version(nodes.values(), APPLY_VERSION), APPLY_VERSION)

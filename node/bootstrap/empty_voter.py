@@ -23,7 +23,11 @@ _LOG_INTERVAL_MS = 60_000
 async def wait_until_replaced(
     store: Registers, profile: NodeProfile, is_running: IsRunning
 ) -> None:
-    """Waits until it is safe for a node with an empty data directory to try to join."""
+    """Delays a node with an empty data directory while the cluster still needs its old disk.
+
+    If the node's name belongs to a voter, this logs an error every minute until an operator runs
+    ``perdure nodes replace``. Other nodes don't have to wait.
+    """
     loop = asyncio.get_running_loop()
     log_at = loop.time()
     while True:

@@ -1,8 +1,8 @@
 """Fencing: stops a node that was removed from its cluster, even if its own metadata is stale.
 
-Nodes exchange the removals that they know of, and ``cluster/protocol/fencing.py`` decides which
-side must stop. The removals are also stored in the data directory. This lets a node respond before
-it has read the metadata, and keeps a removed node from serving again after a restart.
+Nodes exchange their lists of removed nodes, and ``cluster/protocol/fencing.py`` decides whether
+either side must stop. Each node also saves its list in its data directory. This lets it respond
+before it has read the metadata, and keeps a removed node from serving again after a restart.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ def read_removals(disk: Disk) -> Removals:
 
 
 def check_not_removed(disk: Disk) -> None:
-    """Raises ``DataDirectoryForeign`` if the data directory records its own node's removal."""
+    """Raises ``DataDirectoryForeign`` if the data directory shows that this node was removed."""
     known = read_removals(disk)
     if known.node in known.removed:
         raise DataDirectoryForeign(
@@ -86,14 +86,17 @@ class Fencing:
         transport.serve(CompareRemovals, compare, guests=True)
 
     def on_nodes(self, nodes: Nodes) -> None:
-        """Updates the known removals from the node registers."""
+        """Updates and saves the list of removed nodes when the cluster's membership changes."""
         self._nodes = nodes
         me = self._mine.node
         kept = {n: at for n, at in self._mine.removed.items() if n == me or n not in nodes}
         self._record(kept | {n: each.removed_at_ms for n, each in nodes.items() if each.is_removed})
 
     async def ask(self, guest: Transport, addresses: Iterable[str]) -> set[str]:
-        """Compares removals with the given nodes, and returns the names of any that must stop.
+        """Exchanges lists of removed nodes with the peers at ``addresses``.
+
+        Returns the names of the peers that have been removed and must stop. Peers that don't
+        respond are skipped.
 
         Raises:
             NodeReplaced: this node was removed.
@@ -112,7 +115,10 @@ class Fencing:
         return fenced
 
     async def run(self, transport: Transport, make_guest: Callable[[], Fabric]) -> None:
-        """Periodically compares removals with disconnected nodes, until cancelled or fenced."""
+        """Periodically exchanges lists of removed nodes with the peers that aren't connected.
+
+        Runs until it is cancelled, or until this node learns that it has been removed.
+        """
         guest: Fabric | None = None
         try:
             while self._supervisor.failure is None:

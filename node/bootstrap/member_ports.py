@@ -1,8 +1,9 @@
-"""A connectivity check between the next quorum's voters, run before the metadata moves.
+"""Checks that prospective voters can reach each other before the metadata quorum is changed.
 
-Metadata members use a separate port, on which non-voters don't listen. A firewall that blocks it
-would otherwise go unnoticed until the old quorum has been stopped, which is irreversible. Each
-prospective voter therefore listens on the port temporarily, and then dials the other voters.
+Voters exchange Raft messages on a separate port, the *member port*, on which other nodes don't
+listen. A firewall that blocks it would otherwise go unnoticed until the old quorum has been
+stopped, which is irreversible. Each prospective voter therefore listens on the port temporarily,
+and then dials the other voters.
 """
 
 import asyncio
@@ -30,7 +31,7 @@ VOTER_LISTEN_MS = 20_000
 
 
 class MemberPorts:
-    """Runs the connectivity check, and takes part in checks run by other nodes.
+    """Checks that voters can reach each other's Raft ports, and answers other nodes' checks.
 
     Args:
         make_network: Returns a network that can listen on this node's member port.
@@ -54,7 +55,9 @@ class MemberPorts:
         self._listens_until: float | None = None
 
     async def check(self, voters: Iterable[NodeMeta]) -> None:
-        """Checks connectivity between all voters, skipping releases that don't support this.
+        """Checks that each of ``voters`` can connect to the member ports of all the others.
+
+        Nodes running a release before 0.6 are skipped, because they don't support the check.
 
         Raises:
             MembershipRefused: a node can't listen on its member port, or can't reach another voter.
@@ -184,4 +187,4 @@ class _Hangup:
         """Does nothing, because the dialling node reports the failure."""
 
     def redeem(self, ticket: str) -> None:
-        """Rejects every ticket."""
+        """Treats every pipe ticket as invalid, because this listener never issues any."""

@@ -89,7 +89,7 @@ def member_address(node_address: str) -> str:
 
 
 def listen_address(address: Address) -> str:
-    """Formats a listen address. An empty host means all IPv4 and IPv6 interfaces."""
+    """Formats an address as ``host:port``, or ``:port`` for all IPv4 and IPv6 interfaces."""
     return str(address) if address.listen_host else f":{address.port}"
 
 

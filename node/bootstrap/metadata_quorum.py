@@ -112,7 +112,10 @@ class _MemberProxy:
 
 
 class MetadataMember:
-    """Runs this node's metadata member, and follows moves to new quorums.
+    """Manages this node's part in the metadata quorum, including changes of voters.
+
+    On a voter, it runs the Raft member in a child process. On every node, it keeps the metadata
+    client connected to the current voters.
 
     Args:
         seeds: The names and addresses of the first quorum's members.
@@ -168,16 +171,17 @@ class MetadataMember:
         return MemberState.VOTER if self._me in names else MemberState.STANDBY
 
     def check_published_state(self, state: MemberState) -> None:
-        """Schedules an update of the node registers if ``state`` is out of date.
+        """Schedules a correction if the metadata lists the wrong role for this node.
 
-        ``state`` is the role that this node published when it joined the cluster.
+        ``state`` is the role, voter or standby, that this node published when it joined. The quorum
+        may have changed in the meantime.
         """
         if state is not self.state:
             self._are_roles_published = False
             self._wakeup.set()
 
     def open_registers(self) -> RaftMetadata:
-        """Opens the cluster's registers. ``run`` keeps them connected when the quorum changes."""
+        """Returns a client for the metadata store. ``run`` reconnects it when the voters change."""
         self._registers = RaftMetadata([], self._clock, self._entropy)
         self._registers.on_redirect = self._on_redirect
         self._registers.check_voters = self._ports.check
@@ -220,7 +224,7 @@ class MetadataMember:
         return [RemoteMember(self._get_fabric, address) for address in others]
 
     def save(self, quorums: Quorums) -> None:
-        """Adopts ``quorums``, and persists them in the data directory."""
+        """Sets this node's view of the current and next quorum, and saves it to disk."""
         write_quorums(self._disk, quorums)
         self.quorums = quorums
 
@@ -298,7 +302,7 @@ class MetadataMember:
     # --- Changes of the quorum ------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Follows changes to the ``quorum`` register until cancelled."""
+        """Watches for changes of voters and carries out this node's part, until cancelled."""
         unwatch = self._registers.watch(QUORUM_KEY, lambda _: self._wakeup.set())
         logged = ""
         self._wakeup.set()
@@ -395,10 +399,10 @@ class MetadataMember:
         self._connect_members()
 
     async def _finish_change(self, seen: Quorums) -> None:
-        """Completes a move once the new quorum is responding.
+        """Cleans up after a change of voters, once the new quorum is responding.
 
-        This removes the old quorum from the register, publishes every node's role, and deletes the
-        storage of old quorums.
+        This removes the old quorum from the ``quorum`` register, publishes every node's role, and
+        deletes the storage of old quorums. ``seen`` is the register's latest value.
         """
         number = self.quorums.number
         if seen.following is not None and seen.following.number == number:
@@ -440,9 +444,9 @@ class MetadataMember:
     # --- Recovery from the loss of a majority ---------------------------------------------------
 
     def newest_storage(self) -> tuple[int, Disk] | None:
-        """Returns the number and storage of the latest quorum used by this node.
+        """Returns ``(quorum number, storage)`` for the newest Raft storage on this node, or None.
 
-        Quorums without local storage are skipped. Returns None if that leaves no quorum.
+        Storage for a quorum that this node hasn't begun switching to is ignored.
         """
         latest = (self.quorums.following or self.quorums).number
         folders = self._root.glob("metadata-[0-9]*")
@@ -451,10 +455,10 @@ class MetadataMember:
         return (max(stored), self._storage(max(stored))) if stored else None
 
     def withdraw(self) -> None:
-        """Stops offering the current quorum to other nodes, until this process restarts.
+        """Rejects other nodes' metadata requests until this process restarts.
 
-        A quorum that is being replaced may still be able to respond. For example, the lost nodes
-        may be frozen while their member processes keep running.
+        Recovery needs this because the quorum being replaced may still be able to respond. For
+        example, the lost nodes may be frozen while their member processes keep running.
         """
         self.is_withdrawn = True
 
@@ -574,7 +578,10 @@ class MetadataMember:
 def create_only_member(
     disk: Disk, root: Path, quorum: Quorum, base: bytes, entropy: Entropy
 ) -> None:
-    """Creates the storage of a restored quorum, which has a single member."""
+    """Creates the Raft storage for the only voter of a quorum restored from a backup.
+
+    ``base`` is the encoded metadata that the quorum starts with.
+    """
     folder = folder_of(quorum.number)
     if disk.exists(folder):
         shutil.rmtree(root / folder)  # an earlier attempt crashed before it switched
@@ -584,7 +591,11 @@ def create_only_member(
 
 
 def with_member_state(node: NodeMeta | None, members: Container[str]) -> NodeMeta | None:
-    """Returns a node's register with its role updated, or None if no update is needed."""
+    """Returns a copy of ``node`` marked as a voter if it is in ``members``, or else as a standby.
+
+    Returns None if nothing needs to be written: the role is already correct, or the node is missing
+    or has been removed.
+    """
     if node is None or node.is_removed:
         return None
     state = MemberState.VOTER if node.name in members else MemberState.STANDBY

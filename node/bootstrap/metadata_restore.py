@@ -77,7 +77,7 @@ _VERSIONS_SINCE = 1_000_000
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """The registers in a backup file, and the fingerprint of their cluster."""
+    """A decoded metadata backup: the registers, and the ID of the cluster that they came from."""
 
     fingerprint: str
     registers: dict[str, Versioned]
@@ -125,7 +125,7 @@ def restore_to_etcd(config: Config, backup: Backup) -> None:
 
 
 def check_metadata_location(config: Config) -> None:
-    """Checks that the other nodes will find the restored registers.
+    """Checks that the backup would be restored to a place where other nodes look for metadata.
 
     Raises:
         InvalidConfiguration: there is no etcd, and this node isn't in ``cluster.members``.
@@ -154,7 +154,8 @@ def restore_to_node(
 
     Args:
         is_replacing: Whether to discard any metadata that the node already stores.
-        fenced: See ``Quorum.fenced``.
+        fenced: The names of nodes removed by this restore, which may still be running an older
+            quorum.
 
     Raises:
         DataDirectoryForeign: the backup or the data directory belongs to another cluster or node.
@@ -272,7 +273,12 @@ def _check_members(folder: Path, known: Quorums, *, is_replacing: bool) -> None:
 
 
 def check_member(folder: Path, *, is_replacing: bool) -> None:
-    """Raises if a member's storage is in use, or if it exists and ``is_replacing`` is False."""
+    """Checks that a restore may replace the Raft storage in ``folder``, if there is any.
+
+    Raises:
+        MembershipRefused: a process is still using the storage.
+        MetadataNotEmpty: the storage exists, and ``is_replacing`` is False.
+    """
     if not folder.is_dir() or read_identity(OsDisk(folder)) is None:
         return
     lock = FolderLock(folder)
@@ -316,10 +322,10 @@ def plan_restored_quorum(
     entropy: Entropy,
     fenced: tuple[str, ...],
 ) -> tuple[Quorum, bytes]:
-    """Returns a new single-member quorum and its encoded initial registers.
+    """Plans the single-voter quorum that will serve a restored backup, without writing anything.
 
-    The quorum supersedes every quorum in ``seen``. ``voter`` is the member's name, address and disk
-    ID.
+    Returns the quorum and the encoded registers that it starts with. It supersedes every quorum in
+    ``seen``. ``voter`` is the voter's name, address and disk ID.
     """
     name, address, disk = voter
     proposed = Quorum(
@@ -339,7 +345,11 @@ def plan_restored_quorum(
 
 
 def _with_quorum(registers: dict[str, Versioned], quorum: Quorum) -> dict[str, Versioned]:
-    """Returns a copy of the registers with the new quorum, updated roles and higher versions."""
+    """Returns a copy of a backup's registers, adjusted to be served by ``quorum``.
+
+    The ``quorum`` register and each node's role are updated. The versions of partition registers
+    are raised by a wide margin, because log replicas may have seen versions newer than the backup.
+    """
     before = registers.get(QUORUM_KEY)
     version = before.version if before is not None else 0
     changed = {QUORUM_KEY: Versioned(version + 1, msgspec.msgpack.encode(Quorums(quorum)))}

@@ -27,7 +27,10 @@ ISOLATED_ALONE_MS = 500
 
 
 class IsolatedWorkers:
-    """The isolated children of this worker. ``command`` runs the program with ``perdure run``."""
+    """Starts and monitors isolated workers, which run as child processes of this worker.
+
+    ``command`` is the ``perdure run`` command line for starting the program.
+    """
 
     def __init__(self, command: Sequence[str]) -> None:
         self._command = command
@@ -107,7 +110,11 @@ def _respond(exchange: Exchange, exit: IsolatedExit) -> None:
 async def serve_isolated(
     endpoint: Endpoint, link: SupervisorLink, connected: asyncio.Event
 ) -> None:
-    """Keeps the parent informed of the running steps, and returns once this worker is idle."""
+    """Runs in an isolated worker, and returns once it has been idle for ``ISOLATED_IDLE_MS``.
+
+    Meanwhile, it reports the running steps to the parent process, so that the parent can name them
+    if this process crashes.
+    """
     step_execution.watch_running(
         lambda steps: link.report(Report.RUNNING, msgspec.json.encode(steps).decode())
     )

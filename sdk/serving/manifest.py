@@ -34,7 +34,10 @@ _MILLISECONDS = {
 
 
 def make_manifest(services: Iterable[ServiceLike], version: int, *, is_streaming: bool) -> bytes:
-    """Returns the discovery document, with only the fields that its ``version`` allows."""
+    """Returns the JSON discovery document for ``services``.
+
+    ``version`` is the version of the document's format. Fields added in later versions are omitted.
+    """
     return msgspec.json.encode(
         {
             "protocolMode": "BIDI_STREAM" if is_streaming else "REQUEST_RESPONSE",
@@ -78,9 +81,10 @@ def _service(service: ServiceLike, version: int) -> dict[str, Any]:
 
 
 def _eager_state_keys(service: Any) -> list[str] | None:
-    """Returns the state keys to send eagerly, or None to leave the default behaviour.
+    """Returns the state keys that the server should send up front, or None for the default.
 
-    An object with a mapping asks only for its plain fields, because entries are loaded on demand.
+    Only a virtual object with a ``MappingField`` needs such a list. It names the object's ordinary
+    fields, because the entries of a mapping are loaded on demand.
     """
     is_object = isinstance(service, type) and issubclass(service, Object)
     if not is_object or service.service_options.lazy_state is not None:

@@ -12,7 +12,7 @@ from perdure.sdk.serving.app import App
 from perdure.sdk.serving.program import UnusableProgram
 
 HOSTNAME_VARIABLE = "PERDURE_HOSTNAME"
-"""Overrides a worker's host name, by which sticky invocations find it."""
+"""Overrides the host name that a worker reports. Sticky invocations are routed by host name."""
 ZONE_VARIABLE = "PERDURE_ZONE"
 """Sets a worker's zone. Leaders prefer workers in their own zone."""
 
@@ -37,7 +37,10 @@ def select_services(app: App, options: Iterable[str]) -> tuple[str, ...]:
 
 
 def version_with(version: str, services: Iterable[str]) -> str:
-    """Returns the version that a worker announces if it serves only these services."""
+    """Appends the services selected with ``--only`` to a program's version, as in ``1a2b+Gpu``.
+
+    If the result is too long for the server, it is truncated and ends in a hash to keep it unique.
+    """
     full = f"{version}+{','.join(services)}"
     if len(full) <= _VERSION_MAX:
         return full

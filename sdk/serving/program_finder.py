@@ -1,10 +1,10 @@
 """An import hook that lets users name and lay out their programs however they like.
 
 - A file inside a package is imported as part of it, even if its folder has no ``__init__.py``.
-- A file is loaded only once, under whatever names it is imported. Otherwise its services would be
-  declared twice.
-- A file never shadows a standard library module of the same name, or a library that it imports
-  under its own name.
+- A file is loaded only once, even if it is imported under several names. Otherwise its services
+  would be declared twice.
+- A file never shadows a standard library module, or a library that the file itself imports. For
+  example, a program called ``stripe.py`` can still ``import stripe``.
 """
 
 import ast
@@ -44,7 +44,11 @@ class ProgramFinder:
             sys.path.insert(0, str(folder))
 
     def name(self, file: Path) -> str:
-        """Makes a file importable by adding its folders to ``sys.path``, and returns its name."""
+        """Makes ``file`` importable, and returns the module name to import it by.
+
+        This adds the file's folder and its package root to ``sys.path``. If the top-level name
+        clashes with another module, it gets a prefix: ``email.py`` becomes ``program_email``.
+        """
         location = file.parent if file.name == _PACKAGE else file.with_suffix("")
         imports = _find_imports(file)
         root = _find_root(file, imports)
@@ -108,7 +112,11 @@ def _find_imports(file: Path) -> list[ast.Import | ast.ImportFrom]:
 
 
 def _find_root(file: Path, imports: list[ast.Import | ast.ImportFrom]) -> Path:
-    """Returns the folder that contains the file or, if there is one, its outermost package."""
+    """Returns the folder that must be on ``sys.path`` for ``file`` to be imported.
+
+    This is the parent of the file's outermost package, judging by ``__init__.py`` files and by how
+    far up its relative imports reach. For a standalone script, it is the script's own folder.
+    """
     folder = file.parent
     while (folder / _PACKAGE).is_file():
         folder = folder.parent
@@ -118,7 +126,10 @@ def _find_root(file: Path, imports: list[ast.Import | ast.ImportFrom]) -> Path:
 
 
 def _imports_itself(name: str, imports: list[ast.Import | ast.ImportFrom]) -> bool:
-    """Returns whether a file imports its own name, which must then refer to a library."""
+    """Returns whether ``imports`` include ``name``, the importing file's own module name.
+
+    If ``stripe.py`` contains ``import stripe``, it must mean the library rather than itself.
+    """
     found = set[str]()
     for node in imports:
         if isinstance(node, ast.Import):

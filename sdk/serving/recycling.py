@@ -1,4 +1,4 @@
-"""Recycles a worker when it reaches ``--max-invocations`` or ``--max-memory``."""
+"""Replaces a worker process once it reaches ``--max-invocations`` or ``--max-memory``."""
 
 import asyncio
 

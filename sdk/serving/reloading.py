@@ -49,9 +49,11 @@ async def accept_reloads(group: WorkerGroup) -> AsyncIterator[None]:
 
 
 def reload_supervisors(pid: int | None, timeout_s: float) -> list[dict[str, Any]]:
-    """Reloads the supervisor with this PID or, if None, all that were started in this directory.
+    """Asks local ``perdure run --connect`` supervisors to replace their workers with new ones.
 
-    Returns each supervisor's ``started`` and ``draining`` workers.
+    ``pid`` selects one supervisor. None selects all that were started in the current directory.
+    Returns a dict per supervisor, with the PIDs of its new workers under ``started`` and of the old
+    ones that are still finishing their steps under ``draining``.
 
     Raises:
         WorkerFailed: A reload failed, or no supervisor has this PID.

@@ -111,7 +111,7 @@ async def replay(app: "App", recording: Recording) -> ReplayResult:
 
 
 class _Output:
-    """Collects what the invocation sends."""
+    """A stand-in for the server connection that collects the bytes written during a replay."""
 
     def __init__(self) -> None:
         self.sent = bytearray()
@@ -167,7 +167,12 @@ def _find_input_problem(
 
 
 def _find_problem(invocation: Invocation, sent: bytes, known: str) -> str:
-    """Describes the error that ended the attempt, or returns "" if it was expected."""
+    """Describes the incompatibility revealed by a replay, or returns "" if there is none.
+
+    ``sent`` holds the frames written during the replay. ``known`` is the error that the invocation
+    was already failing with, which doesn't count against the new code. Neither does a handler's
+    request for a pause or a delayed retry.
+    """
     frames = FrameReader(FRAME_BYTES_MAX).feed(sent)
     ended = next((each for each in frames if each.type == MessageType.ERROR), None)
     if ended is None:

@@ -20,10 +20,11 @@ _VALUES = {"string": "...", "integer": 1, "number": 1.5, "boolean": True}
 
 
 def sample_call(services: Iterable[ServiceLike], url: str) -> str:
-    """Returns a ``curl`` command for the last plain service or, failing that, the last object.
+    """Returns an example ``curl`` command that calls one of the program's handlers.
 
-    Returns "" if all services are perdure's own, such as those for Django tasks, which users don't
-    call directly.
+    It picks the last plain service or, if there is none, the last virtual object or workflow.
+    perdure's built-in services, such as those for Django tasks, are skipped because users don't
+    call them directly. Returns "" if that leaves nothing to call.
     """
     users = [each for each in services if not any(map(_is_own, each.handlers.values()))]
     if not users:

@@ -58,9 +58,10 @@ class SeedFetcher:
         self._refresh_count = 0
 
     async def environment(self) -> dict[str, str]:
-        """Returns the variables for a new worker. Concurrent calls share one request.
+        """Returns the environment variables that set a new worker's hash seed.
 
-        Each call asks the server again, because it may have been upgraded or replaced.
+        Each call fetches the seed again, because the server may have been upgraded or replaced.
+        Concurrent calls share one request.
         """
         count = self._refresh_count
         async with self._lock:

@@ -1,4 +1,8 @@
-"""Selects a worker's transport: URL or Unix socket, and plain HTTP upgrade or WebSocket."""
+"""Chooses how a worker connects to its server.
+
+Requests go to the configured URL, unless the server offers a local Unix socket instead. The
+long-lived connection uses a plain HTTP upgrade, and falls back to WebSocket if a proxy rejects it.
+"""
 
 import asyncio
 import json
@@ -12,7 +16,7 @@ from perdure.web.upgrade import UNIX, Answer, send_alone, socket_path, upgrade_t
 
 PROTOCOL = b"perdure-handlers"
 SOCKET_HEADER = b"x-perdure-socket"
-"""The path of the server's Unix socket, where workers of the same user need no key."""
+"""Advertises the server's Unix socket, where workers run by the same user need no API key."""
 _TIMEOUT_S = 10.0
 _BAD_REQUEST, _UNAUTHORIZED = 400, 401
 _PLAIN, _WEBSOCKET = "plain upgrade", "WebSocket"
@@ -67,10 +71,14 @@ class ServerRoute:
                     return answer
 
     async def upgrade(self, target: str) -> Answer:
-        """Opens a connection for the server's requests, or returns the server's error response.
+        """Opens the upgraded connection over which the server sends requests to this worker.
 
-        Proxies reject an upgrade in many ways: with an error, by removing its headers, by closing
-        the connection, or by never responding. After any of these, the other upgrade is tried.
+        The connection is the result's ``transport``. If the server itself rejects the worker, its
+        error response is returned instead.
+
+        There are two kinds of upgrade, plain HTTP and WebSocket. A proxy may block one by returning
+        an error, stripping its headers, closing the connection or never responding. In all of these
+        cases, the other kind is tried.
 
         Raises:
             OSError: The server can't be reached.
@@ -165,7 +173,7 @@ def is_from_ingress(answer: Answer) -> bool:
 
 
 def refusal(answer: Answer) -> Refused:
-    """Returns the error for an unexpected response."""
+    """Converts an unexpected response to a ``Refused`` error, with the server's message if any."""
     return Refused(
         _field(answer, "message")
         or f"the server responded with status {answer.status}: check that this is the address of "

@@ -17,10 +17,11 @@ SLOTS_SETTLE_MS = 10
 
 
 class SlotOffers:
-    """Serves long polls for free slots. ``handlers`` is keyed by ``Service/handler``.
+    """Answers the long-poll requests with which servers wait for a free slot on this worker.
 
-    Requests are answered one at a time, each after a short delay in which the attempts that have
-    just arrived can start their steps. Otherwise the same slot would be offered twice.
+    Requests are answered one at a time, each after a short delay in which newly arrived attempts
+    can start their steps. Otherwise the same slot would be offered twice. ``handlers`` maps each
+    ``Service/handler`` name to its slots.
     """
 
     def __init__(self, slots: Slots, handlers: Mapping[str, HandlerSlots]) -> None:

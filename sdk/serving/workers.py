@@ -37,7 +37,7 @@ def forward_pipes() -> dict[int, Show]:
 
 
 def listen(host: str, port: int) -> list[socket.socket]:
-    """Binds all addresses of a host to the same port.
+    """Returns a listening socket for each address that ``host`` resolves to, all on the same port.
 
     Raises:
         OSError: An address is in use, or doesn't belong to this machine.

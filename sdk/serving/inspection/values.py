@@ -1,7 +1,8 @@
-"""Formats a value like ``repr``, but within a budget, and with hidden fields masked.
+"""A length-limited ``repr`` for showing the variables of an inspected invocation.
 
-Containers and generated ``__repr__`` methods are replaced by a bounded walk. A handwritten
-``__repr__`` is called as it is, because it may be what hides a secret.
+This module formats containers, dataclasses and the like item by item, so that it can stop at the
+length limit. Fields declared with ``repr=False`` appear as ``<hidden>``. A handwritten ``__repr__``
+is never bypassed, because it may have been written to hide a secret.
 """
 
 from collections import deque
@@ -35,7 +36,7 @@ HIDDEN = _Hidden()
 
 
 class _Container(NamedTuple):
-    """The brackets and contents of a collection or record."""
+    """A collection or dataclass-like object, split into brackets and items for formatting."""
 
     opening: str
     closing: str
@@ -101,7 +102,10 @@ def _format_items(container: _Container, budget: int, parents: tuple[int, ...]) 
 
 
 def _open(value: Any) -> _Container | None:
-    """Returns the contents of a container or record, or None if ``repr`` has to format it."""
+    """Splits a collection, dataclass or similar object into items that can be formatted separately.
+
+    Returns None for any other value, and for objects with a handwritten ``__repr__``.
+    """
     kind = type(value)
     if kind is Items:
         return _Container("iter([", "])", len(value.values), ((None, v) for v in value.values))
@@ -140,9 +144,11 @@ def _has_plain_repr(owner: type) -> bool:
 
 
 def _read_fields(value: Any, owner: Any) -> list[tuple[str, Any]] | None:
-    """Returns the fields of a dataclass, struct, model, named tuple or attrs class.
+    """Returns the ``(name, value)`` pairs of a dataclass-like object, or None for other values.
 
-    ``owner`` is the class that defines ``__repr__``, which omits the fields of its subclasses.
+    This also covers msgspec structs, Pydantic models, named tuples and attrs classes. Fields that
+    are excluded from the ``repr`` get the value ``HIDDEN``. ``owner`` is the class that defines
+    ``__repr__``. It matters because a generated ``__repr__`` omits fields added by subclasses.
     """
     kind = type(value)
     if hasattr(kind, "__pydantic_extra__"):

@@ -1,4 +1,4 @@
-"""Describes what a halted task is waiting for."""
+"""Describes what each asyncio task of an inspected invocation is awaiting when its replay stops."""
 
 import asyncio
 from collections import Counter
@@ -97,7 +97,7 @@ class Waits:
 
 
 def summarize(descriptions: Iterable[str]) -> str:
-    """Joins the first few distinct descriptions, and counts the rest."""
+    """Formats descriptions as a short list without duplicates, such as ``a, b, c and 4 more``."""
     counts = Counter(descriptions)
     names = [*counts][:_NAMES_MAX]
     others = counts.total() - sum(counts[name] for name in names)
