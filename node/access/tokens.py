@@ -177,7 +177,7 @@ def _time(claims: Claims, name: str) -> float | None:
 def _decode(part: str) -> dict[str, Any]:
     decoded = read_json(urlsafe_b64decode(part + "=" * (-len(part) % 4)))
     if not isinstance(decoded, dict):
-        raise ValueError("a part isn't an object")
+        raise ValueError("its header or payload is not a JSON object")
     return cast("dict[str, Any]", decoded)
 
 

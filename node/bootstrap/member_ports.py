@@ -110,7 +110,7 @@ class MemberPorts:
         if failures:
             raise MembershipRefused(
                 f"the metadata was not moved, because {'; '.join(failures)}. Voters use the port "
-                "after that of cluster.bind-address: keep it free, and open it between all nodes"
+                "after cluster.bind-address: keep it free, and open it between all nodes"
             )
         return responses
 

@@ -62,7 +62,7 @@ def reload_supervisors(pid: int | None, timeout_s: float) -> list[dict[str, Any]
     with suppress(OSError):  # the directory is missing if no supervisor has ever run
         paths = _find_sockets(f"{_digest_of_cwd()}-*" if pid is None else f"*-{pid}")
     if pid is not None and not paths:
-        raise WorkerFailed(f"process {pid} is not a `perdure run --connect` of this user")
+        raise WorkerFailed(f"process {pid} is not a `perdure run --connect` started by this user")
     return [_request(path, timeout_s) for path in paths]
 
 
@@ -103,7 +103,7 @@ def main(arguments: Sequence[str]) -> int:
     try:
         if not (results := reload_supervisors(options.pid, options.timeout)):
             raise WorkerFailed(
-                "no `perdure run --connect` of this user is running in this directory"
+                "no `perdure run --connect` started by this user is running in this directory"
             )
     except WorkerFailed as error:
         print(f"error: {error}", file=sys.stderr)
