@@ -23,10 +23,13 @@ CANCELED = Failure(409, "canceled")
 DEADLINE_EXCEEDED = Failure(409, DEADLINE_MESSAGE)
 KILLED = Failure(409, "killed")
 ERASED = Failure(409, "killed")
-"""Callers see a kill, but hooks, history and traces see nothing. Compare it by identity."""
+"""The result of an erased invocation, which is hidden from hooks, history and traces.
+
+It is equal to ``KILLED``, so that callers see an ordinary kill. Test for it with ``is``.
+"""
 ALREADY_INVOKED = Failure(409, "the workflow method was already invoked")
 QUEUE_FULL = Failure(429, "too many calls wait for a limit")
-"""A shared pool rejected the call, which is then treated as if it had never existed."""
+"""The result of a call rejected by a shared pool. The call is treated as if it never existed."""
 
 OutcomeName = Literal["succeeded", "failed", "cancelled", "killed"]
 OUTCOME_NAMES: dict[InvocationOutcome, OutcomeName] = {

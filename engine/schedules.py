@@ -1,9 +1,11 @@
-"""Schedules: applies plans, starts the runs that are due, and tracks them until they finish.
+"""Starts each schedule's runs when they are due, and tracks them until they finish.
 
-The leader computes the times, because nodes may have different time zone data. A plan is applied
-only if the schedule's plan hasn't changed since the leader read it (F-3), so late or duplicate
-plans and plans from a former leader have no effect. A time that has already run is never planned
-again, even if the leader's clock moves backwards.
+Only the leader computes run times, because nodes may have different time zone data. It writes them
+to the log as a *plan*, which lists the runs that are due and the time of the next one.
+
+A plan is applied only if the schedule's timing hasn't changed since the leader read it (F-3), so
+late or duplicate plans and plans from a former leader have no effect. No planned time runs twice,
+even if the leader's clock moves backwards.
 """
 
 from functools import cached_property
@@ -206,9 +208,10 @@ def end_run(context: ApplyContext, command: Complete) -> None:
 
 
 def request_run_results(context: ApplyContext, address: InvocationId) -> list[RequestResult]:
-    """Builds a result request for each of a schedule's active runs, to recover from data loss.
+    """Builds messages that ask for the results of a schedule's active runs again.
 
-    A run that was lost counts as failed.
+    This is needed after data loss, when a result may never arrive otherwise. A run that was itself
+    lost counts as failed.
     """
     key = schedule_key(split_schedule_address(address))
     row = context.store.schedules.get(key)
@@ -308,10 +311,10 @@ class Runs:
         self._row = msgspec.structs.replace(self._row, ran=ran)
 
     def _spans(self, plan: SchedulePlan) -> tuple[tuple[int, int], ...]:
-        """Returns the time spans in ``Schedule.ran``, extended to cover a plan's runs.
+        """Returns ``Schedule.ran``, the time ranges already executed, with a plan's runs added.
 
-        If there are too many spans, the earliest is dropped. Spans are never dropped merely for
-        being old, because a clock that is ahead would make recent spans look old.
+        If there are too many ranges, the earliest is dropped. Ranges are never dropped merely for
+        being old, because a clock that is ahead would make recent ones look old.
         """
         spans, until_ms = list(self._row.ran), self._row.planned_until_ms
         times = [run.planned_ms for run in plan.runs if run.call is not None or run.reason]
@@ -404,7 +407,11 @@ class Runs:
         self._start_next()
 
     def _admit(self, cause: int, overlap: int) -> tuple[RunStatus, str]:
-        """Applies the overlap policy. Returns the run's status and any reason for skipping it."""
+        """Decides whether a new run starts, waits or is skipped, according to the overlap policy.
+
+        Returns the run's status, and the reason if it is skipped. The ``CANCEL`` and ``KILL``
+        policies also stop the active runs and skip the queued ones.
+        """
         if overlap == Overlap.ALLOW:
             if len(self._running) < SCHEDULE_RUNS_OPEN_MAX:
                 return RunStatus.RUNNING, ""

@@ -150,7 +150,11 @@ def _start_or_queue_in_scope(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Like ``start_or_queue``, but acquires the key's lock and the scope's slots atomically."""
+    """Implements ``start_or_queue`` for an invocation in a scope.
+
+    The key's lock and the scope's slots are acquired together. If either is unavailable, the
+    invocation waits in the scope's queue and holds neither.
+    """
     flow, store = spec.flow, context.store
     assert flow is not None
     tree, queue = context.pool_tree(), queue_of(flow, spec.target)
@@ -190,9 +194,10 @@ def run_first_session(
     has_attachers: bool,
     before: Status | None,
 ) -> None:
-    """Starts an invocation that holds its lock and all of its slots.
+    """Marks a new invocation as invoked, and asks the leader to start its first attempt.
 
-    The journal must already contain the input, and any entries retained from an earlier run.
+    The invocation must already hold its lock and all of its slots. Its journal must contain the
+    input, and any entries retained from an earlier run.
     """
     progress = first_progress(spec, has_attachers, context.now_ms)
     run_session(context, target, Invoked(spec, progress, context.lsn), before)

@@ -1,4 +1,7 @@
-"""Adds attempts to the bounded history of a step or handler."""
+"""Records the attempts of each step and handler, so that their retries can be inspected.
+
+A history has a maximum length. Once it is full, it holds the first attempt and the latest ones.
+"""
 
 from msgspec.structs import replace
 
@@ -20,7 +23,10 @@ def record_in_history(
     journal: JournalWriter,
     effect: RecordAttempt | RecordRetry,
 ) -> None:
-    """Updates an attempt history, provided that the apply version supports histories."""
+    """Adds a reported attempt, or the start time of a retry, to the matching attempt history.
+
+    Does nothing if the partition's apply version predates attempt histories.
+    """
     if context.store.apply_version < ATTEMPT_HISTORIES:
         return
     if isinstance(effect, RecordAttempt):
@@ -32,7 +38,7 @@ def record_in_history(
 def _record_attempt(
     context: ApplyContext, target: InvocationId, journal: JournalWriter, effect: RecordAttempt
 ) -> None:
-    """Appends an attempt. A full history retains the first attempt and the latest ones."""
+    """Appends an attempt to its history, evicting the second oldest if the history is full."""
     history = context.store.attempt_histories.get(target, index_suffix(effect.completion))
     attempts = list(history.attempts) if history is not None else []
     # The reporter may have skipped some attempts, or have started counting again.

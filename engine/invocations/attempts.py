@@ -1,4 +1,7 @@
-"""Applies the effects of an attempt in order, within one record."""
+"""Applies the effects reported by a running attempt, such as new journal entries or a suspension.
+
+Effects arrive in batches. Each batch is one log record, and its effects are applied in order.
+"""
 
 from perdure.core.ids import InvocationId
 from perdure.core.invariant import InvariantViolation
@@ -80,7 +83,7 @@ _RUN_COMPLETION = int(MessageType.RUN_COMPLETION)
 
 
 def apply_effects(context: ApplyContext, command: Effects) -> Recorded | Stale | NoOutput:
-    """Applies an attempt's effects, or returns ``Stale`` if the attempt's session has ended."""
+    """Applies a batch of effects from an attempt, or returns ``Stale`` if its session is over."""
     row = context.store.invocations.get(command.id)
     # Effects can still arrive after their session has ended, for example after a kill.
     if not isinstance(row, Invoked) or row.session != command.session:
@@ -230,7 +233,11 @@ def _suspend(
 def _end_run(
     context: ApplyContext, target: InvocationId, row: Invoked, journal: JournalWriter, effect: End
 ) -> bool:
-    """Ends a run with the last Output in its journal. Returns False if there is none."""
+    """Finishes a run whose handler has returned. The result is the journal's last Output entry.
+
+    This normally completes the invocation. It may instead continue as new, or suspend until its
+    cancelled children have finished. Returns False if the journal contains no result.
+    """
     store, progress = context.store, journal.progress()
     for index in range(progress.journal_length - 1, -1, -1):
         entry = store.journal.get(target, index_suffix(index))
@@ -282,10 +289,10 @@ def _awaited_cleanup(
 def _failure_outcome(
     context: ApplyContext, target: InvocationId, spec: Spec, progress: Progress, failure: Result
 ) -> InvocationOutcome:
-    """Decides whether an error in the Output counts as a cancellation or as a failure.
+    """Decides whether a handler that ended with ``failure`` counts as cancelled or as failed.
 
-    SDKs report the same error for the handler's own cancellation and for the uncaught cancellation
-    of a child.
+    The error alone isn't enough to tell. SDKs report the same error when the handler itself is
+    cancelled as when it fails to catch the cancellation of a child.
     """
     if guess_outcome(failure) is not InvocationOutcome.CANCELLED:
         return InvocationOutcome.FAILED

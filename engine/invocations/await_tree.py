@@ -32,9 +32,9 @@ class State(Enum):
 
 
 class Lookup(msgspec.Struct, frozen=True):
-    """Functions that look up stored notifications.
+    """Callbacks that check whether a completion, numbered signal or named signal has arrived.
 
-    Each returns True for a failure, False for a success, and None if the notification is missing.
+    Each returns True for a failure, False for a success, and None if nothing has arrived yet.
     """
 
     completion: Callable[[int], bool | None]
@@ -60,7 +60,10 @@ _TakePending = Callable[[Future, list[State]], _Leaves]
 
 
 def evaluate(future: Future, lookup: Lookup) -> Future | None:
-    """Returns the part of the tree that is still pending, or None to resume the invocation."""
+    """Checks an await tree against the notifications that have arrived so far.
+
+    Returns the part of the tree that is still pending, or None if the invocation should resume.
+    """
     return _evaluate_root(future, partial(_look_up, lookup))
 
 
@@ -73,13 +76,15 @@ def evaluate_notification(pending_tree: Future, arrival: Arrival) -> Future | No
 
 
 def sample(future: Future, leaves_max: int) -> tuple[Future, bool]:
-    """Reduces each wait-for-all node to at most ``leaves_max`` leaves of each kind.
+    """Shrinks an await tree, so that a suspended invocation watches only a sample of its results.
 
-    Returns the sampled tree, and whether any failure must resume the invocation. The flag is needed
-    because a failure is the only way for the original tree to complete before the sample does.
+    Each wait-for-all node is reduced to at most ``leaves_max`` leaves of each kind. They are evenly
+    spaced and include the first and the last, so for most arrival orders, few results are still
+    missing when the sample completes.
 
-    The sampled leaves are evenly spaced and include the first and the last. For most arrival
-    orders, few results are therefore still missing when the sample completes.
+    Returns the smaller tree, and whether the invocation must also resume on any failure. The flag
+    is needed because a failure is the only way for the full tree to complete before the sample
+    does.
     """
     sampled = _sample(future, leaves_max)
     return sampled, sampled != future and _fails_fast(future)

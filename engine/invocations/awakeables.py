@@ -27,7 +27,10 @@ from perdure.proto.runs import Run
 
 
 def reruns_awaiting(store: PartitionStore, signal: Signal) -> list[InvocationId]:
-    """Returns the reruns to forward a signal to after its target invocation has ended."""
+    """Returns the reruns that have inherited the awakeables of the signal's target invocation.
+
+    The list is empty if the signal isn't the result of an awakeable.
+    """
     if signal.index is None or signal.index < FIRST_AWAKEABLE:
         return []
     return [InvocationId(rerun) for rerun, _ in store.awakeable_forwards.scan(signal.id)]
@@ -48,13 +51,21 @@ def keep_late(context: ApplyContext, target: InvocationId, row: Completed, signa
 
 
 def drop_all(handover: ContinueHandover) -> None:
-    """Drops the old run's awakeables. The new run continues their numbering."""
+    """Abandons the old run's awakeables on ``continue_as_new``.
+
+    The new run numbers its awakeables from where the old run left off, so a late result for an old
+    awakeable can't complete a new one.
+    """
     _stop_forwarding(handover.context.store, handover.id, handover.row.spec)
     handover.set_run(last_awakeable=handover.continuation.last_awakeable)
 
 
 def keep_retained(rerun: RerunHandover) -> None:
-    """Transfers the awakeables of retained commands, and any late results, to the rerun."""
+    """Lets a rerun receive the results of awakeables created in the retained part of its journal.
+
+    Results that arrived after the invocation ended are added to the new journal. If the rerun has a
+    new id, future results are forwarded to it.
+    """
     store = rerun.context.store
     # Other SDKs restart their numbering, so an old result could complete a new awakeable.
     keeps = rerun.command.keeps_awakeables and rerun.last_command > 0
@@ -74,7 +85,10 @@ def keep_retained(rerun: RerunHandover) -> None:
 
 
 def drop_with_journal(end: Termination) -> None:
-    """Stops forwarding awakeable results to an invocation that can't be rerun."""
+    """Stops forwarding awakeable results to an ending invocation, unless its journal is retained.
+
+    Without a journal, the invocation can't be rerun, so the results would never be used.
+    """
     if not end.progress.journal_length:
         _stop_forwarding(end.context.store, end.id, end.spec)
 

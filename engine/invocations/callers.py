@@ -32,7 +32,7 @@ def encode_completion(sink: CallerSink, result: Result, outcome: int = 0) -> Com
 
 
 def send_result(end: Termination) -> None:
-    """Sends the result to hooks, handlers and waiting clients."""
+    """Sends an ending invocation's result to its hooks and to all waiting handlers and clients."""
     context, spec, result = end.context, end.spec, end.result
     # Rejected and erased invocations are hidden from hooks, history and traces.
     existed = result is not QUEUE_FULL and result is not ERASED

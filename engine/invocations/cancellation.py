@@ -40,9 +40,10 @@ from perdure.proto.frames import MessageType
 def cancel(
     context: ApplyContext, target: InvocationId, reason: int, is_awaited: bool = False
 ) -> OperatorResult:
-    """Asks an invocation to clean up and end, or ends it if it has nothing to clean up.
+    """Asks an invocation to clean up and end, or ends it directly if it has nothing to clean up.
 
-    See ``Cancellation`` for the arguments.
+    ``reason`` is a ``CancelReason``. If ``is_awaited`` is true, the invocation doesn't end until
+    the children that it cancels have finished their own cleanup.
     """
     store, row = context.store, context.store.invocations.get(target)
     if row is None or isinstance(row, Completed):
@@ -85,7 +86,7 @@ def kill(context: ApplyContext, target: InvocationId, failure: Failure = KILLED)
 
 
 def erase(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
-    """Kills an invocation without a trace, and deletes everything that belongs to it."""
+    """Kills an invocation and deletes all its data, without notifying hooks, history or traces."""
     kill(context, target, ERASED)
     record = context.store.invocations.get(target)
     assert record is None or isinstance(record, Completed)

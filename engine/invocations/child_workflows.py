@@ -25,7 +25,11 @@ _Call = pb.CallCommandMessage | pb.OneWayCallCommandMessage
 def identify_start(
     store: PartitionStore, caller: InvocationId, spec: Spec, start: Append
 ) -> Append:
-    """Returns ``start`` with the child workflow's final id. Must run before it is journaled."""
+    """Assigns a deterministic id to a call that starts a reusable workflow, and returns the call.
+
+    Use this exactly once, before appending the call to the journal, because it increments the
+    counter for the workflow key. A call with an idempotency key is returned unchanged.
+    """
     call, message = start.call, _parse(start.type_code, start.payload)
     assert call is not None
     if message.HasField("idempotency_key"):

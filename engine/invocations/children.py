@@ -40,7 +40,7 @@ def children(
 
 
 def joined_invocations(context: ApplyContext, target: InvocationId) -> list[InvocationId]:
-    """Returns the shared invocations that this invocation's calls have joined."""
+    """Returns the debounced, batched and unique invocations that ``target`` has called."""
     rows = context.store.notifications.scan(target)
     return [shared for suffix, _ in rows if (shared := parse_joined_suffix(suffix)) is not None]
 
@@ -107,7 +107,10 @@ def kill_all(end: Termination) -> None:
 
 
 def detach(handover: ContinueHandover) -> None:
-    """Detaches unfinished calls, which continue independently of the new run."""
+    """Unlinks the new run from the old run's children on ``continue_as_new``.
+
+    Unfinished children keep running independently.
+    """
     handover.set_run(origin=b"", origin_lsn=0)
 
 
@@ -137,7 +140,7 @@ def keep_or_cancel(rerun: RerunHandover) -> None:
 
 
 def _child_to_repeat(entry: Entry) -> InvocationId | None:
-    """Returns the child that an entry has created, if a rerun would create a new one instead.
+    """Returns the child started by a journal entry, if repeating the call would start a duplicate.
 
     Returns None for workflows, shared invocations and calls with an idempotency key, because
     repeating such a call can attach to the existing child.

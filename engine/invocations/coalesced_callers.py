@@ -53,7 +53,11 @@ def invocation_of_call(
 def reported_callee(
     store: PartitionStore, caller: InvocationId, id_completion: int
 ) -> InvocationId | None:
-    """Returns the invocation id in a completion, or None if the completion is pending."""
+    """Looks up a callee's invocation id in the caller's journal.
+
+    ``id_completion`` identifies the completion that carries the id. Returns None if that completion
+    hasn't arrived yet.
+    """
     known = store.notifications.get(caller, completion_suffix(id_completion))
     if known is None:
         return None
@@ -63,7 +67,11 @@ def reported_callee(
 
 
 def leave_invocation(context: ApplyContext, command: LeaveInvocation) -> None:
-    """Removes calls from a shared invocation, and stops it if no calls remain."""
+    """Withdraws one caller's calls from a shared invocation.
+
+    If the invocation has no other calls, it is cancelled instead, or killed if the caller was
+    killed.
+    """
     store, shared = context.store, command.id
     calls = {
         suffix: sink

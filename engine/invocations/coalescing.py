@@ -65,7 +65,10 @@ def start_coalesced(context: ApplyContext, shared: InvocationId, row: Scheduled)
 
 
 def join_inputs(context: ApplyContext, shared: InvocationId) -> None:
-    """Combines a batch's inputs into one array. Does nothing for other invocations."""
+    """Combines a batch's inputs into one JSON array, and stores it as the invocation's input.
+
+    Does nothing if the invocation isn't a batch.
+    """
     rows = context.store.coalesced_inputs.scan(shared)
     inputs = [row.value for _, row in rows]
     if inputs:
@@ -136,7 +139,7 @@ def coalesce_call(
 
 
 def _repeat(context: ApplyContext, command: Invoke, shared: InvocationId) -> Accepted | Existing:
-    """Returns the outcome of a repeated call that has already joined an invocation."""
+    """Builds the response to a duplicate of a call that has already joined ``shared``."""
     row = context.store.invocations.get(shared)
     if row is None:  # Before apply version 7, the entry can outlive the invocation.
         return Accepted(0, shared)
@@ -147,7 +150,11 @@ def _repeat(context: ApplyContext, command: Invoke, shared: InvocationId) -> Acc
 def _join(
     context: ApplyContext, command: Invoke, options: CoalescingOptions, group: OpenGroup
 ) -> int:
-    """Adds a call to its group's shared invocation, and returns the invocation's start time."""
+    """Updates a group's scheduled invocation for a new call, and returns its start time.
+
+    A debounced call replaces the input and postpones the start. Any call can extend the retention
+    periods, and change the labels and the deadline.
+    """
     store, shared = context.store, group.invocation
     row = store.invocations.get(shared)
     invariant(isinstance(row, Scheduled), "groups have a scheduled invocation", id=shared)

@@ -41,7 +41,10 @@ NOT_FOUND = Failure(404, "not found")
 
 
 def complete(context: ApplyContext, command: Complete) -> None:
-    """Appends a completion to the caller's journal, unless the caller has ended."""
+    """Delivers a result to the handler, schedule or subscription that is waiting for it.
+
+    For a handler, the result is appended to its journal, or dropped if the handler has ended.
+    """
     sink = command.sink
     if sink.type == SinkType.SCHEDULE:
         end_run(context, command)
@@ -155,10 +158,10 @@ def fire_timers(context: ApplyContext, keys: list[bytes]) -> None:
 
 
 def awaits_results(row: Invocation | None) -> TypeGuard[Started | Inboxed]:
-    """Returns whether an invocation can be waiting for results.
+    """Returns whether an invocation is in a status in which it accepts completions.
 
-    A rerun accepts results for its retained commands even before it has acquired its lock and
-    slots.
+    This normally means that it has started and hasn't ended. A rerun also accepts them while it
+    waits for its lock and slots, because its retained commands may have results outstanding.
     """
     return isinstance(row, Started) or (isinstance(row, Inboxed) and row.spec.run is not None)
 
@@ -173,7 +176,10 @@ def _wake(
 
 
 def is_adopted(spec: Spec, sink: CallerSink) -> bool:
-    """Returns whether ``sink`` refers to a command inherited from an earlier run."""
+    """Returns whether the current run should accept a result addressed to an earlier run.
+
+    It should if it is a rerun that has retained the command to which ``sink`` refers.
+    """
     adopted = spec.prefix.adopted if spec.prefix is not None else ()
     return any(sink.accepted_lsn == lsn and sink.completion_id <= last for lsn, last in adopted)
 

@@ -1,4 +1,7 @@
-"""Moves sticky invocations between the per-host queues of the ``invoked`` index."""
+"""Maintains the per-host queues of sticky invocations, which must run on one particular host.
+
+The queues are part of the ``invoked`` index.
+"""
 
 from perdure.core.ids import InvocationId
 from perdure.engine.apply_context import ApplyContext
@@ -13,7 +16,10 @@ _SCAN_COUNT = 1024
 
 
 def update_queue(context: ApplyContext, target: InvocationId, row: Invoked) -> None:
-    """Moves an invocation to the correct queue after a host change or a cancellation."""
+    """Moves a sticky invocation to the queue of its current host, if it isn't there already.
+
+    An invocation that was cancelled before doing any work goes to ``CANCELLED_QUEUE`` instead.
+    """
     store = context.store
     if store.apply_version < HOST_QUEUES:
         return
@@ -40,7 +46,10 @@ def build_host_queues(context: ApplyContext) -> None:
 
 
 def has_begun(store: PartitionStore, target: InvocationId, row: Started) -> bool:
-    """Returns whether the handler has recorded a command, suspended, or continued as new."""
+    """Returns whether the handler is known to have done any work.
+
+    That is the case once it has recorded a command, suspended, continued as new or been rerun.
+    """
     if row.progress.command_count > 1 or row.spec.run is not None:
         return True
     events = store.events.scan(target) if row.progress.event_count else ()

@@ -59,7 +59,10 @@ OUTCOME_WORDS = {
 
 
 def open_stream(context: ApplyContext, append: StreamAppend) -> Stream | StreamResult:
-    """Returns the stream that an attempt is appending to, creating it if necessary."""
+    """Returns the stream that an attempt is appending to, creating it if necessary.
+
+    Returns ``STALE_ATTEMPT`` if the attempt doesn't belong to a run that is still in progress.
+    """
     assert append.opens is not None
     owner = split_stream_name(append.opens.name)
     row = context.store.invocations.get(owner[0]) if owner is not None else None
@@ -76,7 +79,10 @@ def open_stream(context: ApplyContext, append: StreamAppend) -> Stream | StreamR
 
 
 def expect_end(context: ApplyContext, target: InvocationId, row: Invocation) -> None:
-    """Sets ``has_attachers``, so that ending the invocation checks for callers and streams."""
+    """Flags an invocation as having attached callers, streams or other rows to handle when it ends.
+
+    The flag is ``has_attachers``. Without it, ending the invocation skips the scans for such rows.
+    """
     match row:
         case Scheduled() | Inboxed():
             changed: Invocation = msgspec.structs.replace(row, has_attachers=True)
@@ -117,9 +123,10 @@ def hand_over(handover: ContinueHandover) -> None:
 
 
 def keep_retained(rerun: RerunHandover) -> None:
-    """Transfers a stream's retained messages to the rerun.
+    """Carries an invocation's streams over to its rerun, without the output of the discarded work.
 
-    These are the messages published by retained commands, or before the last ``continue_as_new``.
+    A message is kept if it was published by a retained command, or before the last
+    ``continue_as_new``. The streams are rewound if the rerun has the same id, and copied otherwise.
     """
     is_in_place = rerun.new_id == rerun.id
     if not is_in_place and not rerun.row.progress.has_attachers:

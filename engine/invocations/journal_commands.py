@@ -358,10 +358,11 @@ def _send_signal(invocation: CommandContext, command: Append) -> None:
 
 
 def _cancel(invocation: CommandContext, target: InvocationId, is_propagated: bool) -> bool:
-    """Cancels ``target``, or only detaches from it if other calls may share it.
+    """Handles a handler's request to cancel ``target``, and returns whether it has been dealt with.
 
-    Before apply version 7, this returns False for an unshared target, and the caller must send the
-    cancel signal itself.
+    If other calls may share the target, the handler only withdraws its own calls. Before apply
+    version 7, this returns False for an unshared target, which must be sent an ordinary cancel
+    signal.
     """
     context, suffix = invocation.context, joined_suffix(target)
     cancel_count = context.store.notifications.get(invocation.id, suffix)

@@ -57,7 +57,11 @@ _SCAN_COUNT = 1024
 
 
 class JournalWriter:
-    """Appends to a journal. ``progress()`` returns the counters for the invocation's row."""
+    """Appends entries and diagnostic events to one invocation's journal.
+
+    The writer tracks the journal's length and other counters, but doesn't save them. After writing,
+    store the result of ``progress()`` in the invocation's row.
+    """
 
     __slots__ = (
         "_code_move",
@@ -225,10 +229,10 @@ def start_session(
     counters: tuple[int, int] = (0, 0),
     needs_start: bool = False,
 ) -> None:
-    """Starts a new session of an invocation that has run before.
+    """Resumes an invocation that has run before, or queues it until its pools have free slots.
 
-    In a scope, the invocation may have to wait for a slot. ``before`` is its previous status. See
-    ``StartAttempt`` for ``counters``, and ``Queued`` for ``needs_start``.
+    ``before`` is its previous status. See ``StartAttempt`` for ``counters``, and ``Queued`` for
+    ``needs_start``.
     """
     spec, store = row.spec, context.store
     flow = spec.flow
@@ -255,7 +259,7 @@ def enter_shared_pools(
     counters: tuple[int, int] = (0, 0),
     needs_start: bool = False,
 ) -> None:
-    """Requests slots from an invocation's shared pools, or starts its session if none are needed.
+    """Queues a resuming invocation for its shared pools, or runs it now if it doesn't use any.
 
     The invocation must already hold any slots that it needs in its scope.
     """
@@ -276,9 +280,10 @@ def run_session(
     before: Status | None,
     counters: tuple[int, int] = (0, 0),
 ) -> None:
-    """Starts a new session of an invocation that holds its lock and all of its slots.
+    """Marks an invocation as invoked, and asks the leader to start an attempt.
 
-    ``before`` is its previous status, or None if it is new. See ``StartAttempt`` for ``counters``.
+    The invocation must already hold its lock and all of its slots. ``before`` is its previous
+    status, or None if it is new. See ``StartAttempt`` for ``counters``.
     """
     context.store.invocations.put(target, row)
     update_indexes(context.store, target, row.spec, before, Status.INVOKED, row.session)
@@ -295,9 +300,10 @@ def update_indexes(
     after: Status | None,
     session: int = 0,
 ) -> None:
-    """Updates the invocation's keys in ``statuses``, ``targets``, ``labels`` and ``invoked``.
+    """Updates the secondary indexes when an invocation is created, changes status or is deleted.
 
-    ``before`` and ``after`` are its statuses. None means that the invocation doesn't exist.
+    The indexes are ``statuses``, ``targets``, ``labels`` and ``invoked``. ``before`` is the old
+    status, or None on creation. ``after`` is the new status, or None on deletion.
     """
     # This must come first, because ``invoked.remove`` reads the old row in ``statuses``.
     if store.apply_version >= INVOKED_INDEX:

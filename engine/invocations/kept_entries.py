@@ -36,7 +36,11 @@ _REPEATED_IF_FAILED = (T.RUN_COMPLETION,)
 def retain(
     context: ApplyContext, journal: list[Entry], command: Rerun
 ) -> tuple[list[Entry], list[Entry]]:
-    """Returns the new journal's entries, and the commands among them that have no result."""
+    """Builds a rerun's initial journal from the old journal's entries before ``command.cut``.
+
+    Later results of those entries are kept too, except for sleeps and failed steps, which are
+    repeated. Returns the new entries, and the commands among them that still have no result.
+    """
     entries = journal[: command.cut]
     if command.input is not None:
         first = pb.InputCommandMessage.FromString(entries[0].payload)
@@ -125,9 +129,10 @@ def wait_again(
     entries: list[Entry],
     pending: list[Entry],
 ) -> Spec:
-    """Requests the missing results of retained commands.
+    """Makes a rerun wait for the results that its retained commands are still missing.
 
-    Steps are skipped, because the SDK runs them again. Returns the updated spec, whose prefix
+    Calls are attached to their existing callees, and other commands, such as sleeps, are applied
+    again. Steps are skipped, because the SDK reruns them. Returns the updated spec, whose prefix
     includes any results that were available immediately.
     """
     journal = JournalWriter(context, target, first_progress(spec, False, context.now_ms))

@@ -1,8 +1,9 @@
 """Decides which stream messages a rerun retains.
 
-An item's chunk name normally identifies the step or call that published it. There are two
-exceptions. Calls from release 0.6.0 are matched by content. Unnamed chunks from that release and
-steps from other SDKs are classified by position, and are retained when in doubt.
+A message is retained if the step or call that published it is retained. The publisher is normally
+identified by the message's chunk name, but there are two exceptions. Messages published by calls in
+release 0.6.0 are matched to those calls by content. Other unnamed chunks from that release, and the
+output of steps in other SDKs, are classified by position and retained when in doubt.
 """
 
 from collections import deque
@@ -137,7 +138,11 @@ class KeptMessages:
         }
 
     def _estimate_settled(self) -> int:
-        """Returns the position of the first item that can't belong to an earlier run."""
+        """Estimates the stream position at which the output of earlier runs ends.
+
+        This is needed for older streams, which didn't record the position on ``continue_as_new``.
+        The estimate is the first item known to come from the current run.
+        """
         commands, stream = self._commands, self.stream
         if not commands.run_number or stream.spec.created_at_ms > commands.started_at_ms:
             return 0

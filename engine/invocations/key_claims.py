@@ -26,7 +26,10 @@ assert _IN_TRANSIT_MS > 2 * ROUTE_TIMEOUT_MS
 
 
 def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing | None:
-    """Acquires, releases or looks up a claim. See ``ClaimKey`` for the outcomes."""
+    """Acquires, releases or looks up a call's claim on an idempotency key.
+
+    See ``ClaimKey`` for the meaning of the return values.
+    """
     if command.is_lookup:
         return _look_up(context, command)
     calls, key = context.store.calls, command.key
@@ -46,10 +49,11 @@ def apply_claim(context: ApplyContext, command: ClaimKey) -> Accepted | Existing
 
 
 def on_call_timer(context: ApplyContext, id: InvocationId) -> None:
-    """Handles a ``FORGET_CALL`` timer, which belongs to either a claim or a row in ``joined``.
+    """Checks whether a call's deduplication data is still needed, when ``FORGET_CALL`` fires.
 
-    For a claim, this asks the call's partition whether the call still exists, and sets the timer
-    again. For a row in ``joined``, see ``expire_call``.
+    If ``id`` identifies a claim, this asks the call's partition whether the call still exists, and
+    sets the timer again. Otherwise, it identifies a call that joined a shared invocation, which is
+    handled by ``expire_call``.
     """
     claim = context.store.calls.get(id, CLAIM)
     if isinstance(claim, KeyClaim):

@@ -1,4 +1,8 @@
-"""Passes a unique key from one invocation to the next. ``unique_keys.py`` admits the calls."""
+"""Passes a unique key from one invocation to the next.
+
+A unique key is held by one unfinished invocation at a time, and at most one other, its *successor*,
+waits for it. New calls with a unique key are handled in ``unique_keys.py``.
+"""
 
 from perdure.core.invariant import invariant
 from perdure.engine.apply_context import ApplyContext

@@ -102,7 +102,11 @@ def rerun(
     entries: list[Entry],
     pending: list[Entry],
 ) -> None:
-    """Reruns a completed invocation."""
+    """Reruns a completed invocation in the way that apply versions before 7 did.
+
+    ``journal`` is the old journal, ``entries`` is the part of it to retain, and ``pending`` lists
+    the retained commands that have no result yet.
+    """
     store, commands = context.store, sum(is_command(entry.type) for entry in entries)
     run = next_run(context, command.new_id, run_of(command.id, row.spec), commands - 1)
     run = msgspec.structs.replace(run, declared_input=command.declared_input)

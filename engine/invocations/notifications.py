@@ -12,7 +12,7 @@ from perdure.proto.runs import ENDING_TAG, Ending, decode_ending
 
 CANCEL_SIGNAL = 1
 FIRST_AWAKEABLE = 17
-"""Lower signal numbers are reserved."""
+"""The signal number of an invocation's first awakeable. Lower numbers are reserved."""
 
 _SHORT_OUTPUT_BYTES = 120  # Up to this size, lengths are one-byte varints.
 # Above this size, parsing by hand is faster than protobuf, which copies the value twice.
@@ -119,7 +119,10 @@ def output_result(payload: bytes) -> Result | None:
 
 
 def output_ending(payload: bytes) -> Ending | None:
-    """Decodes an Output entry's ``Ending``. Returns None if it is missing or invalid."""
+    """Decodes the ``Ending`` attached to an Output entry, such as a request to continue as new.
+
+    Returns None if the entry has no valid ``Ending``.
+    """
     if not payload.startswith(ENDING_TAG):
         return None
     return decode_ending(pb.OutputCommandMessage.FromString(payload).ending)

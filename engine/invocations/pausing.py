@@ -80,9 +80,9 @@ def set_paused(
 
 
 def resume(context: ApplyContext, target: InvocationId, pin: Pin | None = None) -> OperatorResult:
-    """Resumes a paused or suspended invocation.
+    """Resumes a paused or suspended invocation, or skips the retry delay of a failing one.
 
-    If the invocation is pinned to a deployment, ``pin`` moves it to another one.
+    If a paused or suspended invocation is pinned to a deployment, ``pin`` moves it to another one.
     """
     row = _find_started(context, target)
     if not isinstance(row, OperatorResult):

@@ -60,7 +60,7 @@ def back_off(
     progress: Progress,
     effect: BackOff,
 ) -> None:
-    """Releases an invocation's slots for the duration of its retry delay."""
+    """Queues an invocation until its next retry is due, releasing its slots in the meantime."""
     store, retry_at_ms = context.store, effect.retry_at_ms
     needs_start = (
         effect.needs_start
@@ -134,7 +134,10 @@ def plan_wakeups(context: ApplyContext, tree: PoolTree) -> None:
 def take_granted(
     context: ApplyContext, target: InvocationId, row: Inboxed | Queued, ticket: PoolTicket
 ) -> None:
-    """Handles a shared pool's grant by requesting the next slot or starting the invocation."""
+    """Advances a waiting invocation after a shared pool has granted it a slot.
+
+    The invocation requests a slot from its next shared pool, or starts if this was the last one.
+    """
     if request_next_slot(context, target, row.spec, ticket, is_new=isinstance(row, Inboxed)):
         return
     if isinstance(row, Inboxed):

@@ -85,7 +85,10 @@ def delete_record(removal: Removal) -> None:
 
 
 def trim_journal(end: Termination) -> None:
-    """Deletes the notification index, and also the journal unless it is retained."""
+    """Deletes an ending invocation's journal, unless the journal has a retention period.
+
+    The index of its notifications is deleted in either case.
+    """
     store, progress = end.context.store, end.progress
     if progress.journal_length != progress.command_count:  # any other entry is a notification
         store.notifications.clear(end.id)

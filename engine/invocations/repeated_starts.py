@@ -22,13 +22,22 @@ def attach_or_refuse(
     call: Source,
     sink: CallerSink,
 ) -> None:
-    """Attaches a duplicate start to the existing workflow, or fails the call."""
+    """Handles a handler's attempt to start a workflow that already exists.
+
+    If a rerun is repeating the call that originally started the workflow, ``sink`` receives the
+    workflow's result. Otherwise, it receives ``ALREADY_INVOKED``. ``started_by`` and ``call`` are
+    the sources of the original call and the new one.
+    """
     reruns = call.lineage.reruns() if call.lineage is not None else ()
     _examine(context, workflow, sink, reruns, started_by.caller_lineage(), 0)
 
 
 def trace_start(context: ApplyContext, command: TraceStart) -> None:
-    """Examines the next invocation in the workflow's chain of callers."""
+    """Takes one step up a workflow's chain of callers, looking for the run that started it.
+
+    This continues the search begun by ``attach_or_refuse``. Each step is a separate message,
+    because the callers may be in different partitions.
+    """
     row = context.store.invocations.get(command.id)
     caller = row.spec.source.caller_lineage() if row is not None else None
     _examine(context, command.workflow, command.sink, command.reruns, caller, command.depth)

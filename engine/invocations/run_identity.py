@@ -19,7 +19,10 @@ _AWAKEABLE_NUMBERS = 1 << 31
 
 
 def run_of(target: InvocationId, spec: Spec) -> Run:
-    """Returns an invocation's current ``Run``, synthesizing one for a first run."""
+    """Returns an invocation's current ``Run``, which holds its run number and random seed.
+
+    A first run doesn't store one, so it is built from ``spec``.
+    """
     seed = spec.random_seed or random_seed(spec.prefix.seed_of if spec.prefix else target)
     return spec.run or Run(0, seed)
 
@@ -47,7 +50,11 @@ def renew_after_kept_commands(rerun: RerunHandover) -> None:
 
 
 def next_run(context: ApplyContext, new_id: InvocationId, before: Run, last_command: int) -> Run:
-    """Builds the ``Run`` that follows ``before``, retaining commands up to ``last_command``."""
+    """Builds the ``Run`` for a rerun of ``before``, with a new seed and fresh awakeable numbers.
+
+    The result also records the original seeds and awakeable numbers of the commands up to
+    ``last_command``, which the rerun will replay.
+    """
     retained: list[Retained] = []
     covered = 0
     for part in (*before.retained, Retained(last_command, before.seed, before.last_awakeable)):

@@ -1,8 +1,9 @@
-"""Accounts for the calls that share a unique, debounced or batched invocation.
+"""Tracks which calls share a unique, debounced or batched invocation.
 
-A call that joins an invocation has no row in ``invocations``, so ``joined`` maps its ID to that
-invocation. An entry is valid for exactly as long as the invocation exists. Timers delete entries
-some time after that, so that purging an invocation takes constant time however many calls it had.
+A call that joins an existing invocation has no row of its own in ``invocations``, so the ``joined``
+table maps the call's ID to that invocation. An entry is valid for exactly as long as the invocation
+exists. Stale entries are deleted later by timers, so that purging an invocation takes constant time
+however many calls it had.
 """
 
 from hashlib import blake2b
@@ -44,9 +45,10 @@ def record_call(
     invocation: InvocationId,
     input_number: bytes = b"",
 ) -> None:
-    """Records a call that has created or joined an invocation.
+    """Records that a call has created or joined a shared invocation.
 
-    ``input_number`` is the suffix of the call's row in ``coalesced_inputs``, if it has one.
+    The record is used to detect duplicates of the call, and by bulk retries. ``input_number`` is
+    the suffix of the call's row in ``coalesced_inputs``, if it has one.
     """
     store, is_first = context.store, invocation == command.id
     if store.apply_version < ACCOUNTED_CALLS:
@@ -187,7 +189,10 @@ def _record_repeated_calls(
 
 
 def call_in(entry: Entry) -> InvocationId | None:
-    """Returns the ID of the call that a journal entry makes or reports, if any."""
+    """Returns the callee ID in a journal entry, or None if it doesn't contain one.
+
+    The ID is found in call commands, and in the completions that report a callee's invocation ID.
+    """
     if entry.call is not None:
         return entry.call.child
     if entry.type != MessageType.CALL_INVOCATION_ID_COMPLETION:
@@ -197,7 +202,10 @@ def call_in(entry: Entry) -> InvocationId | None:
 
 
 def _generation(store: PartitionStore, invocation: InvocationId) -> bytes:
-    """Returns a suffix that distinguishes invocations with the same ID."""
+    """Returns bytes that tell an invocation apart from earlier ones that had the same ID.
+
+    They encode the LSN at which it was accepted, and are empty if that wasn't recorded.
+    """
     summary = find_summary(store, invocation)
     return summary.accepted_lsn.to_bytes(_LSN_BYTES) if summary and summary.accepted_lsn else b""
 

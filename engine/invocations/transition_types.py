@@ -23,10 +23,10 @@ from perdure.proto.runs import Continuation, Run
 
 
 class Handover(msgspec.Struct, kw_only=True):
-    """The transition from one run to the next.
+    """The working state for replacing an invocation's run, by a rerun or by ``continue_as_new``.
 
-    The new run starts with the old ``spec``, and each cell of the transition table replaces the
-    fields that it is responsible for.
+    The new run starts out with the old run's ``spec``. The handover is passed to each function in
+    the transition table, which updates the fields for its own resource.
     """
 
     context: ApplyContext
@@ -56,13 +56,13 @@ class Handover(msgspec.Struct, kw_only=True):
 
 
 class ContinueHandover(Handover, kw_only=True):
-    """A handover caused by ``continue_as_new``."""
+    """The working state for starting the next run after ``continue_as_new``."""
 
     continuation: Continuation
 
 
 class RerunHandover(Handover, kw_only=True):
-    """A handover caused by an operator's rerun."""
+    """The working state for starting a rerun, including what it retains from the old journal."""
 
     command: Rerun
     # The number of the last retained command. The input is number 0.
@@ -76,7 +76,7 @@ class RerunHandover(Handover, kw_only=True):
 
 
 class Termination(msgspec.Struct):
-    """The transition that ends an invocation."""
+    """Describes an invocation that is ending. It is passed to each resource's ``on_end``."""
 
     context: ApplyContext
     id: InvocationId
@@ -100,7 +100,7 @@ class Termination(msgspec.Struct):
 
 
 class Removal(msgspec.Struct):
-    """The transition that deletes the remaining data of a finished invocation."""
+    """Describes an invocation being deleted, for each resource's ``on_purge`` or ``on_erase``."""
 
     context: ApplyContext
     id: InvocationId

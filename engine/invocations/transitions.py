@@ -66,7 +66,10 @@ Cell = Callable[[T], None] | If[T] | str
 
 
 class Resource(msgspec.Struct, frozen=True, kw_only=True):
-    """A row of the transition table. ``on_erase`` defaults to ``on_purge``."""
+    """Something that an invocation owns, such as its journal, and how each transition treats it.
+
+    This is one row of the transition table. ``on_erase`` defaults to ``on_purge``.
+    """
 
     name: str
     tables: tuple[TableId, ...] = ()
@@ -319,7 +322,7 @@ RESOURCES = (
 
 
 class Column(Generic[T]):
-    """A callable that runs all cells of one transition."""
+    """Performs one transition, such as a purge, by calling each resource's function in order."""
 
     def __init__(self, cells: "list[Cell[T]]") -> None:
         self._steps: list[tuple[Callable[[T], Any] | None, Callable[[T], None]]] = [

@@ -1,7 +1,8 @@
-"""Admits calls with a unique key, which either join or replace the key's holder.
+"""Admits calls with a unique key, which allows only one invocation per key to run at a time.
 
-As with debounced and batched calls, every caller is attached to the shared invocation and can leave
-it (see ``coalesced_callers.py``). ``key_holders.py`` passes the key on when its holder ends.
+If the key is taken, a new call either joins or replaces the invocation that holds it. As with
+debounced and batched calls, every caller is attached to the shared invocation and can leave it (see
+``coalesced_callers.py``). ``key_holders.py`` passes the key on when its holder ends.
 """
 
 from msgspec.structs import replace

@@ -48,7 +48,10 @@ def save_initial_values(
 
 
 def commit(handover: ContinueHandover) -> None:
-    """Discards a workflow's saved initial state, so reruns can't roll back past this point."""
+    """Makes a workflow's state changes permanent when it continues as new.
+
+    The values saved for rollback are discarded, so a rerun can't roll back past this point.
+    """
     if handover.spec.target.kind == HandlerKind.WORKFLOW_RUN and handover.run.continued_lsn:
         handover.context.store.initial_state.clear(handover.id)
 

@@ -33,7 +33,7 @@ from perdure.engine.tables.workflow_uses import Use, latest_key, pending_key
 
 NOT_RUNNING = Failure(404, "the workflow is not running")
 NO_OBJECT = object_group("", "")
-"""A group that never has rows, because no service has an empty name."""
+"""A key prefix under which no state or promises exist, because no service has an empty name."""
 
 
 def resolve_key(store: PartitionStore, key_id: InvocationId) -> InvocationId | None:
@@ -91,7 +91,11 @@ def is_reserved(store: PartitionStore, spec: Spec) -> bool:
 
 
 def adopt(store: PartitionStore, key_id: InvocationId) -> None:
-    """Backfills the ``Use`` rows of a completed workflow that predates key reuse."""
+    """Registers a workflow that was started before key reuse was enabled as its key's latest use.
+
+    Such a workflow has no ``Use`` rows, so they are created here. Does nothing unless the workflow
+    has completed.
+    """
     latest = resolve_key(store, key_id)
     if latest == key_id and isinstance(store.invocations.get(key_id), Completed):
         use = Use(key_id, 0)

@@ -46,9 +46,16 @@ FREE = InvocationId(b"")
 """The placeholder owner of a lock that is being handed over within the current record."""
 
 _URGENT_STARTS = 15
-"""After this many consecutive starts, a lower priority gets one to prevent starvation."""
+"""How many top-priority invocations start in a row before a lower priority is served once.
+
+This keeps the lower priorities from starving.
+"""
 _STARTS_CYCLE = (_URGENT_STARTS + 1) * 420
-"""The period of the start counter. 420 is divisible by any number of lower priorities."""
+"""The value at which a root pool's start counter wraps around.
+
+420 is divisible by every number from 1 to 7, so the lower priorities are served equally often
+however many of them are waiting.
+"""
 _FORGET_MS = 10_000
 """Expired rate limiter state is deleted at multiples of this interval."""
 _NO_RULE = Rule()
@@ -214,16 +221,17 @@ class PoolTree:
         return None
 
     def unpark(self, queue: bytes) -> None:
-        """Makes a queue eligible again after its object's lock has been released."""
+        """Lets the scheduler serve a queue again after the object lock it needed is released."""
         row = self._store.pools.get(queue)
         if row is not None and row.is_parked:
             self._store.pools.put(queue, replace(row, is_parked=False))
             self.refresh(queue)
 
     def refresh(self, key: bytes) -> None:
-        """Updates a branch's entries in its parent's FIFOs to match the work that it can start now.
+        """Updates the scheduler's view of a pool or queue after its state has changed.
 
-        Any change is propagated up to the root.
+        The branch ``key`` is added to those of its parent's FIFOs for which it can now start work,
+        and removed from the others. Any change is propagated up to the root.
         """
         while (parent := parent_of(key)) is not None:
             row = self._store.pools.get(key) or EMPTY
@@ -293,7 +301,11 @@ class PoolTree:
         self.open[root_of(pool)] = None
 
     def plan_wakeups(self) -> list[int]:
-        """Stores the next wake-up time of each rate-limited pool, and returns the new times."""
+        """Works out when to next check each rate-limited or held pool that this record touched.
+
+        The times are stored in ``pool_times``. Returns those that have changed, for which the
+        caller must set timers.
+        """
         store = self._store
         times = []
         for pool in self._rated:
@@ -379,7 +391,10 @@ class PoolTree:
         return numbers
 
     def _choose_priority(self, root: bytes, row: Pool, numbers: tuple[int, ...]) -> int:
-        """Returns the highest priority, or periodically a lower one to prevent starvation."""
+        """Picks the priority to serve next, from those with work in the FIFOs ``numbers``.
+
+        This is normally the highest, but periodically a lower one is picked to prevent starvation.
+        """
         if len(numbers) == 1:
             return numbers[0] & PRIORITY_LOWEST
         priorities = sorted({number & PRIORITY_LOWEST for number in numbers})
@@ -389,7 +404,10 @@ class PoolTree:
         return priorities[-1 - turn % (len(priorities) - 1)]
 
     def _park(self, queue: bytes) -> None:
-        """Parks a queue in its object's inbox until the lock is released."""
+        """Sets a queue aside because its next invocation needs an object lock that is held.
+
+        The queue joins the object's inbox, and is unparked when its turn for the lock comes.
+        """
         store = self._store
         group = lock_of_queue(queue)
         row = self._store.pools.get(queue)
@@ -480,7 +498,7 @@ class PoolTree:
             pool = parent_of(pool)
 
     def _put(self, key: bytes, row: Pool) -> None:
-        """Writes a row, or deletes it if nothing is left in it."""
+        """Stores the row of a pool or queue, or deletes it if it is idle and has no wake-up due."""
         is_used = row.usage or row.waiting or row.lines or row.turn or row.turns
         if is_used or row.look_at_ms or row.held_until_ms:
             self._store.pools.put(key, row)

@@ -26,7 +26,11 @@ class ClosedPool(NamedTuple):
 def find_closed(
     pool: str, rules: Mapping[str, Rule], row_of: Callable[[bytes], Pool | None], now_ms: int
 ) -> ClosedPool | None:
-    """Returns the outermost blocked pool on the path to ``pool``, or None."""
+    """Finds the pool that currently prevents invocations in ``pool`` from starting, if any.
+
+    For ``a/b``, this checks ``a`` and then ``a/b``, and returns the first that is full,
+    rate-limited or on hold. ``row_of`` looks up a pool's current state.
+    """
     parts = pool.split("/")
     for length in range(1, len(parts) + 1):
         name = "/".join(parts[:length])

@@ -112,22 +112,26 @@ def prevent_rejection(context: ApplyContext, target: InvocationId) -> None:
 
 
 def new_number(store: PartitionStore) -> int:
-    """Allocates a ticket number."""
+    """Allocates a ticket number, which matches a pool's responses to an invocation's requests."""
     number = last_number(store) + 1
     store.sequences.put(POOL_TICKET_COUNTER, number)
     return number
 
 
 def last_number(store: PartitionStore) -> int:
-    """Returns the last ticket number, or an upper bound on it after data loss."""
+    """Returns the highest ticket number that this partition may have issued.
+
+    After data loss, the stored counter may be too low, so an upper bound is returned instead.
+    """
     last = store.sequences.get(POOL_TICKET_COUNTER) or 0
     return max(last, store.lost_epoch * OUTBOX_ERA_COUNT)
 
 
 def entry_order(ruleset: RuleTable, pools: tuple[str, ...]) -> tuple[str, ...]:
-    """Sorts shared pools into acquisition order. A global order prevents deadlock.
+    """Sorts shared pools into the order in which an invocation must acquire their slots.
 
-    Every rule for a shared pool has a rank. If there are no ranks, no pool can block, so the order
+    All invocations use the same order, by rank and then by name, which prevents deadlock. Every
+    rule for a shared pool has a rank, so if there are no ranks, no pool can block and the order
     doesn't matter.
     """
     ranks = ruleset.ranks
@@ -156,7 +160,10 @@ def request_slot(
 
 
 def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
-    """Puts a shared pool on hold, provided that the invocation is one of its members."""
+    """Asks a shared pool to stop granting slots for a while, on behalf of a running invocation.
+
+    The request is ignored unless the invocation belongs to that pool.
+    """
     pools = spec.flow.pools if spec.flow is not None else ()
     if any(effect.pool.encode() in path_of(pool) for pool in pools):
         context.send_by_key(home_key(effect.pool), HoldPool(effect.pool, effect.duration_ms))
@@ -166,7 +173,7 @@ def request_hold(context: ApplyContext, spec: Spec, effect: HoldBack) -> None:
 
 
 def acquire_slot(context: ApplyContext, command: AcquireSlot) -> None:
-    """Grants, queues or rejects a request for a slot."""
+    """Grants, queues or rejects a slot request, in the partition that stores the shared pool."""
     tree, store = context.pool_tree(), context.store
     id, ticket, pool = command.id, command.ticket, command.pool
     pools, queue = path_of(pool), shared_queue(pool, command.service)
@@ -216,7 +223,7 @@ def remove_member(context: ApplyContext, key: bytes, member: PoolMember) -> None
 
 
 def grant_slot(context: ApplyContext, root: bytes, id: InvocationId) -> None:
-    """Marks a dequeued pool member as running, and sends it a ``SlotDecision``."""
+    """Tells a queued invocation that it now has a slot in a shared pool, and records the grant."""
     key = member_key(root, id)
     member = context.store.pool_members.get(key)
     assert member is not None

@@ -24,7 +24,10 @@ from perdure.engine.tables.pools import PoolTicket, home_key
 from perdure.engine.tables.timers import TimerKind
 
 _NEW_ORDER = (1 << 32) - 1
-"""The renewal reason for a change of order. Any other reason is a partition that lost records."""
+"""The ``reason`` for a renewal caused by reordering the shared pools.
+
+Any other value of ``reason`` is the number of a partition that lost records.
+"""
 
 
 def report_members(context: ApplyContext, lost: int) -> None:
@@ -60,7 +63,10 @@ def continue_renewal(context: ApplyContext, target: InvocationId, reason: int, l
 
 
 def forget_members(context: ApplyContext, command: ForgetMembers) -> None:
-    """Removes all pool members from the given partition, so that it can register them again."""
+    """Drops the slots and queued requests of all invocations in ``command.partition``.
+
+    That partition sends this command after data loss, and then registers its invocations again.
+    """
     members, lower = context.store.pool_members, b""
     while rows := members.scan(lower, POOLS_PER_RECORD_MAX):
         for key, member in rows:
