@@ -186,8 +186,8 @@ def _resume(
 ) -> None:
     """Resumes a middleware generator after its ``yield``, throwing ``error`` into it if given.
 
-    This does the job of ``contextlib.contextmanager``, which fails on exceptions that are frozen
-    dataclasses.
+    ``contextlib.contextmanager`` can't be used for this, because it fails if the exception is a
+    frozen dataclass.
     """
     try:
         next(generator) if error is None else generator.throw(error)

@@ -42,16 +42,22 @@ class Pool(msgspec.Struct, frozen=True):
 
     @property
     def pattern(self) -> str:
-        """The pattern that identifies this pool's limit rule, such as ``@embed/*``."""
+        """The pool's name with each template replaced by ``*``, such as ``@embed/*``.
+
+        The server uses this pattern to identify the pool's limit rule.
+        """
         return "/".join("*" if "{" in part else part for part in _parts(self))
 
 
 def pool_metadata(pools: str | Pool | Sequence[str | Pool]) -> dict[str, str]:
-    """Returns the metadata for a handler's pools.
+    """Converts a handler's ``pools`` option to the metadata entries that the server reads.
+
+    One entry lists the names of the pools. If any pools declare limits, a second entry holds the
+    limits as JSON.
 
     Raises:
-        ValueError: Two pools with the same first part aren't nested, or one pool is declared with
-            conflicting limits.
+        ValueError: Two pool names start with the same part, but neither pool contains the other
+            (``a/b`` and ``a/c``). Also raised if a pool is declared with conflicting limits.
     """
     given = [pools] if isinstance(pools, str | Pool) else pools
     names = [name for each in given if isinstance(each, str) for name in each.split()]

@@ -1,4 +1,4 @@
-"""Propagates context variables and the trace context to a step's process."""
+"""Copies context variables and trace context to the child process of a ``process=True`` step."""
 
 import pickle
 import sys
@@ -12,7 +12,7 @@ from perdure.sdk.runtime import labels, logs, tracing
 from perdure.sdk.source_location import is_users
 
 stubbed = dict[str, object]()
-"""The stubs of the running test, by the ``qualified_name`` of what they replace."""
+"""The running test's stubs, keyed by the ``qualified_name`` of the object being replaced."""
 _libraries = dict[str, object]()  # the modules that `_find_variables` can skip
 
 

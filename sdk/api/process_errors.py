@@ -1,6 +1,7 @@
-"""Copies an exception from a step's process, with its class, attributes, causes and traceback.
+"""Copies exceptions from the child process of a ``process=True`` step to the worker.
 
-Pickle alone drops causes and tracebacks, and fails on many constructors and attributes.
+The copy keeps the exception's class, attributes, causes and traceback. Pickle alone isn't enough,
+because it drops causes and tracebacks, and fails on many custom constructors and attributes.
 """
 
 import ast
@@ -39,7 +40,10 @@ class _Frame(NamedTuple):
 
 
 class PackedError(NamedTuple):
-    """A serialized exception. Related exceptions are referenced by their index in the list."""
+    """One serialized exception in the list returned by ``pack_error``.
+
+    ``cause``, ``context`` and ``members`` (of an exception group) are indexes into that list.
+    """
 
     kind: _Class
     text: str
@@ -88,7 +92,10 @@ def make_exit_error(code: int | None) -> ChildProcessError:
 
 
 def pack_error(error: BaseException) -> list[PackedError]:
-    """Serializes an exception, followed by all of its chained and grouped exceptions."""
+    """Serializes an exception together with its causes, contexts and exception group members.
+
+    The result is a flat list that starts with ``error`` itself.
+    """
     errors, indexes = [error], {id(error): 0}
 
     def add(other: BaseException) -> int:
@@ -205,7 +212,11 @@ def _find_namesakes(base: type, qualname: str) -> list[type]:
 
 
 def _find_class(described: _Class) -> type:
-    """Finds the equivalent class in this process, so that ``final`` and ``Retry.on`` match."""
+    """Looks up the worker's version of an exception class from the step's process.
+
+    The ``final`` and ``Retry.on`` options match exceptions by class, so a stand-in is only created
+    if the real class can't be found.
+    """
     with suppress(Exception):
         kind: Any = sys.modules.get(described.module) or import_module(described.module)
         for name in described.qualname.split("."):

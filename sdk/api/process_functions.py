@@ -1,7 +1,8 @@
-"""Lets a step's process find the function that the step was declared with.
+"""Lets the child process of a ``process=True`` step find the function that it has to run.
 
-A name is usually enough. If a decorator hides the function, the process imports the module that
-declared the step, and takes the function from the same declaration.
+The function's module and qualified name are usually enough, but a decorator can make it unreachable
+by name. Declaring a step therefore also adds its function to a registry. The child fills its own
+registry by importing the same module, and looks the function up there.
 """
 
 import inspect
@@ -44,7 +45,10 @@ def declare(function: Callable[..., Any], step_name: str) -> None:
 
 
 def split_call(function: Any) -> partial[Any]:
-    """Separates a function from the instance and arguments that are bound to it."""
+    """Unwraps partials and bound methods into a single ``partial`` of the underlying function.
+
+    For example, ``partial(obj.method, 1)`` becomes ``partial(Class.method, obj, 1)``.
+    """
     args: tuple[Any, ...] = ()
     keywords = dict[str, Any]()
     while True:
@@ -103,9 +107,10 @@ def _find_declared(function: object) -> Location | None:
 
 
 def _make_label(function: Any) -> str:
-    """Labels a function with its own name and the names of the functions that it wraps.
+    """Returns a key made of the names of a function and the functions that it wraps.
 
-    This keeps two wrappers distinguishable even if the module is edited.
+    An example is ``retry.<locals>.wrapper/resize``. Wrappers from the same decorator share a name,
+    so the extra names tell them apart even if the module is edited.
     """
     parts = [function, *getattr(function, "__dict__", {}).values()]
     for cell in getattr(function, "__closure__", None) or ():

@@ -1,6 +1,7 @@
-"""Passes the log records of a step's process to the worker's log handlers.
+"""Forwards log records from the child process of a ``process=True`` step to the worker.
 
-The worker may have configured logging in code that the process never runs, such as ``main``.
+The child can't rely on its own log handlers, because the worker may have configured logging in code
+that the child never runs, such as ``main``.
 """
 
 import logging

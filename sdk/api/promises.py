@@ -27,7 +27,10 @@ _NOTHING = codec_for(None)
 
 
 class Promise(PendingResult, Generic[T]):
-    """A ``promise`` field, as a handler sees it through ``self``. Await it to get its value."""
+    """A workflow's durable promise. Await it to get its value.
+
+    A handler gets this object when it accesses a ``promise`` field on ``self``.
+    """
 
     _subject = "a promise"
 

@@ -16,7 +16,7 @@ T = TypeVar("T", bound=str | None)
 _PREFIX = "x-perdure-context-"
 
 propagated: dict[ContextVar[Any], str] = {}
-"""The declared variables of this process, with the names of their headers."""
+"""Maps each context variable registered with ``propagate`` to the name of its header."""
 
 
 def propagate(variable: ContextVar[T]) -> ContextVar[T]:
@@ -73,11 +73,12 @@ def add_context(headers: Mapping[str, str], *, is_limited: bool = False) -> dict
 
 
 def add_handler_context(invocation: "Invocation", headers: Mapping[str, str]) -> dict[str, str]:
-    """Like ``add_context``, but pauses the invocation if the handler has set too large a value.
+    """Returns the headers for a call made by a handler, including propagated context variables.
 
-    The limit doesn't apply to calls that are being replayed, or to values that arrived with the
-    invocation, because the server has already accepted both. The handler can't catch the error: if
-    it could, it would take a path that a replay wouldn't follow.
+    If a value exceeds the size limit, the invocation is paused. The handler can't catch this error,
+    because it would then take a path that a replay wouldn't follow. The limit doesn't apply to
+    calls that are being replayed, or to values that arrived with the invocation, because the server
+    has already accepted both.
     """
     extended, journal = add_context(headers), invocation.journal
     for variable, header in propagated.items():
@@ -92,7 +93,11 @@ def add_handler_context(invocation: "Invocation", headers: Mapping[str, str]) ->
 
 
 def make_context(headers: Mapping[str, str], base: Context | None = None) -> Context:
-    """Copies a context, but sets propagated variables only from ``headers``."""
+    """Returns a copy of a context, with its propagated variables taken from ``headers``.
+
+    ``base`` defaults to the current context. A propagated variable that has no header is left
+    unset.
+    """
     context = Context()  # start empty, because a variable can't be unset in a copy
     for variable, value in (copy_context() if base is None else base).items():
         if variable not in propagated:

@@ -54,9 +54,10 @@ class Resource(Generic[T]):
         return value.result() if value.done() else await asyncio.shield(value)
 
     async def _keep(self, loop: asyncio.AbstractEventLoop, value: "asyncio.Future[T]") -> None:
-        """Opens the resource, and closes it when this task is cancelled.
+        """Opens the resource, resolves ``value`` with it, and keeps it open until cancelled.
 
-        Libraries that use task groups require both to happen in the same task.
+        This runs as a dedicated task, because a context manager that uses task groups must be
+        entered and exited in the same task.
         """
         try:
             async with self._open() as opened:
@@ -100,7 +101,10 @@ class SyncResource(Generic[T]):
 
 
 class _Process:
-    """The resources that are open in this process. A forked child starts with none."""
+    """Tracks this process's open synchronous resources, and closes them at exit.
+
+    A forked child gets a new instance, so it neither uses nor closes its parent's resources.
+    """
 
     def __init__(self) -> None:
         self.lock = threading.RLock()  # a resource may use another one
@@ -153,9 +157,10 @@ def find_prepared_stopper() -> Callable[[], None] | None:
 
 
 async def close_resources() -> None:
-    """Closes the running event loop's resources in reverse order of opening.
+    """Closes the running event loop's async resources, most recently opened first.
 
-    ``asyncio.run`` would also close them, but it cancels their libraries' tasks at the same time.
+    ``asyncio.run`` would also close them, but it cancels all tasks at once, including any
+    background tasks that the resources depend on.
     """
     loop = asyncio.get_running_loop()
     if tasks := [task for task in _keeping if task.get_loop() is loop]:

@@ -74,7 +74,11 @@ class Saga:
 
     @contextmanager
     def _compensating(self, error: BaseException | None) -> Iterator[Iterator[partial[Any]]]:
-        """Provides the compensations to run after an error, and shields them from cancellation."""
+        """Yields an iterator over the compensations to run, most recently registered first.
+
+        The iterator is empty unless the saga has failed permanently or been cancelled. While the
+        caller runs the compensations, the invocation is shielded from cancellation.
+        """
         # The garbage collector may close an abandoned handler while another invocation is running.
         is_closed = isinstance(error, GeneratorExit)
         if error is None or is_closed or not self._undo or find_continuation(error):

@@ -19,7 +19,11 @@ METADATA = "perdure.schedule"
 """The server reads the schedule from this field of a handler's metadata."""
 
 DEFAULT_ZONE = b"UTC".decode()
-"""A string distinct from the literal ``"UTC"``, so the Django app can tell if a zone was set."""
+"""The default time zone.
+
+It equals ``"UTC"`` but is a different object, so the Django app can use ``is`` to tell the default
+from an explicit ``zone="UTC"``.
+"""
 
 Overlap = Literal["skip", "queue-one", "queue-all", "cancel", "kill", "allow"]
 

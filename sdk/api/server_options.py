@@ -1,4 +1,8 @@
-"""Encodes options that require perdure 0.6.0 as headers, and warns if the server is older."""
+"""Support for options that need a perdure 0.6.0 server, such as labels and deadlines.
+
+Per-call options are sent as headers. An older server would silently ignore the options, so this
+module also provides warnings for that case.
+"""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -19,7 +23,7 @@ if TYPE_CHECKING:
     from perdure.sdk.api.handlers import Handler
 
 OPTION_HEADERS = {LABELS_HEADER: "labels", DEADLINE_HEADER: "deadline", UNIQUE_HEADER: "unique"}
-"""The names of the options in ``using``, by header."""
+"""Maps each header to the name of the ``using()`` argument that sets it."""
 
 
 def add_option_headers(

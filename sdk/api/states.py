@@ -138,7 +138,11 @@ def state(
 
 
 class States:
-    """The state of one key during one invocation."""
+    """Reads and writes an object's or workflow's state fields during one invocation.
+
+    Values are cached after the first read. Whenever the handler waits, mutable values are checked
+    for in-place changes, which are stored like assignments.
+    """
 
     def __init__(self, invocation: Invocation, *, is_writable: bool) -> None:
         self.invocation = invocation
@@ -152,7 +156,10 @@ class States:
         invocation.on_idle.append(self._find_changes)
 
     async def load(self, fields: Iterable[StateField[Any]]) -> None:
-        """Fetches the fields that the server didn't send with the attempt."""
+        """Fetches any of ``fields`` that the server didn't send when the attempt started.
+
+        This has to happen in advance, because reading an attribute can't wait for the server.
+        """
         start, journal = self.invocation.start, self.invocation.journal
         if start.is_state_complete and not journal.is_replaying:
             return
@@ -190,7 +197,10 @@ class States:
         return cast(T, self._values[name])
 
     def look(self, field: StateField[Any]) -> Any:
-        """Returns the value of a field for a step, without recording the read."""
+        """Returns a field's value without recording the read in the journal.
+
+        Steps read state this way, because a replay skips them and wouldn't repeat the read.
+        """
         if field.name in self._values:
             return self._values[field.name]
         sent = self.invocation.start.state.get(field.name)
@@ -320,7 +330,7 @@ def _has_content(codec: Codec, value: Any, content: bytes) -> bool:
 
 
 def encode_state(codec: Codec, name: str, value: Any) -> tuple[bytes, Any]:
-    """Returns the payload for a state value, and the value after a round trip.
+    """Serializes a state value. Returns the bytes and the value that they deserialize to.
 
     Raises:
         TypeError: The value can't be serialized, or couldn't be deserialized later.
@@ -361,14 +371,15 @@ def decode_state(codec: Codec, name: str, content: bytes) -> Any:
 
 
 def read_state(notification: Notification) -> bytes | None:
-    """Extracts the state value from a notification. Returns None if there is no value."""
+    """Extracts the value from the server's reply to a state read, or returns None if it's unset."""
     return read_value(notification.content) if notification.kind == VALUE else None
 
 
 def states_of(instance: "Object", name: str) -> States | StatesOfStep:
-    """Returns an object's state, or raises ``OutsideHandler`` if it is only a reference.
+    """Returns the object through which ``instance`` reads and writes its state fields.
 
-    ``name`` is the field being accessed, for the error message.
+    Raises ``OutsideHandler`` if ``instance`` is only a reference for making calls, such as
+    ``Cart("alice")``. ``name`` is the field being accessed, for the error message.
     """
     if instance._states is None:
         raise OutsideHandler(

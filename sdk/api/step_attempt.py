@@ -47,7 +47,7 @@ class Execution(Protocol):
     def stop_grace_s(self) -> float: ...
 
     def on_progress(self, content: bytes) -> None:
-        """Receives the step's progress. This may be called from any thread."""
+        """Called with the serialized value when the step reports progress, from any thread."""
         ...
 
     def on_abandoned(self) -> None: ...
@@ -151,7 +151,10 @@ class StepAttempt(CurrentStep):
         return await self._wait()
 
     async def run_in_task(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Runs a coroutine in a separate task, so that it can be abandoned."""
+        """Runs the step's coroutine in a separate task, and returns its result.
+
+        The separate task lets the attempt stop waiting if the coroutine ignores its cancellation.
+        """
         if self._error is not None:  # it was stopped just as its thread returned the coroutine
             work.close()
             raise self._error
@@ -165,7 +168,11 @@ class StepAttempt(CurrentStep):
         return await self._wait()
 
     async def supervise(self, work: Coroutine[Any, Any, Any]) -> Any:
-        """Runs a coroutine that manages a process. The coroutine must call ``start_clock``."""
+        """Runs the coroutine that manages the child process of a ``process=True`` step.
+
+        The coroutine must call ``start_clock`` when the step's function begins, so that the
+        process's startup time doesn't count towards the timeouts.
+        """
         self._is_in_process = True
         return await self.run_in_task(work)
 
@@ -200,7 +207,10 @@ class StepAttempt(CurrentStep):
         self._cancel()
 
     def begin_commit(self) -> None:
-        """Called before a ``once`` step commits. From here on, the attempt can't be stopped."""
+        """Marks a ``once`` step as committing, after which the attempt can't be stopped.
+
+        Raises ``CancelledError`` if the attempt has already been told to stop.
+        """
         with lock:
             self.raise_if_cancelled()
             self.is_committing = True

@@ -1,6 +1,7 @@
 """The child process of a ``process=True`` step, which calls one function and exits.
 
-The worker sends a ``Job``. The replies are pickled pairs of a ``Reply`` and its value.
+The worker sends a ``Job`` over a socket, and the child answers with ``(Reply, value)`` tuples.
+Every message is pickled and prefixed with its length.
 """
 
 import asyncio
@@ -42,7 +43,10 @@ LENGTH = struct.Struct("!Q")
 MAIN_ALIAS = "__step_main__"
 """The name under which a script is imported, so that its ``__main__`` block doesn't run."""
 CANCEL = b"C"
-"""Sent before the worker's SIGTERM, to distinguish it from a signal sent to all processes."""
+"""The byte that the worker sends just before it cancels a step with SIGTERM.
+
+It lets the child tell a cancellation from a SIGTERM that was sent to all processes.
+"""
 _PROGRESS_INTERVAL_S = 0.1
 
 
@@ -84,7 +88,10 @@ class Reply(enum.Enum):
 
 
 class _Step(CurrentStep):
-    """The child's ``current_step()``, which also sends all replies to the worker."""
+    """The object that ``current_step()`` returns in the child process.
+
+    It also sends the child's messages to the worker, and limits the rate of progress reports.
+    """
 
     def __init__(self, connection: socket.socket, attributes: dict[str, Any]) -> None:
         vars(self).update(attributes)
@@ -270,7 +277,10 @@ def _restore(
 
 
 def _make_picklable(error: BaseException) -> object:
-    """Returns an exception in the form that a worker of release 0.6.0 expects."""
+    """Returns ``error``, or the closest substitute that survives pickling with its message intact.
+
+    This is only needed for 0.6.0 workers, which don't understand the output of ``pack_error``.
+    """
     kind = type(error)
     for each in (error, _Copy(kind, error.args, vars(error)), _Copy(kind, (str(error),), {})):
         with suppress(Exception):

@@ -264,7 +264,7 @@ class StepExecution:
         return None
 
     def _count_failure(self, attempt: int) -> None:
-        """Records that all attempts up to this number have failed."""
+        """Records that the step has failed at least ``attempt`` times, and tells the invocation."""
         self.failed_attempts = max(self.failed_attempts, attempt)
         self._invocation.on_failed_attempts(self, self._number)
 
@@ -384,10 +384,11 @@ class StepExecution:
             live.remove(step)
 
     def _end_at_once(self) -> bool:
-        """Runs a quick function inline, because a task would cost more than the function itself.
+        """Runs a step marked ``is_quick`` inline, avoiding the overhead of an asyncio task.
 
-        Returns False if the function failed or its result can't be serialized. A task then finishes
-        handling this attempt.
+        Returns True if the step has completed. If the function raises or its result can't be
+        serialized, this saves the outcome in ``_early`` and returns False. The caller then starts a
+        task, which handles the failure in the usual way.
         """
         self._begin_try(self.failed_attempts + 1)
         try:
@@ -415,7 +416,11 @@ class StepExecution:
         return True
 
     def _begin_try(self, tries: int) -> None:
-        """Makes the attempt number available to the step's function and to its streams."""
+        """Sets up the context variables for attempt number ``tries`` of the step.
+
+        They provide ``current_step()``, the step's stream chunks and, for a ``once`` step, its
+        ``Record``.
+        """
         retry = self._step.options.retry
         step_pieces.set(self._pieces)
         self._pieces.begin_try()
@@ -526,7 +531,10 @@ class StepExecution:
         return True
 
     def _is_for_server(self, delay_s: float) -> bool:
-        """Returns whether the server should schedule the retry that follows this delay."""
+        """Returns whether the next retry should be scheduled by the server, not by this worker.
+
+        In general, the worker waits out short delays itself and leaves long ones to the server.
+        """
         if self._invocation.is_over:
             return False  # only the next attempt can report the failure
         if self._invocation.journal.is_rate_limited:
@@ -571,7 +579,10 @@ class StepExecution:
         return not invocation.is_over
 
     async def _wait_for_permit(self, error: BaseException | None) -> None:
-        """Waits until the invocation's pools allow a retry, or the attempt is over."""
+        """Waits until the invocation's rate-limited pools allow the step to be retried.
+
+        The wait also ends if the invocation's attempt does.
+        """
         from perdure.sdk.runtime.retry_permits import RetryPermits  # rarely needed
 
         reason = error or RetryLater(0, f"step {self.name} is waiting for a pool's rate limit")
@@ -660,9 +671,10 @@ class StepExecution:
         self._live.add_attempt(complete_report(report, invocation, error, logs))
 
     def _report_failure(self, error: BaseException, tries: int) -> None:
-        """Reports the latest error of a step that keeps failing, subject to a rate limit.
+        """Tells the server about the latest error of a step that keeps failing.
 
         The server wouldn't otherwise know, because the step is being retried within this process.
+        At most one report is sent every ``STEP_FAILURE_REPORT_MS``.
         """
         now_ms = self._invocation.clock.now_ms()
         if tries >= PERSISTENT_FAILURES and now_ms - self._failure_at_ms >= STEP_FAILURE_REPORT_MS:
@@ -676,7 +688,7 @@ class StepExecution:
         return f"step {self.name} failed {'once' if tries == 1 else f'{tries} times'}"
 
     def _ask_for_correction(self, error: BaseException, tries: int) -> NeedsCorrection:
-        """Returns the error that pauses the invocation after a non-retryable exception."""
+        """Builds the error that pauses the invocation if ``Retry.on`` doesn't match ``error``."""
         made = NeedsCorrection(
             f"{self._describe_failures(tries)}: {describe_error(error)}. This error isn't "
             "listed in Retry(on=...), so it is treated as a bug. Fix the code, then resume the "
@@ -884,12 +896,15 @@ def on_try(invocation: str, step: str) -> None:
 
 
 def are_running() -> bool:
-    """Returns whether this process is running a step, or a handler in a thread."""
+    """Returns whether any step or synchronous handler is executing in this process."""
     return bool(_trying) or are_computing()
 
 
 def reload_functions() -> None:
-    """Makes future retries of unfinished steps pick up functions that a test has replaced."""
+    """Updates unfinished step calls after a test has replaced a step's function.
+
+    Their next retry then calls the new function.
+    """
     for work in [*_running]:
         if (function := work._step.function) != work._call.func:
             work._call = partial(function, *work._call.args, **work._call.keywords)

@@ -1,7 +1,8 @@
-"""Starts prepared processes (fork servers) and requests forks from them. This requires Linux.
+"""Manages the fork servers that create processes for ``process=True`` steps on Linux.
 
-A fork must be indistinguishable from a process that the worker has just started. A prepared process
-is therefore replaced whenever something that it inherited has changed, such as the environment.
+A fork server, called a "prepared process" in the code, does its imports once and then forks for
+each attempt. A fork must be indistinguishable from a process that the worker has just started, so
+the fork server is replaced whenever something that it inherited changes, such as the environment.
 """
 
 import asyncio
@@ -133,7 +134,10 @@ class _Prepared:
         self.exited.set()
 
     def request(self, descriptors: list[int]) -> bool:
-        """Requests a fork. Returns False if the fork server no longer accepts requests."""
+        """Asks the fork server for a new process that receives the given file descriptors.
+
+        Returns False if the fork server no longer accepts requests.
+        """
         rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array("i", descriptors))]
         with suppress(ConnectionError):
             if not self.is_retired:
@@ -160,9 +164,10 @@ class _Prepared:
 
 @asynccontextmanager
 async def fork(connection: socket.socket, program: Job | None) -> AsyncIterator[Fork]:
-    """Yields a new process that expects a job on ``connection``, and kills it afterwards.
+    """Gets a new process from a fork server, yields it, and kills it when the block exits.
 
-    If ``program`` is given, the process has already imported the module of that job.
+    The process waits for a ``Job`` on ``connection``. If ``program`` is given, the fork server
+    imports that job's module in advance.
     """
     while True:
         with ExitStack() as stack:

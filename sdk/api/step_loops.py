@@ -14,7 +14,10 @@ step_loops = dict[asyncio.AbstractEventLoop, asyncio.AbstractEventLoop]()
 
 
 async def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
-    """Runs a coroutine on another thread's loop. If cancelled, waits for it to finish."""
+    """Runs a coroutine on another thread's event loop, and returns its result.
+
+    If the caller is cancelled, this cancels the coroutine and keeps waiting until it has finished.
+    """
     outcome = Future[tuple[Any, BaseException | None]]()
     tasks = list[asyncio.Task[None]]()
 

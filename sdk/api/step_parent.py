@@ -1,9 +1,9 @@
-"""The prepared process: a fork server that starts step processes quickly.
+"""The fork server (or "prepared process") that starts the processes of ``process=True`` steps.
 
-It has no threads and no event loop, and never runs a step. Each request carries three file
-descriptors: the attempt's connection, a socket for ``Notice`` messages, and a *lifeline*, which
-ensures that the fork is killed if the worker dies. Once the request socket is shut down, the
-process waits for its remaining forks and then exits.
+It has no threads and no event loop, so it is safe to fork, and it never runs a step itself. Each
+request from the worker carries three file descriptors: the attempt's connection, a socket for
+``Notice`` messages, and a *lifeline*, which ensures that the fork is killed if the worker dies.
+Once the request socket is shut down, the server waits for its remaining forks and then exits.
 """
 
 import atexit
@@ -41,7 +41,7 @@ _THREAD_CHECKS, _THREAD_CHECK_S = 50, 0.01
 
 
 class Preparation(NamedTuple):
-    """What to import before the first fork."""
+    """The worker's first message to a fork server, which says what to import before forking."""
 
     names: list[str]  # attributes of the package ``perdure``
     program: Job | None  # for process="fork"
@@ -140,7 +140,7 @@ def _list_native_threads() -> list[str]:
 
 
 class _Server:
-    """Forks a process for each request, and reports its exit."""
+    """The fork server's main loop, which forks on request and reports exit codes to the worker."""
 
     def __init__(self, requests: socket.socket) -> None:
         self._requests = requests
@@ -154,9 +154,10 @@ class _Server:
         }
 
     def fork_on_request(self) -> socket.socket | None:
-        """Serves fork requests until shut down.
+        """Serves fork requests until the request socket is shut down and all children have exited.
 
-        Each child returns from this method with its connection. The parent finally returns None.
+        Like ``os.fork``, this returns in more than one process. Each child gets its connection to
+        the worker, and the fork server itself gets None.
         """
         poller, is_open = select.poll(), True
         poller.register(self._requests, select.POLLIN)

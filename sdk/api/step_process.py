@@ -1,7 +1,7 @@
 """Runs an attempt of a ``process=True`` step in a new process, and stops it with signals.
 
 The worker itself is never forked, because it has threads and open connections. On Linux the new
-process is forked from a prepared process, and elsewhere it is a new interpreter.
+process comes from a fork server (see ``step_forks``), and elsewhere it is a new interpreter.
 """
 
 import asyncio
@@ -64,9 +64,10 @@ async def run_in_process(
 async def _run_in_test(
     attempt: StepAttempt, function: Callable[..., Any], call: partial[Any], run_async: _RunAsync
 ) -> Any:
-    """Runs the call in this process, so that it sees the test's databases, settings and mocks.
+    """Runs a ``process=True`` step in the current process during a Django test.
 
-    Arguments and the result are still pickled, so that tests catch pickling errors.
+    This lets the step see the test's databases, settings and mocks. The arguments and result are
+    still pickled, so that the test catches pickling errors.
     """
     args, kwargs = pickle.loads(_make_job(attempt, function, call).arguments)
     unbound = split_call(function).func  # `call` already includes the bound arguments
@@ -192,7 +193,11 @@ async def _wait_for_both(
 async def _converse(
     connection: socket.socket, attempt: StepAttempt, job: Job, signalled: asyncio.Event
 ) -> tuple[Reply, Any] | None:
-    """Sends the job and returns the last reply, or None if the process died without one."""
+    """Sends ``job`` to the child process and handles its messages until the step ends.
+
+    Returns the final ``(Reply, value)`` tuple, which holds the result or exception, or None if the
+    process died without sending one.
+    """
     reader, writer = await asyncio.open_unix_connection(sock=connection.dup())
     try:
         content = pickle.dumps(job)

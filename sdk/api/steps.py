@@ -193,7 +193,7 @@ class Step(Generic[P, R]):
     def using(
         self, *, retry: Retry | UnsetType = UNSET, timeout: Duration | UnsetType | None = UNSET
     ) -> Self:
-        """Returns the step with different options, without affecting other calls of it.
+        """Returns a copy of the step with different options. The original is unchanged.
 
             await charge.using(retry=Retry(tries=2), timeout=5)(card, 990)
 
@@ -411,7 +411,7 @@ def step(function: Any = None, /, **options: Any) -> Any:
 
 
 def _find_codec(function: Callable[..., Any]) -> Codec | None:
-    """Returns the codec for a step's result, or None if its type isn't defined yet."""
+    """Returns the codec for a step's return type, or None for an unresolved forward reference."""
     try:
         with explaining_type(function, "the result"):
             return codec_for(result_type(function), Use.STEP_RESULT)

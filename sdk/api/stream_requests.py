@@ -1,4 +1,7 @@
-"""Publishes stream messages over HTTP, to the current attempt's URL."""
+"""Publishes stream messages with HTTP requests to the current attempt's stream URL.
+
+A ``StreamWriter`` falls back to this when it can't use a ``StreamChannel``.
+"""
 
 import asyncio
 import ssl
@@ -60,10 +63,13 @@ class StreamRequests:
         self._http.close()
 
     async def append(self, sequence: int, messages: bytes, is_replaced: Callable[[], bool]) -> bool:
-        """Appends messages. The server discards duplicates.
+        """Appends a batch of comma-separated JSON messages to the stream, retrying on failure.
+
+        Retries are safe, because the server uses ``sequence`` to discard duplicates.
 
         Returns:
-            False if a request failed and ``is_replaced`` reports that a channel is now available.
+            True once the batch is stored. False if a request failed and ``is_replaced()`` is true,
+            which means that the caller should send the batch over a ``StreamChannel`` instead.
 
         Raises:
             StreamClosed: A later attempt of the invocation has taken over the stream.
@@ -105,7 +111,10 @@ class StreamRequests:
         raise Unreachable(f"could not publish to the stream: {reason}")
 
     async def _pause(self, seconds: float, address: str) -> bool:
-        """Sleeps, but wakes early and returns True if a new attempt changes the address."""
+        """Sleeps between retries, and returns whether the stream URL has changed from ``address``.
+
+        A new URL means that a new attempt has started, so it ends the sleep early.
+        """
         while seconds > 0 and address == self._find_address():
             await asyncio.sleep(min(seconds, _LOOK_S))
             seconds -= _LOOK_S

@@ -31,7 +31,10 @@ _NO_INVOCATION = (
 stand_in_writer: "ContextVar[Callable[[], StreamWriter] | None]" = ContextVar(
     "stand_in_writer", default=None
 )
-"""Creates the writers of a step that a debugger runs outside of its invocation."""
+"""A factory for the writers that ``open`` returns while a debugger runs a step on its own.
+
+Such a step has no running invocation to publish to.
+"""
 
 
 class _Request(Protocol):
@@ -107,9 +110,10 @@ def open(ctx: Context | None = None, *, piece: str = "", name: str = "") -> "Str
 
 
 def _claim(attempt: str, piece: str) -> str:
-    """Reserves a ``piece`` name for the attempt, and returns it.
+    """Reserves and returns the chunk name ``piece``, or raises ``ValueError`` if it is taken.
 
-    Names must be unique, or retrying one step would retract another step's output too.
+    Names must be unique within an attempt, or retrying one step would retract another step's output
+    too. ``attempt`` is the attempt's stream URL.
     """
     if piece:
         known = _pieces.setdefault(attempt, set())
@@ -249,7 +253,10 @@ class StreamWriter:
             asyncio.get_running_loop().call_soon(self.push)
 
     def _push(self, *, is_last: bool = False) -> None:
-        """Sends new messages. With ``is_last``, asks the server to confirm them."""
+        """Sends the buffered messages over the ``StreamChannel``, or over HTTP if there is none.
+
+        If ``is_last`` is true, the server is asked to confirm that it has stored them.
+        """
         self._is_push_due = False
         if self._sending is not None and not self._sending.done():
             return  # the running task will send them

@@ -524,7 +524,10 @@ def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T
 
 
 class Promise(PendingResult, Generic[T]):
-    """A ``sync.promise`` field, as a handler sees it through ``self``."""
+    """A workflow's durable promise, with blocking methods. Call ``result`` to wait for its value.
+
+    A handler gets this object when it accesses a ``sync.promise`` field on ``self``.
+    """
 
     _subject = "a promise"
     _advice = "Call its `result()` or `peek()` method"

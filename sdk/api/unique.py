@@ -31,6 +31,9 @@ class Unique(msgspec.Struct, frozen=True):
 
 
 def unique_text(unique: Unique | str) -> str:
-    """Encodes a ``unique`` option for the server. A string is short for ``Unique(key)``."""
+    """Encodes a ``unique`` option for the server, as ``join:KEY`` or ``replace:KEY``.
+
+    A plain string is treated as ``Unique(key)``.
+    """
     found = unique if isinstance(unique, Unique) else Unique(unique)
     return f"{'replace' if found.replace else 'join'}:{found.key}"

@@ -261,7 +261,7 @@ class Client:
         handler: "BulkHandler[A, R]",
         inputs: "Iterable[A] | Iterable[tuple[Any, ...]]",
     ) -> "list[Started[R]]":
-        """Starts a handler once for each input, with one request for up to 500 of them.
+        """Starts a handler once for each input, sending up to 500 inputs per request.
 
             emails = await client.send_many(welcome, addresses)
 
@@ -321,7 +321,7 @@ class Client:
                 except for a workflow's ``run``.
             unique: The unique key of an unfinished invocation, with any placeholders filled in.
             scope: The scope of the call, if it had one.
-            host: The host that the call with the unique key named, if any.
+            host: The ``host`` option of the call, if it had one. Only used with ``unique``.
 
         Raises:
             TerminalError: The invocation doesn't exist (``code`` 404).
@@ -580,7 +580,10 @@ class Client:
         return self._keys.make(service, SystemClock().now_ms())
 
     def _observe(self, service: str, key: str | None, response: WholeResponse) -> None:
-        """Records whether the server accepts timestamped idempotency keys, based on a response."""
+        """Notes from a response's headers whether the server accepts timestamped idempotency keys.
+
+        This determines the format of the keys that the client generates for later calls.
+        """
         if key and is_automatic(key):
             self._keys.observe(service, response.headers, SystemClock().now_ms())
 
@@ -707,7 +710,11 @@ class ClientCall:
         own_headers: Mapping[str, str],
         idempotency_key: str | None,
     ) -> bytes:
-        """Makes a request with this object's options, and returns the body of the response."""
+        """Posts an encoded call to the handler's ingress URL, and returns the response body.
+
+        The headers, scope and delay from ``Client.using`` are applied. ``verb`` selects a call, a
+        send or a bulk send.
+        """
         headers, is_send = {**self._headers, **own_headers}, verb != "call"
         if "idempotency-key" in self._headers and "idempotency-key" not in own_headers:
             del headers["idempotency-key"]
@@ -738,7 +745,10 @@ class ClientCall:
 
 
 def _is_unused(response: WholeResponse | StreamFailure) -> bool:
-    """Returns whether a failed request is known not to have been accepted by the server."""
+    """Returns whether a request certainly failed before the server accepted it.
+
+    Such a request is safe to retry even if it isn't idempotent.
+    """
     if isinstance(response, StreamFailure):
         return response.kind in ("connect", "refused")
     headers = dict(response.headers)

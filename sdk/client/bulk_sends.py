@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from perdure.sdk.client.async_client import ClientCall
 
 KeyedArguments = tuple[str | None, tuple[Any, ...]]
-"""The idempotency key of a send, or None for an automatic one, and its positional arguments."""
+"""One call's idempotency key and positional arguments. If the key is None, one is generated."""
 
 _PAUSES_S = (0.2, 0.4)  # the same retry delays as for a single send
 _BYTES_MAX = BULK_SEND_BYTES_MAX // 2  # leaves room for base64 and JSON
@@ -62,7 +62,7 @@ def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[
 
 
 class BulkSend:
-    """Sends many inputs to one handler, with the same options."""
+    """Runs one ``send_many`` operation, and records the invocation ID or error for each input."""
 
     def __init__(self, call: "ClientCall", target: Any) -> None:
         self._call, self._client = call, call._client
@@ -162,7 +162,11 @@ class BulkSend:
         return unavailable
 
     async def _send_singly(self, batch: dict[int, Input], cause: Exception | None = None) -> None:
-        """Sends inputs one by one, with the same idempotency keys and IDs as a bulk send."""
+        """Sends each input in a separate request, for when a bulk request isn't possible.
+
+        The inputs keep their idempotency keys, so they get the same invocation IDs either way.
+        ``cause`` is the error from a rejected bulk request, and is logged once as a warning.
+        """
         for index, input in batch.items():
             key = input.idempotency_key or ""
             headers = {"idempotency-key": key}

@@ -18,7 +18,7 @@ _SHARED = (
 )
 
 _users: dict[int, "Database"] = {}
-"""The adapters of running steps, by the ``id`` of their driver's connection."""
+"""Maps the ``id()`` of each reserved driver connection to the adapter that is using it."""
 _users_lock = Lock()
 
 
@@ -93,7 +93,10 @@ class Database:
         raise NotImplementedError
 
     def flush(self, id: str) -> Any:
-        """Flushes the library's buffered writes. ``id`` identifies the step's row."""
+        """Writes any changes that the library has buffered, just before the step commits.
+
+        ``id`` is the primary key of the step's row in ``perdure_steps``.
+        """
 
     def commit(self) -> Any:
         raise NotImplementedError
@@ -103,7 +106,11 @@ class Database:
         raise NotImplementedError
 
     def complete(self, id: str) -> list[str]:
-        """Runs post-commit work, and returns a description of each task that couldn't be sent."""
+        """Runs the work that was deferred until the commit, such as sending Django tasks.
+
+        ``id`` is the primary key of the step's row in ``perdure_steps``. Returns a description of
+        each task that couldn't be sent.
+        """
         return []
 
     def claim(self, connection: Any) -> None:
@@ -138,5 +145,5 @@ async def resolve(value: Any) -> Any:
 
 
 def fill(statement: str, placeholder: str, values: tuple[Any, ...]) -> str:
-    """Replaces each ``{}`` with the driver's placeholder."""
+    """Replaces each ``{}`` in a SQL statement with the driver's placeholder, such as ``%s``."""
     return statement.format(*[placeholder] * len(values)) if values else statement

@@ -1,8 +1,9 @@
 """The Django adapter, for steps that pass ``once=transaction.atomic`` and use models as usual.
 
-Tasks that a step enqueues are stored in a second row in the same transaction, which acts as an
-outbox. If the process dies before sending them, the next attempt sends them from that row, and
-reports any other ``on_commit`` callbacks as possibly lost.
+If a step enqueues Django tasks, they are stored in an extra ``perdure_steps`` row as part of the
+step's transaction, and sent after the commit. If the process dies in between, the next attempt
+sends them from that row. Other ``on_commit`` callbacks can't be stored, so that attempt only logs
+that they may not have run.
 """
 
 import logging
@@ -24,7 +25,10 @@ from perdure.sdk.api.once.statements import to_text
 from perdure.sdk.errors import text_of
 
 MESSAGE_PREFIX = "message_"
-"""The ``PendingTask`` ID prefix for a client's sends and signals, which must be sent in order."""
+"""The ID prefix that marks a ``PendingTask`` as a client's send or signal, not a Django task.
+
+Unlike tasks, these messages must be delivered in order.
+"""
 _STORE_TASKS = f"insert into {TABLE} (id, name, result) values ({{}}, {{}}, {{}})"
 _FIND_TASKS = f"select result from {TABLE} where id = {{}}"
 _UPDATE_TASKS = f"update {TABLE} set result = {{}} where id = {{}}"
@@ -47,7 +51,10 @@ _log = logging.getLogger("perdure.handlers")
 
 
 class PendingTask(msgspec.Struct, frozen=True):
-    """An ``on_commit`` callback that sends a task."""
+    """An ``on_commit`` callback that sends a Django task or client message to the server.
+
+    Unlike an ordinary callback, it can be stored in the step's transaction and survive a crash.
+    """
 
     id: str
     # The serialized task, from which a later attempt can resend it.
@@ -59,7 +66,11 @@ class PendingTask(msgspec.Struct, frozen=True):
 
 
 class _Pending(msgspec.Struct):
-    """Pending post-commit work: serialized tasks by ID, and the names of other callbacks."""
+    """The work that remains after a step commits, stored as JSON in ``perdure_steps``.
+
+    ``tasks`` maps IDs to serialized tasks. ``callbacks`` has the names of the other ``on_commit``
+    callbacks, so that they can be logged as possibly lost after a crash.
+    """
 
     tasks: dict[str, str]
     callbacks: list[str] = []
@@ -221,7 +232,10 @@ def check_enqueue(path: str) -> None:
 
 
 def check_message(description: str) -> None:
-    """Like ``check_enqueue``, but for a client's send or signal."""
+    """Raises ``Refused`` if a client sends a call or signal from a non-Django ``once`` step.
+
+    Only the Django adapter can hold the message back until the step's transaction commits.
+    """
     _refuse_other_library(_SENDS.format(description))
 
 
@@ -234,7 +248,10 @@ def find_step_connection() -> Any:
 
 
 def install_hooks() -> None:
-    """Installs the guard's hook on this thread's connections. New ones get it automatically."""
+    """Makes this thread's existing Django connections pass their SQL to the active ``Guard``.
+
+    Connections that are opened later get the same hook through the ``connection_created`` signal.
+    """
     for each in connections.all(initialized_only=True) if settings.configured else ():
         _watch(each)
 

@@ -110,7 +110,11 @@ class Guard:
                 self._check_engine(*target)
 
     def check_other(self, sql: str, dialect: str, place: str) -> None:
-        """Raises ``Refused`` if ``sql``, running on another connection, is an unsafe write."""
+        """Raises ``Refused`` if ``sql``, which runs outside the step's transaction, is a write.
+
+        Writes by log handlers and Django's cache are allowed. ``place`` describes the other
+        connection for the error message.
+        """
         if any(map(statements.is_write, statements.split(sql, dialect))) and not is_repeatable():
             self.check_open()
             self.refuse(ELSEWHERE.format(place))
@@ -139,7 +143,11 @@ class Guard:
             )
 
     def _explain(self, error: Exception) -> Refused | None:
-        """Translates a library's transaction misuse error to ``Refused``, or returns None."""
+        """Returns a ``Refused`` error to raise in place of a database library's error, or None.
+
+        An error is replaced if it shows that the step's function tried to control the transaction,
+        or kept using it after it had ended.
+        """
         original = getattr(error, "orig", None) or error.__cause__ or error
         text = " ".join(str(each) for each in error.args[:1] if isinstance(each, str))
         if any(each in text for each in _CONTROL_MESSAGES):
@@ -154,7 +162,7 @@ class Guard:
 
 
 def current_guard() -> Guard | None:
-    """Returns the guard of the step whose function is running in this context."""
+    """Returns the guard of the current ``once`` step, or None outside such a step."""
     guard = _current.get()
     return guard if guard is not None and guard.is_active else None
 
@@ -169,7 +177,11 @@ def is_repeatable() -> bool:
 
 
 def _install_hooks() -> None:
-    """Hooks every loaded ORM, in order to catch writes outside the step's own library."""
+    """Installs the SQL-checking hooks in SQLAlchemy and Django, if they have been imported.
+
+    This lets the guard catch writes that a step makes through a library other than the one that
+    opened its transaction.
+    """
     if "sqlalchemy.engine" in sys.modules:
         import_module("perdure.sdk.api.once.sqlalchemy")
     if "django.db" in sys.modules:

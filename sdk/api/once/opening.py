@@ -51,9 +51,9 @@ class Opener(NamedTuple):
     async def use(self, work: Callable[[Database], Awaitable[T]]) -> T:
         """Opens a connection, calls ``work`` with its adapter, and returns the result.
 
-        If the ``once`` function returns a context manager, its exit can't suppress an error from
-        ``work`` or replace a ``Refused`` error. If it raises after a step's work has succeeded, the
-        error is only logged.
+        Closing the connection runs the ``__exit__`` method of the user's context manager. That
+        method can't suppress an error from ``work`` or replace a ``Refused`` error. If it raises
+        after a step's work has succeeded, the exception is only logged.
         """
         results, errors = list[T](), list[BaseException]()
         try:
@@ -107,7 +107,11 @@ class Opener(NamedTuple):
 
 
 async def transact(database: Database, work: Callable[[], Awaitable[T]], *, commit: bool) -> T:
-    """Runs ``work`` in a transaction, which is rolled back unless ``commit`` is true."""
+    """Runs ``work`` in a transaction and returns its result.
+
+    The transaction is committed if ``work`` succeeds and ``commit`` is true. Otherwise it is rolled
+    back.
+    """
     try:
         await database.run(database.begin)
         if "django.test.utils" in sys.modules:
@@ -138,7 +142,11 @@ def run_blocking(work: Coroutine[Any, Any, T]) -> T:
 
 
 def run_like(connect: Connect, name: str, work: Callable[[Opener], Coroutine[Any, Any, T]]) -> Any:
-    """Runs ``work`` now, or returns it as a coroutine if the connection is asynchronous."""
+    """Calls ``work`` with an ``Opener``, synchronously or asynchronously to match ``connect``.
+
+    If ``connect`` opens a synchronous connection, this blocks and returns the result. Otherwise it
+    returns a coroutine for the caller to await.
+    """
     first = [connect()]
     is_async = not hasattr(first[0], "__enter__") and (
         hasattr(first[0], "__aenter__") or inspect.isawaitable(first[0])

@@ -1,4 +1,4 @@
-"""Defines and creates the ``perdure_steps`` table."""
+"""Defines and creates ``perdure_steps``, the table in which ``once`` steps store results."""
 
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager

@@ -1,8 +1,11 @@
 """Runs a step in a transaction on the user's database, and stores its result in that transaction.
 
-The step's row is inserted first, so a second attempt blocks until the first one's transaction ends,
-even in another process. After an error, the outcome is read from the row, because drivers use
-different exception classes and an error can follow a successful commit.
+Each attempt starts by inserting the step's row into ``perdure_steps``. The primary key makes a
+concurrent attempt block until that transaction ends, even in another process.
+
+After an error, the row is looked up to find out whether the step has committed. The exception
+doesn't reveal that, because drivers use different exception classes and an error can follow a
+successful commit.
 """
 
 import inspect
@@ -66,7 +69,12 @@ current_record: ContextVar[Record | None] = ContextVar("current_record", default
 
 
 def in_transaction(function: Callable[..., Any], connect: Connect) -> Callable[..., Any]:
-    """Wraps a function so that it receives a session or connection, and commits on return."""
+    """Wraps a ``once`` step's function so that it runs in a database transaction.
+
+    The wrapper opens a session or connection with ``connect``, passes it as the first argument
+    (except with Django), and commits when the function returns. When a handler runs it as a step,
+    it also stores the encoded result in ``perdure_steps`` and returns it as a ``Recorded``.
+    """
     name, is_async = getattr(function, "__name__", ""), inspect.iscoroutinefunction(function)
     at = 1 if _is_method(function) else 0  # the connection follows `self`
 
