@@ -53,7 +53,10 @@ class Reloader:
     """Runs the most recent version of a program that loads successfully."""
 
     def __init__(self, options: Options, on_report: Callable[[Report], None]) -> None:
-        """Opens the ports. Status reports from each version will be passed to ``on_report``."""
+        """Binds the ingress and admin ports, which stay open across reloads.
+
+        ``on_report`` is called with status updates, such as when a version starts or fails to load.
+        """
         ingress, admin = options.config.ingress, options.config.admin
         self._ports = _open_ports(str(ingress.bind_address), str(admin.bind_address))
         numbers = tuple(port.fileno() for port in self._ports)
@@ -91,7 +94,7 @@ class Reloader:
         return any(changed_at(file) != time for file, time in files.items())
 
     def _load(self) -> None:
-        """Starts loading the program, even if an earlier version is still loading."""
+        """Starts loading the program in a fresh process, killing any that is still loading."""
         if self._loading is not None:
             self._loading.kill()
         self._files = {file: changed_at(file) for file in self._files}
@@ -99,7 +102,10 @@ class Reloader:
         self._loading.pipe.send(self._options)
 
     def _take_reports(self) -> bool:
-        """Waits briefly for reports. Returns False after a failure that no edit could fix."""
+        """Waits briefly for messages from the child processes, and handles any that arrive.
+
+        Returns False if the reloader should exit, because of a failure that no edit could fix.
+        """
         serving, loading = self._serving, self._loading
         sources: list[Any] = [serving.pipe] if serving is not None else []
         sources += [loading.pipe, loading.trace] if loading is not None else []
@@ -182,7 +188,10 @@ class _Process:
         return "" if code is None else f" ({describe_exit(code)})"
 
     def read_trace(self) -> Blocked | None:
-        """Returns the line at which a slow import is blocked."""
+        """Reads the stack dump that the process writes when the program is slow to import.
+
+        Returns where the user's code is stuck, or None if the stack contains no user code.
+        """
         text = b""
         while wait([self.trace], _TRACE_S) and (part := os.read(self.trace, 65536)):
             text += part
@@ -234,7 +243,10 @@ def _open_ports(*addresses: str) -> list[socket.socket]:
 
 
 def find_blocked(traceback: str) -> Blocked | None:
-    """Finds the program's source location in a ``faulthandler`` traceback."""
+    """Parses a ``faulthandler`` dump to find the line of user code that is holding up an import.
+
+    Returns None if the main thread's stack contains no user code.
+    """
     from perdure.sdk.source_location import is_users
 
     main = traceback.rpartition("Thread ")[2]  # the main thread is listed last

@@ -68,7 +68,10 @@ class Loaded(msgspec.Struct, frozen=True, tag="loaded"):
 
 
 class Started(msgspec.Struct, frozen=True, tag="started"):
-    """Reports that the services are ready. ``example`` is a sample command, if there is one."""
+    """Reports that the engine has started and the services are accepting calls.
+
+    ``example`` is a shell command that the user can copy to call a handler. It may be empty.
+    """
 
     services: tuple[str, ...]
     ingress_url: str
@@ -84,7 +87,10 @@ class Failed(msgspec.Struct, frozen=True, tag="failed"):
 
 
 class Blocked(msgspec.Struct, frozen=True, tag="blocked"):
-    """Reports that the import of ``module`` is slow. ``place`` is the current source location."""
+    """Reports that ``module`` is taking a long time to import.
+
+    ``place`` is the line being executed, such as ``"shop.py:12 in connect"``.
+    """
 
     place: str
     module: str
@@ -94,11 +100,14 @@ Report = Loaded | Started | Failed | Blocked
 
 
 def main(pipe_number: int, trace_number: int) -> None:
-    """Loads a program, and serves it between the ``SERVE`` and ``STOP`` messages.
+    """The child process's entry point, which loads and serves one version of the program.
 
-    The first message on the pipe contains the options. This process sends back each source file and
-    its modification time as the file is read, then the complete list, and finally a report. If
-    loading is slow, it writes a traceback to the descriptor ``trace_number``.
+    Both arguments are file descriptors. The parent sends ``Options`` over the pipe. The child
+    replies with the modification time of each source file as it is read, then the complete list,
+    and finally ``Loaded`` or ``Failed``. It starts serving when the parent sends ``SERVE``, and
+    stops on ``STOP``.
+
+    If loading is slow, a stack dump is written to ``trace_number``.
     """
     for number in (pipe_number, trace_number):
         os.set_inheritable(number, False)
@@ -144,7 +153,10 @@ def run_here(options: Options, on_report: Callable[[Report], None]) -> None:
 
 
 async def _find_differences(app: "App", admin_url: str) -> tuple[str, ...]:
-    """Replays in-flight invocations against the new code before the old version stops."""
+    """Returns descriptions of the in-flight invocations that the new code couldn't resume.
+
+    The journals come from the previous version, which is still running at ``admin_url``.
+    """
     from perdure.embed.check.fetching import IN_FLIGHT, fetch_journals
     from perdure.embed.check.journals import Comparison, describe
     from perdure.sdk.client.async_client import Client
@@ -237,9 +249,10 @@ async def _serve(
 
 
 def program_files(failed: Iterable[str] = ()) -> tuple[Path, ...]:
-    """Returns the files of all loaded modules that aren't part of an installed package.
+    """Returns the source files to watch for changes.
 
-    The files in ``failed``, which couldn't be loaded, are included too.
+    These are the files of all imported modules, plus those in ``failed``, which couldn't be
+    imported. The standard library and installed packages are left out.
     """
     loaded = [
         getattr(module, "__file__", None)

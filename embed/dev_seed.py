@@ -1,4 +1,4 @@
-"""Chooses the hash seed for the processes of ``perdure dev``.
+"""Chooses the ``PYTHONHASHSEED`` for ``perdure dev``, so that set order survives a reload.
 
 The seed is read directly from the data directory, because it is needed before the engine starts.
 """

@@ -92,7 +92,10 @@ class EmbeddedNode:
         return ready
 
     async def share(self, name: Listener, bound: socket) -> None:
-        """Uses a socket from another process, which keeps it open after this process exits."""
+        """Makes the listener ``name`` use an already bound socket instead of opening its own.
+
+        ``perdure dev`` passes sockets from its parent process, so ports stay open across reloads.
+        """
         await self._listeners.share(name, bound)
 
     async def _register_services(self) -> None:
@@ -137,7 +140,10 @@ class EmbeddedNode:
         await self.supervisor.aclose()
 
     async def abandon(self) -> None:
-        """Closes a failed node, failing any open calls. Acknowledged data is already on disk."""
+        """Tears down the node after a fatal error, aborting any calls in progress.
+
+        Skipping the clean shutdown is safe, because all acknowledged writes are already stored.
+        """
         local_servers.pop(self._host, None)
         await self._listeners.aclose()
         await self.node.stop(is_clean=False)

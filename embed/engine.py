@@ -1,7 +1,8 @@
 """The embedded engine, which runs in the same process as its services.
 
-``Embedded`` is a ``Client`` whose connections end in this process. The host program owns the
-process, so the engine leaves its signals, logging and garbage collector alone.
+``Embedded`` is a ``Client`` that talks to its own engine over in-memory connections. The process
+belongs to the host application, so the engine doesn't install signal handlers, configure logging or
+tune the garbage collector.
 """
 
 import asyncio

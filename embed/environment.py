@@ -8,7 +8,10 @@ from perdure.sdk.own_log import log as _log
 
 
 def check_environment(exposure: Risk) -> None:
-    """Logs a warning for each server setting in the environment.
+    """Warns about server settings in environment variables, which ``Embedded`` won't apply.
+
+    ``exposure`` says which risks apply to this engine: starting with an empty data directory, or
+    listening on the ingress or admin port.
 
     Raises:
         InvalidConfiguration: Ignoring a setting would lose data or leave a port unprotected.

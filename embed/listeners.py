@@ -13,7 +13,7 @@ from perdure.web.exchange import Application, Exchange
 from perdure.web.in_process import InProcessServer
 
 _OWN_PROCESS = Caller("process", [EVERYTHING])
-"""The host application needs no API key."""
+"""The identity of in-process requests. The host application has full access without an API key."""
 
 
 class EmbeddedListeners(HttpListeners):
@@ -50,9 +50,10 @@ class EmbeddedListeners(HttpListeners):
         address: Address,
         advertised_url: str | None,
     ) -> str:
-        """Listens on ``address`` if this port was requested.
+        """Serves an HTTP application in-process, and also on ``address`` if its port is enabled.
 
-        Otherwise, the application is created on its first request.
+        Returns the port's URL. If the port is disabled, this returns an empty string, and the
+        application isn't created until its first request.
 
         Raises:
             AddressInUse: Another process is listening on the address.
@@ -71,7 +72,7 @@ class EmbeddedListeners(HttpListeners):
 
 
 class _MadeWhenNeeded:
-    """Creates an application lazily, on its first request."""
+    """A proxy that defers creating an HTTP application until it is first used."""
 
     def __init__(self, make: Callable[[], Application]) -> None:
         self._make = make

@@ -1,6 +1,7 @@
-"""Records the modification time of each source file before Python reads it.
+"""Records the modification times of source files as they are imported, for ``perdure dev``.
 
-Checking only after the program has loaded would miss a change that was made during loading.
+If the times were read only after the program had loaded, an edit made during loading wouldn't
+trigger a reload.
 """
 
 import sys
@@ -28,13 +29,13 @@ class SourceTimes:
         sys.meta_path.insert(0, self)
 
     def of(self, files: Iterable[Path]) -> dict[Path, int]:
-        """Returns the files with the modification times that they had when they were read."""
+        """Maps each file to its mtime at import, or to its current mtime if it wasn't imported."""
         return {file: self._times.get(file) or changed_at(file) for file in files}
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Called by the import system, before it reads a module."""
+        """Finds a module using the other finders, and records its file's modification time."""
         for finder in sys.meta_path:
             spec = finder.find_spec(name, path, target) if finder is not self else None
             if spec is not None:

@@ -1,1 +1,4 @@
-"""Checks new code for compatibility with a running server. See ``cli/check.py``."""
+"""Checks that new code can resume a server's invocations and won't break existing callers.
+
+This package backs ``perdure check`` (see ``cli/check.py``) and ``perdure debug``.
+"""

@@ -1,4 +1,7 @@
-"""Fetches journals from a server, encoded as they would be sent for a replay."""
+"""Downloads journals through the admin API, so that they can be replayed locally.
+
+A journal arrives as the same protocol frames that the server would send to a worker.
+"""
 
 from collections.abc import AsyncIterator, Callable
 from http import HTTPStatus
@@ -48,9 +51,10 @@ class Skipped(NamedTuple):
 async def fetch_journals(
     admin: Admin, statuses: str, on_skipped: Callable[[Skipped], None] | None = None
 ) -> AsyncIterator[tuple[str, Recording]]:
-    """Yields journals with the ids of their invocations.
+    """Yields an ``(invocation ID, journal)`` pair for each matching invocation, newest first.
 
-    A journal that the server can't send is skipped, and reported to ``on_skipped``.
+    ``statuses`` is a comma-separated list, such as ``"running,suspended"``. A journal that exists
+    but that the server can't send is skipped, and reported to ``on_skipped``.
 
     Raises:
         TerminalError, Unreachable: The server rejects the request or doesn't respond.
@@ -75,9 +79,10 @@ async def fetch_journals(
 
 
 async def fetch_frames(admin: Admin, invocation: str) -> bytes:
-    """Fetches a journal page by page. An older server sends all of it as the first page.
+    """Downloads an invocation's whole journal, and returns it as encoded protocol frames.
 
-    It starts over if a new run replaces the journal between two pages.
+    The journal is fetched in pages, although older servers send everything in the first one. If the
+    invocation starts a new run partway through, the download starts over.
     """
     for _ in range(_FETCHES_MAX):
         frames = await _fetch_page(admin, invocation, 0)
@@ -101,7 +106,10 @@ async def fetch_frames(admin: Admin, invocation: str) -> bytes:
 
 
 def trim_journal(content: bytes) -> bytes | None:
-    """Trims a journal to the entry count in its start message. Returns None if it's incomplete."""
+    """Drops any frames beyond the entry count declared in a journal's start message.
+
+    Returns None if entries are missing, or if there is no valid start message.
+    """
     frames = FrameReader(len(content)).feed(content)
     if not frames or frames[0].type != MessageType.START:
         return None
@@ -131,7 +139,7 @@ def _journal_gone(invocation: str) -> TerminalError:
 
 
 def to_recording(row: dict[str, Any], frames: bytes) -> Recording:
-    """Builds a recording from a journal and its invocation's row in the admin API."""
+    """Combines a journal's frames with the admin API's details about its invocation."""
     version = row.get("protocol_version", PROTOCOL_MAX)
     failure = row.get("last_failure", {}).get("message", "")
     has_begun = row["status"] not in _ACCEPTED

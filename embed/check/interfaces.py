@@ -16,7 +16,11 @@ Document = dict[str, Any]
 
 
 def find_refusal(app: App) -> str:
-    """Returns the reasons why a server would reject a program, such as an invalid schedule."""
+    """Runs the server's registration checks on ``app``, without contacting a server.
+
+    Returns the error message, such as for an invalid schedule, or an empty string if the app would
+    be accepted.
+    """
     manifest = make_manifest(app.services.values(), VERSIONS[-1], is_streaming=True)
     try:
         check_discovered(parse_manifest(manifest, None))
@@ -37,7 +41,7 @@ def find_changes(app: App, services: list[Document], deployments: list[Document]
 
 
 def _ours(names: set[str], deployments: list[Document]) -> set[str]:
-    """Returns the deployments that serve any of the program's services."""
+    """Returns the IDs of the deployments that serve any of the named services."""
     return {
         deployment["id"]
         for deployment in deployments
@@ -66,7 +70,7 @@ def _changes(now: dict[str, Document], services: list[Document], ours: set[str])
 
 
 def _took_input(old: Document) -> bool:
-    """Returns whether a handler had arguments. A handler without arguments declares no input."""
+    """Returns whether the currently registered version of a handler takes any arguments."""
     if old["input_description"] == "*/*":
         return not old.get("metadata", {}).get(METADATA, ":").startswith(":")
     return bool(old["input_description"] != "none")
@@ -87,8 +91,9 @@ def _narrowed(old: Document, handler: Document) -> Iterator[str]:
 def _schema_for(old: Document, handler: Document) -> Document:
     """Returns the part of a handler's new input schema that existing callers must satisfy.
 
-    This is normally the whole schema. But if the ``old`` handler had one argument, callers send
-    just its value. If all added arguments have defaults, only the first argument's schema applies.
+    This is normally the whole schema. The exception is a one-argument handler that has gained
+    optional arguments, such as ``buy(item)`` becoming ``buy(item, count=1)``. Existing callers
+    still send a bare ``item``, so only that argument's schema applies.
     """
     schema: Document = handler["input"]["jsonSchema"]
     first, *others = _arguments(handler)

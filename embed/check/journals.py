@@ -1,7 +1,7 @@
-"""Saves journals to files, and finds mismatches between them and new code.
+"""Saves and loads journal files, and replays them to find mismatches with new code.
 
-A file such as ``Shop/buy/inv_….v7`` contains a replay in version 7 of the service protocol.
-Journals contain users' payloads, so only the owner can read the files.
+Files are named ``SERVICE/HANDLER/INVOCATION.vN``, where N is the service protocol version, as in
+``Shop/buy/inv_….v7``. They contain users' payloads, so only their owner can read them.
 """
 
 import re
@@ -52,10 +52,12 @@ def save(folder: Path, invocation: str, recording: Recording) -> Path:
 
 
 def load_file(file: Path) -> tuple[str, Recording] | None:
-    """Returns a saved journal with its invocation's ID, or None if the file isn't named like one.
+    """Reads a file written by ``save``, and returns the invocation ID and the journal.
+
+    Returns None if the file name doesn't end in a protocol version, such as ``.v7``.
 
     Raises:
-        OSError: It can't be read.
+        OSError: The file can't be read.
     """
     match = _VERSION.fullmatch(file.name)
     if match is None:
@@ -122,7 +124,7 @@ class Comparison:
 
 
 def describe(difference: Difference) -> str:
-    """Describes a difference in one paragraph."""
+    """Formats a mismatch for the user, with its handler, its impact and an example invocation."""
     noun = "1 invocation" if difference.count == 1 else f"{difference.count} invocations"
     what = "can't continue"
     if difference.is_harmless:

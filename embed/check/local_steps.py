@@ -1,7 +1,8 @@
-"""Runs one step of a replayed invocation on this machine, once, and records nothing.
+"""Runs a single step of a replayed invocation locally, so that its failure can be debugged.
 
-Retries, timeouts and middleware don't apply, and stream messages are discarded. A step with
-``process=True`` runs in this process, so that a debugger can see it.
+The step runs once, and its result isn't recorded. Retries, timeouts and middleware don't apply, and
+stream messages are discarded. Even a ``process=True`` step runs in this process, where a debugger
+can reach it.
 """
 
 import asyncio

@@ -21,7 +21,10 @@ _EXACT = ("pattern", "format", "multipleOf")
 
 
 def find_narrowing(old: Schema, new: Schema) -> list[str]:
-    """Describes the values that ``old`` accepts and ``new`` rejects."""
+    """Returns a message for each way in which the schema ``new`` is stricter than ``old``.
+
+    An example is ``"address.city is required"``. The list is empty if no breaking change was found.
+    """
     return list(_Comparison(old, new).compare(old, new, "", 0))
 
 
@@ -95,7 +98,7 @@ def _resolve(schema: Any, document: Schema) -> Any:
 
 
 def _alternatives(schema: Schema) -> list[Any]:
-    """Returns the alternative schemas, one of which a value must match."""
+    """Splits a union into the schemas of its members. Any other schema gives a one-item list."""
     alternatives = schema.get("anyOf") or schema.get("oneOf")
     if alternatives:
         return list(alternatives)

@@ -1,4 +1,7 @@
-"""Replays one journal up to its failure, for ``perdure debug`` and the tests that it writes."""
+"""Reproduces an invocation's failure by replaying its journal locally.
+
+Used by ``perdure debug`` and by the regression tests that it generates.
+"""
 
 import asyncio
 import re
@@ -65,7 +68,7 @@ class Replay:
         self._handling: dict[int, BaseException | None] = {}
 
     async def run(self, on_halt: Callable[[], T]) -> T:
-        """Replays the journal, and returns the result of ``on_halt``.
+        """Replays the journal as far as it goes, then calls ``on_halt`` and returns its result.
 
         Raises:
             CannotReplay: The program lacks the handler, or the journal is unusable.
@@ -187,7 +190,11 @@ class Replay:
 async def find_recurring_error(
     app: App, recording: Recording, run_step: int | None, failed_at: int | None
 ) -> BaseException | None:
-    """Returns the error that a test should raise. See ``Durable.reproduce``."""
+    """Replays a journal to find out whether the current code still fails.
+
+    Returns the exception for the test to raise, or None if the failure is fixed. This implements
+    ``Durable.reproduce``, which documents ``run_step`` and ``failed_at``.
+    """
     replay = Replay(app, recording)
     if run_step is not None:
         failed_at = run_step + 1
@@ -245,7 +252,7 @@ def _run_step(replay: Replay, index: int) -> BaseException | None:
 
 
 def _walk(error: BaseException) -> Iterator[BaseException]:
-    """Yields an error, the errors that led to it, and the members of its groups."""
+    """Yields ``error`` and, recursively, its causes, contexts and exception group members."""
     pending: list[BaseException | None] = [error]
     seen = set[int]()
     while pending:

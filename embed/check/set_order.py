@@ -1,6 +1,7 @@
-"""Detects mismatches caused by set iteration order, by replaying with other hash seeds.
+"""Detects journal mismatches caused by iterating over a set.
 
-A seed is fixed when an interpreter starts, so each seed needs a process that imports the program.
+Set order depends on ``PYTHONHASHSEED``, so such a mismatch changes or disappears under another
+seed. Python fixes the seed at startup, so each seed is tried in a new process.
 """
 
 import asyncio
@@ -44,9 +45,10 @@ class SetOrderProbe:
         self._environment = dict(os.environ)
 
     def add_hints(self, comparison: Comparison, worker_seeds: Sequence[str]) -> None:
-        """Sets ``hint`` on each difference that depends on the hash seed.
+        """Adds a hint about set order to each mismatch that changes under a different hash seed.
 
-        ``worker_seeds`` lists the seeds that workers are known to use, and may be empty.
+        ``worker_seeds`` lists the seeds that workers are known to use. If there are fewer than two,
+        random seeds are tried as well.
         """
         for seed in [*worker_seeds, *["random"] * (_SEED_COUNT_MIN - len(worker_seeds))]:
             unexplained = [each for each in comparison.differences if each.hint != CONFIRMED]
@@ -65,7 +67,11 @@ class SetOrderProbe:
                     difference.hint = LIKELY
 
     def _replay(self, examples: Mapping[str, Recording], seed: str) -> dict[str, Difference | None]:
-        """Returns the outcome for each invocation, or nothing if the process fails."""
+        """Replays the given journals in a subprocess that uses ``seed`` as its hash seed.
+
+        The result maps each invocation ID to its mismatch, or to None if it replayed cleanly. It is
+        empty if the subprocess fails.
+        """
         try:
             process = subprocess.run(
                 [sys.executable, "-P", "-c", _MAIN, self._program],
@@ -84,7 +90,10 @@ class SetOrderProbe:
 
 
 def main() -> None:
-    """Replays the journals from stdin, and writes their outcomes to stdout."""
+    """The entry point of a ``SetOrderProbe`` subprocess.
+
+    Reads pickled journals from stdin, replays them, and pickles the mismatches to stdout.
+    """
     examples: dict[str, Recording] = pickle.load(sys.stdin.buffer)
     with os.fdopen(os.dup(1), "wb") as results:
         os.dup2(2, 1)  # keep the program's output out of the pickled results

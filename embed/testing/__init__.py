@@ -1,1 +1,1 @@
-"""Support for testing durable programs. See ``plugin.py``."""
+"""The ``durable`` and ``durable_async`` pytest fixtures, registered by ``plugin.py``."""

@@ -20,10 +20,11 @@ _MOMENTS: dict[int, int] = {MessageType.SLEEP_COMMAND: 1, MessageType.ONE_WAY_CA
 
 
 class AsgiService:
-    """Passes each request to the application; implements ``web.exchange.Application``.
+    """Adapts an ASGI application to the ``web.exchange.Application`` interface.
 
-    Attempts run in request-response mode, so a service is busy exactly while an attempt is open.
-    The application only knows real time, so its timers are shifted to the test's virtual time.
+    Attempts run in request-response mode, so the service is idle whenever no request is in
+    progress. The application computes wake-up times from the real clock, so the adapter shifts them
+    forward by the time that the test has skipped.
     """
 
     body_bytes_max = FRAME_BYTES_MAX
@@ -38,7 +39,7 @@ class AsgiService:
         return bool(self._running)
 
     def on_exchange(self, exchange: Exchange) -> None:
-        """Runs the application for a complete request."""
+        """Starts a task that passes a fully received request to the ASGI application."""
         task = asyncio.get_running_loop().create_task(self._run(exchange))
         self._running.add(task)
         task.add_done_callback(self._running.discard)

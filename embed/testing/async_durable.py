@@ -118,7 +118,10 @@ class AsyncDurable:
         **kwargs: Any,
     ) -> AsyncIterator[Run[R]]: ...
     def cancels(self, handler: Any, *args: Any, **kwargs: Any) -> AsyncIterator[Run[Any]]:
-        """Cancels a handler at each journal entry. Use ``async for``. See ``Durable.cancels``."""
+        """Runs a handler repeatedly, cancelling it one journal entry later each time.
+
+        Iterate over the runs with ``async for``. See ``Durable.cancels``.
+        """
         return self._iterate(self._durable.cancels(handler, *args, **kwargs))
 
     async def resolve(self, awakeable_id: str, value: Any = None) -> None:

@@ -402,14 +402,21 @@ class Durable:
                 await self._engine.wait_up()
 
     def settle(self, run: Run[Any] | None = None, until_ms: int | None = None) -> None:
-        """Runs the engine until ``run`` completes, or nothing more is due by ``until_ms``."""
+        """Runs the engine, skipping time, until ``run`` completes or there is nothing left to do.
+
+        If ``until_ms`` is given, timers due after that timestamp don't fire. By default, newly
+        completed invocations are then replayed to check that they are deterministic.
+        """
         if self._engine.is_open:
             self._do(self._settle(run, until_ms))
             if self._services.replay == "once":
                 self._do(self._replay_ended())
 
     def read_journal(self, invocation_id: str) -> list[dict[str, Any]]:
-        """Returns the commands of an invocation, without its input and output."""
+        """Returns the operations in an invocation's journal, as the admin API lists them.
+
+        Completions and the input and output entries are left out.
+        """
         document = self._do(self._read(f"/perdure/invocations/{invocation_id}?limit=1000"))
         return [
             entry
@@ -418,7 +425,7 @@ class Durable:
         ]
 
     def read_stream(self, invocation_id: str) -> list[Any]:
-        """Returns what an invocation has published, as its readers see it now."""
+        """Returns the decoded messages that are currently in an invocation's main stream."""
         path = f"/perdure/streams/{invocation_id}"
         content = self._do(self._engine.ingress.request("GET", path, b"", {}))
         messages: list[Any] = msgspec.json.decode(
@@ -427,7 +434,7 @@ class Durable:
         return messages
 
     def find_reasons(self) -> list[str]:
-        """Returns the reasons why invocations aren't making progress."""
+        """Explains why invocations aren't making progress, for use in a ``Stuck`` error."""
         page = self._do(self._read("/perdure/invocations?limit=1000"))
         failures = self._failing_steps + [
             (f"{row['target']} is stuck: ")
@@ -443,7 +450,7 @@ class Durable:
         return failures or [(f"the handler waits{self._engine.name_waits()}, and no timer is set")]
 
     def signal(self, invocation_id: str, name: str, value: Any = None, times: int = 1) -> None:
-        """Sends signals to an invocation. This also works from inside a stub."""
+        """Sends a signal to an invocation ``times`` times. It is safe to call this from a stub."""
         self._act(self.send_signal(invocation_id, name, value, times))
 
     async def send_signal(self, invocation_id: str, name: str, value: Any, times: int) -> None:
@@ -497,7 +504,10 @@ class Durable:
     # --- Internals --------------------------------------------------------------------------------
 
     def _act(self, work: Coroutine[Any, Any, Any]) -> None:
-        """Performs an external action, and runs handlers until they wait again."""
+        """Runs a test's action, such as sending a signal, then lets handlers run until they wait.
+
+        When called from a stub, the event loop is already running, so ``work`` is only scheduled.
+        """
         if self.loop.is_running():  # called from a stub
             self._engine.start_task(work)
             return
@@ -505,7 +515,11 @@ class Durable:
         self.settle(until_ms=self._engine.clock.now_ms())
 
     def _request(self, send: Callable[[], Coroutine[Any, Any, T]], *, skips_time: bool) -> T:
-        """Sends one of ``client``'s requests, and runs handlers until they wait again."""
+        """Makes a request on behalf of ``client``, then lets handlers run until they wait.
+
+        With ``skips_time``, the clock advances until the response arrives. ``Stuck`` is raised if
+        it never would.
+        """
         self._do(self._open(None))
         self._services.use_context()
         request = self.loop.create_task(send())
@@ -606,10 +620,11 @@ class Durable:
         act: Callable[[], None],
         is_crash: bool,
     ) -> Iterator[Run[Any]]:
-        """Repeats a call on a fresh engine each time, interrupting it at a different point.
+        """Implements ``crashes`` and ``cancels``, yielding one run per crash point.
 
-        Because the code is the same in every run, it is only checked for side effects and replayed
-        in the first run, and in later runs that take a different code path.
+        Each run gets a fresh engine, and ``act`` crashes or cancels it one point later than the run
+        before. Because all runs execute the same code, only the first is checked for side effects
+        outside steps, and a journal is replayed only if it took a new code path.
         """
         self._ways, self._meanwhile = set(), meanwhile
         gc.freeze()  # exclude the program and its libraries from garbage collection
@@ -654,7 +669,7 @@ class Durable:
         return run
 
     def _deliver(self, run: Run[Any], meanwhile: Callable[..., Any] | None) -> None:
-        """Calls a function whenever a handler waits for outside input."""
+        """Drives ``run``, calling ``meanwhile`` each time a handler waits for outside input."""
         known = self._answered
         while True:
             self._do(self._settle(run, None, partial(self._engine.has_other_waits, known)))
@@ -747,7 +762,10 @@ def _raise_differences(comparison: Comparison) -> None:
 
 
 def _find_way(recording: Recording) -> tuple[object, ...]:
-    """Returns a journal's shape: its entries' types, names and IDs, without values or times."""
+    """Returns a fingerprint of the code path that an invocation took.
+
+    It covers the type, name and ID of each journal entry, and ignores values and timestamps.
+    """
     signature: list[object] = [recording.service, recording.handler]
     for frame in FrameReader(FRAME_BYTES_MAX).feed(recording.frames)[1:]:
         numbers = _COMMAND_FIELDS if is_command(frame.type) else _NOTIFICATION_FIELDS

@@ -36,7 +36,7 @@ from perdure.storage.memory import MemoryStorage
 from perdure.storage.wal import WalSizes
 
 FAILURES_MAX = 100
-"""After this many consecutive failures, time is no longer skipped to the next retry."""
+"""How many consecutive failures it takes before a test stops skipping ahead to the next retry."""
 
 JUMPS_MAX = 5000
 """The maximum number of time skips in one call to ``settle``, unless it has an end time."""
@@ -89,7 +89,7 @@ class EngineInTest:
         self.calls = Counter[str]()  # the attempts of each handler
 
     async def open(self, link: ServiceLink) -> None:
-        """Starts the engine, connected to the services through a link."""
+        """Starts the engine, which will call the test's services through ``link``."""
         self.link = link
         link.on_call = self._note_call
         parts = HostProcess(self.clock, InlineExecutor, storage=self._storage, wal_sizes=_WAL_SIZES)
@@ -138,7 +138,7 @@ class EngineInTest:
         await self._is_up.wait()
 
     def start_task(self, work: Coroutine[Any, Any, None]) -> None:
-        """Runs a task concurrently with the engine."""
+        """Runs ``work`` in the background. If it fails during ``settle``, that call fails too."""
         task = self.loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
@@ -166,7 +166,10 @@ class EngineInTest:
         await self._quiet
 
     async def pause(self, seconds: float) -> None:
-        """Waits in virtual time."""
+        """Sleeps for a step's retry delay, in a way that lets ``settle`` skip to its end.
+
+        A plain ``asyncio.sleep`` wouldn't count as pending work.
+        """
         due_ms = self.clock.now_ms() + round(seconds * 1000)
         heapq.heappush(self._pauses, due_ms)
         try:
@@ -176,17 +179,18 @@ class EngineInTest:
             heapq.heapify(self._pauses)
 
     async def wait_for_other_events(self) -> None:
-        """Waits until virtual time advances for a reason other than a pool's rate limit or hold.
+        """Blocks while the clock is being advanced only for a pool's timers, such as a rate limit.
 
-        A step that always fails calls this before it retries. Each of its retries may set a new
-        timer in the pool, so the step would otherwise keep the clock moving forever.
+        A step that always fails calls this before it retries. Each retry may set another timer in
+        its pool, so the step would otherwise keep the clock moving forever.
         """
         await self._has_other_events.wait()
 
     def note_repeat(self, *what: str) -> None:
-        """Counts a repetition, so that an infinite loop without a timer is reported as ``Stuck``.
+        """Counts one execution of a step or handler, to detect infinite loops.
 
-        ``what`` describes the repeated action and where it happens.
+        The test fails with ``Stuck`` if the same ``what`` is counted more than ``REPEATS_MAX``
+        times while no time passes. Its first item describes the action in the error message.
         """
         self._repeats[what] += 1
         if self._repeats[what] > REPEATS_MAX:
@@ -220,11 +224,11 @@ class EngineInTest:
         return invocation_id in self.unretained or any(isinstance(row, Completed) for row in rows)
 
     def find_waits(self) -> set[Wait]:
-        """Returns the handlers that are waiting for outside input."""
+        """Returns a ``Wait`` for each run that is waiting for a signal, awakeable or promise."""
         return set(find_outside_waits(self._node.node.partitions)) if self._node else set()
 
     def name_waits(self) -> str:
-        """Describes the outside input that handlers are waiting for."""
+        """Returns a phrase such as ``" for signal paid"``, to append to "the handler waits"."""
         return name_outside_waits(self._node.node.partitions) if self._node else ""
 
     def has_other_waits(self, known: set[Wait]) -> bool:
@@ -251,8 +255,10 @@ class EngineInTest:
                     yield id, Recording(called.service, called.handler, *replay)
 
     def _on_idle(self, next_timer_s: float | None) -> bool:
-        """Advances time to the next event. If there is none, the engine has settled.
+        """Moves the test forward when the event loop has nothing to run.
 
+        Delayed calls and messages are released first. After that, the clock skips to the next
+        event, or ``settle`` returns if there is none. Returns False if there was nothing to do.
         ``next_timer_s`` is the delay until the event loop's next timer.
         """
         if self._delayed:

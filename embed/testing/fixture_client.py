@@ -1,4 +1,7 @@
-"""The pytest fixtures' client, which drives the test's engine during each request."""
+"""The client behind ``durable.client`` and ``durable_async.client``.
+
+A test's engine doesn't run in the background, so each request runs it until it is idle.
+"""
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from datetime import datetime

@@ -1,4 +1,4 @@
-"""The concurrency and rate limits that a test sets."""
+"""Validates and encodes the concurrency and rate limits passed to ``Durable.set_limit``."""
 
 from typing import TypedDict
 
@@ -8,7 +8,10 @@ from perdure.core.errors import PerdureError
 
 
 class LimitOptions(TypedDict, total=False):
-    """The options of ``perdure limits set``. Without any, the pattern is unlimited."""
+    """The keyword arguments of ``Durable.set_limit``, which mirror ``perdure limits set``.
+
+    A rule with no options imposes no limit.
+    """
 
     concurrency: int
     rate: str

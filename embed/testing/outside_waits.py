@@ -15,14 +15,18 @@ from perdure.sdk.protocol import wire
 _COMPLETION = 11  # the field number of the completion ID in a GetPromise command
 
 RunId = tuple[InvocationId, int]
-"""An invocation, and the LSN at which one of its runs was accepted."""
+"""Identifies a run by its invocation ID and the log position (LSN) at which it was accepted."""
 
 Wait = tuple[RunId, int]
-"""A run, and the length of its journal when it started waiting."""
+"""Identifies one wait within a run, by the length of the run's journal at that point."""
 
 
 def name_outside_waits(partitions: Iterable[LocalPartition]) -> str:
-    """Describes what handlers are waiting for, such as `` for signal paid``, if it is known."""
+    """Describes the input that handlers are waiting for, to complete an error message.
+
+    The result looks like ``" for signal paid or a promise"``. It is empty if no handler is waiting
+    for outside input.
+    """
     names = dict[str, None]()
     for _, _, awaited, promises in _find_awaited(partitions):
         for future in _flatten(awaited):
@@ -33,7 +37,7 @@ def name_outside_waits(partitions: Iterable[LocalPartition]) -> str:
 
 
 def find_outside_waits(partitions: Iterable[LocalPartition]) -> Iterator[Wait]:
-    """Yields the waits that end only on outside input or a timeout."""
+    """Yields a ``Wait`` for each run that is waiting for a signal, awakeable or promise."""
     for run, length, awaited, promises in _find_awaited(partitions):
         if any(_is_from_outside(each, promises) for each in _flatten(awaited)):
             yield run, length

@@ -6,7 +6,7 @@ from unittest import mock
 
 
 class Patches:
-    """The part of ``pytest.MonkeyPatch`` that ``Durable`` uses."""
+    """A minimal substitute for ``pytest.MonkeyPatch``, built on ``unittest.mock``."""
 
     def __init__(self) -> None:
         self._stack = ExitStack()

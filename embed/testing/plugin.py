@@ -1,6 +1,6 @@
-"""The pytest plugin: its fixtures, and ``--durable-seed``.
+"""The pytest plugin, which provides the ``durable`` fixtures and the ``--durable-seed`` option.
 
-The engine is only imported when a test requests a fixture.
+The engine isn't imported until a test requests one of the fixtures.
 """
 
 import os
@@ -34,7 +34,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
-    """Adds the seed to the report of a failed test."""
+    """Adds ``--durable-seed`` to a failed test's report, so that the failure can be reproduced."""
     report = yield
     seed = item.config.getoption("--durable-seed")
     if report.failed and seed and _FIXTURES.intersection(getattr(item, "fixturenames", ())):
@@ -43,7 +43,7 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, Any]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Imports perdure without the assertion rewriting that pytest applies to plugins.
+    """Stops pytest from rewriting perdure's ``assert`` statements, as it would for any plugin.
 
     Rewriting takes a second in each fresh environment, and there is no public way to disable it.
     """
@@ -52,7 +52,10 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """Saves the real stderr, because the captured output of a hanging test is never shown."""
+    """Duplicates stderr, so that warnings about a hanging test can bypass output capturing.
+
+    pytest shows captured output only after a test has finished.
+    """
     with suppress(OSError):  # the process has no stderr
         terminal = session.config.stash[_TERMINAL] = os.dup(2)
         session.config.add_cleanup(partial(os.close, terminal))

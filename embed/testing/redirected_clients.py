@@ -25,7 +25,10 @@ _ASGIREF_VARIABLES = (
 
 
 def redirect_clients(durable: "Durable") -> None:
-    """Redirects the clients until the test ends, and empties ``client.sent``."""
+    """Routes requests from ``perdure.django.client`` and ``aclient`` to the test's engine.
+
+    The redirection lasts until the test ends. This also clears ``client.sent``.
+    """
     if delivery := sys.modules.get("perdure.django.delivery"):
         delivery.sent.clear()
     durable.patch.setattr(redirection, "engine", _Engine(durable))

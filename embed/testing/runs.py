@@ -1,4 +1,4 @@
-"""Invocations that a test has started."""
+"""The ``Run`` handle, through which a test inspects and controls an invocation."""
 
 import asyncio
 from collections.abc import Callable
@@ -143,7 +143,7 @@ class Run(Generic[R]):
 
 
 def describe_entry(entry: dict[str, Any]) -> str:
-    """Summarizes a journal command in a few words."""
+    """Formats a journal entry for ``Run.journal``, as in ``"step charge"`` or ``"sleep 7d"``."""
     if entry["type"] == "Sleep":
         due, since = (datetime.fromisoformat(entry[name]) for name in ("wake_up_at", "appended_at"))
         return f"sleep {_duration((due - since).total_seconds())}"

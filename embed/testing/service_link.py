@@ -1,8 +1,8 @@
-"""The link between a test's services and its engine, which can delay or drop messages.
+"""Fault injection between a test's services and its engine.
 
-Each journal entry that a service records is a crash point, and ``Interruption`` selects one of
-them. A step's crash point is its result: the side effect has already happened, and the step runs
-again.
+Messages from the services can be delayed, reordered or dropped. Each journal entry that a service
+sends is a crash point, and an ``Interruption`` selects one of them. For a step, the crash happens
+just before its result is recorded, so the step runs again even though it has already taken effect.
 """
 
 import random
@@ -32,11 +32,11 @@ class Interruption(msgspec.Struct):
 
 
 class ServiceLink(InProcessServer):
-    """Connects an engine with the services of a test.
+    """An in-process connection from the engine to a test's services, which can inject faults.
 
-    ``seed`` shuffles the order in which the engine receives messages from concurrent attempts, and
-    0 leaves it unchanged. ``without_places`` is the path prefix of the fixture's own handlers,
-    which have no crash points.
+    A non-zero ``seed`` shuffles the order in which the engine receives messages from concurrent
+    attempts. Handlers whose path starts with ``without_places`` belong to the fixture itself, and
+    their journal entries don't count as crash points.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class ServiceLink(InProcessServer):
     def open(
         self, method: str, target: str, headers: Headers, listener: StreamListener
     ) -> RequestStream:
-        """Starts a request, which invokes a handler if its path ends in a handler's name."""
+        """Opens a request to the services, notifying ``on_call`` if it invokes a handler."""
         _, is_call, handler = target.partition("/invoke/")
         if is_call:
             self.on_call(handler)
@@ -70,7 +70,10 @@ class ServiceLink(InProcessServer):
         return stream
 
     def pass_on(self, client: ClientSide, event: Callable[[], None], data: bytes = b"") -> None:
-        """Forwards, delays or drops part of a response."""
+        """Forwards part of a service's response to the engine, unless it must be held or dropped.
+
+        Calling ``event`` delivers that part. Its bytes, ``data``, are scanned for crash points.
+        """
         if self._is_down:
             return
         if data and self.interruption is not None and client not in self._helpers:
@@ -85,7 +88,7 @@ class ServiceLink(InProcessServer):
             self._held.setdefault(client, []).append(event)
 
     def release(self) -> bool:
-        """Forwards the delayed messages of one attempt, if there are any."""
+        """Delivers one attempt's held messages to the engine. Returns whether it delivered any."""
         if not self._held or self.is_held:
             return False
         waiting = [*self._held]
@@ -95,7 +98,7 @@ class ServiceLink(InProcessServer):
         return True
 
     def restart(self, application: Application, on_head: Callable[[Exchange], None] | None) -> None:
-        """Breaks all connections, and routes later requests to new services."""
+        """Drops all connections, as a worker crash would, and switches to a new application."""
         self.disconnect()
         self._held.clear()
         self._helpers.clear()
@@ -103,7 +106,10 @@ class ServiceLink(InProcessServer):
         self._is_down = False
 
     def reach_place(self) -> bool:
-        """Counts a crash point, and returns whether the interruption happens there."""
+        """Advances to the next crash point, and triggers the interruption if it is due there.
+
+        Returns True if the interruption was triggered.
+        """
         self._place += 1
         if self.interruption is None or self._place != self.interruption.place:
             return False

@@ -1,4 +1,7 @@
-"""A test's services, written with perdure's SDK or provided as another SDK's ASGI application."""
+"""Chooses and runs the services that a test's engine calls.
+
+They are either written with perdure's SDK, or provided as an ASGI application by another SDK.
+"""
 
 import inspect
 import sys
@@ -88,13 +91,14 @@ class ServicesInTest:
             )
 
     def choose(self, services: tuple[Any, ...], replay: str) -> None:
-        """Sets the services of the next engine."""
+        """Stores the arguments to ``Durable.serve``, for use when the engine starts."""
         self._chosen, self.replay = services, replay
 
     def connect(self, handler: Any, clock: VirtualClock) -> ServiceLink:
-        """Returns the link between the services and an engine.
+        """Starts the test's services, and returns the link through which the engine calls them.
 
-        ``handler`` is the first handler to be called, or None if schedules are starting.
+        ``handler`` is the first handler that the test calls, if known. By default, its module
+        decides between services that have the same name.
         """
         first = self._chosen[0] if self._chosen else None
         if first is not None and not hasattr(first, "service_name") and not isinstance(first, App):
@@ -127,12 +131,15 @@ class ServicesInTest:
 
     @property
     def payloads(self) -> PayloadCodec | None:
-        """The payload codec of the chosen ``App``."""
+        """The payload codec of the ``App`` passed to ``Durable.serve``, or None without one."""
         first = self._chosen[0] if self._chosen else None
         return first.payloads if isinstance(first, App) else None
 
     def use_context(self) -> None:
-        """Passes the test's context variables to handlers, for example to override a model."""
+        """Makes the test's current context variables visible to handlers.
+
+        Overrides that rely on them, such as replacing an agent's LLM, then apply in handlers too.
+        """
         self.app.context = copy_context()
 
     def restart(self, link: ServiceLink, clock: VirtualClock) -> None:
@@ -142,12 +149,15 @@ class ServicesInTest:
         link.restart(*self._start(clock))
 
     def app_for_replays(self) -> App:
-        """Returns the chosen services, or all that the program declares."""
+        """Returns the ``App`` against which ``Durable.replay`` checks saved journals.
+
+        It contains the services passed to ``Durable.serve``, or all declared services by default.
+        """
         chosen = self._chosen or tuple(declared)
         return chosen[0] if isinstance(chosen[0], App) else App(*chosen)
 
     def has_handler(self, recording: Recording) -> bool:
-        """Returns whether a journal belongs to a handler of this SDK."""
+        """Returns whether ``app`` has the handler that wrote a journal, and so can replay it."""
         return self.app.find(recording.service, recording.handler) is not None
 
     def are_working(self) -> bool:
@@ -163,7 +173,10 @@ class ServicesInTest:
 
 
 async def call_by_name(ingress: Client, target: str, args: tuple[Any, ...]) -> str:
-    """Starts a handler of another SDK, and returns the id of its invocation."""
+    """Starts a handler by its path, such as ``"Greeter/greet"``, and returns the invocation ID.
+
+    This is how tests call handlers written with another SDK.
+    """
     path = "/".join(quote(part, safe="") for part in target.split("/"))
     body = msgspec.json.encode(args[0]) if args else b""
     headers = {"content-type": "application/json"} if args else {}

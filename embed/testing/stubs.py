@@ -1,7 +1,7 @@
 """Stubs for steps, handlers and resources.
 
-A stub replaces the function of the declared step or handler. Bound methods and ``using`` variants
-follow that function, so it doesn't matter when they were created.
+Stubbing swaps the function inside the declared step or handler. Bound methods and the copies made
+by ``using`` pick up the change, even if they were created before the stub.
 """
 
 import inspect
@@ -115,13 +115,13 @@ class Stub:
         return stand_in
 
     def reset(self) -> None:
-        """Clears the recorded calls and restores the initial failures."""
+        """Clears the recorded calls, and restarts the sequence of simulated failures."""
         self.calls.clear()
         self._failures = iter(self._fails)
         self._lost_left = self._lost
 
     def give(self) -> Any:
-        """Returns the value of a resource."""
+        """Records a use of a stubbed resource, and returns the value that replaces it."""
         self._note_call()
         return self._result
 
@@ -134,7 +134,10 @@ class Stub:
         return result
 
     async def repeat(self, *args: Any, **kwargs: Any) -> Any:
-        """Returns the stub's result without recording a call or failing, as a replay requires."""
+        """Returns the stub's result, without recording a call or simulating a failure.
+
+        Replays use this, so that they don't count as extra calls.
+        """
         result = self._result(*args, **kwargs) if callable(self._result) else self._result
         return await result if inspect.isawaitable(result) else result
 
@@ -145,7 +148,10 @@ class Stub:
 
 
 def find_handlers(target: object) -> list[Handler[..., Any]]:
-    """Returns the handlers behind a stub's target. An inherited method has one per subclass."""
+    """Returns the handlers to patch in order to stub ``target``, or ``[]`` if it isn't a handler.
+
+    A method can have several, because each subclass that inherits it gets its own handler.
+    """
     if isinstance(target, Handler | BoundHandler):
         return [target.target[0]]
     if not isinstance(target, Method):

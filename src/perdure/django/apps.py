@@ -9,7 +9,7 @@ from django.db.models.signals import post_migrate
 
 
 class PerdureConfig(AppConfig):  # type: ignore[misc]  # Django has no types
-    """Labels the app and its migrations ``perdure``, instead of the default ``django``."""
+    """The app's configuration. It sets ``label``, which would otherwise default to ``django``."""
 
     name = "perdure.django"
     label = "perdure"

@@ -89,9 +89,12 @@ _OPTIONS: dict[str, tuple[type[Any], ...]] = {
 _TLS_OPTIONS = ("ca_file", "certificate_file", "key_file")
 _QUEUE = re.compile(r"[A-Za-z0-9_.-]{1,36}")  # queue names become part of pool names
 _PAUSES_S = (0, 0.05, 0.1, 0.2, 0.4)
-"""Retry delays for ``get_result``. A task is briefly invisible as it moves between partitions."""
+"""The delays between lookups when ``get_result`` can't find a task.
+
+A task sent through the outbox is briefly invisible while it moves between partitions.
+"""
 _TRANSIT_S = 2 * ROUTE_TIMEOUT_MS / 1000
-"""The maximum transit time between partitions, allowing for a leader election."""
+"""The longest a task can take to move between partitions, allowing for a leader election."""
 _held = defaultdict[str, list[Any]](list)
 """Results of the tasks enqueued during tests, keyed by backend alias.
 
@@ -101,7 +104,10 @@ This is global because Django creates a separate backend instance for each threa
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PerdureTask(Task):  # type: ignore[misc]  # Django has no types
-    """A ``Task`` with a ``tries`` option. Passing it to ``@task`` requires Django 6.1 or later."""
+    """A ``Task`` with an extra ``tries`` field, the maximum number of attempts.
+
+    Setting it with ``@task(tries=...)`` requires Django 6.1 or later.
+    """
 
     tries: int | None = None
 
@@ -281,7 +287,12 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
             after_commit(transactions, Batched(self._deliver_all, (entry, result)))
 
     def _deliver_all(self, tasks: list[tuple[outbox.Entry, Any]]) -> None:
-        """Delivers a transaction's tasks, batching consecutive tasks with the same options."""
+        """Delivers the tasks enqueued in a transaction that has just committed.
+
+        Each item is a task's ``Entry`` and its ``TaskResult``. Tasks that go directly to the server
+        are sent in batches. If a request fails, ``task_enqueued`` still fires for the tasks already
+        accepted.
+        """
         if len(tasks) == 1 or self.has_outbox or self._holds_tasks():
             for entry, result in tasks:
                 self._deliver(entry, result)
@@ -315,7 +326,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django has no types
         return make_context({}).run(using) if propagated else using(), handler
 
     def _holds_tasks(self) -> bool:
-        """Returns whether tasks are collected for a test instead of being sent."""
+        """Returns whether tasks go to ``results`` instead of the server, as they do in tests."""
         return holds_calls(self.options)
 
     def _find_entry(self, admin: SyncClient, result_id: str) -> outbox.Entry | None:

@@ -80,7 +80,10 @@ class DjangoClient(Client):
 
     @property
     def payloads(self) -> Payloads:
-        """The project's payload encoding, or the ``durable`` fixture's if a test is using it."""
+        """The encoder and decoder for payloads, which applies the project's ``codec`` option.
+
+        In a test that uses the ``durable`` fixture, this is the fixture's encoder instead.
+        """
         engine = redirection.engine
         return find_payloads() if engine is None else engine.connect().payloads
 
@@ -222,7 +225,11 @@ class SyncDjangoClient(SyncClient):
 
 
 class _BlockingClient(DjangoClient):
-    """A client whose coroutines block instead of suspending, so they need no event loop."""
+    """The ``DjangoClient`` that ``SyncDjangoClient`` wraps.
+
+    Its coroutines block instead of suspending, so they can run in the caller's thread without an
+    event loop.
+    """
 
     async def _run(self, function: Callable[[], T]) -> T:
         if redirection.engine is not None and asyncio._get_running_loop() is not None:
@@ -247,7 +254,10 @@ class _Accepted:
 
 
 class _Recorder(Client):
-    """A client that saves its request in ``recorded`` instead of sending it."""
+    """A client that builds an HTTP request without sending it, so that it can be sent on commit.
+
+    The request's path, body and headers are saved in ``recorded``.
+    """
 
     recorded: tuple[str, bytes, dict[str, str]]
 
@@ -316,7 +326,11 @@ class _SyncCall(SyncCall):
 
 
 class _Unidentified(Handle[Any]):
-    """A handle for a send whose invocation ID is unknown until the server has accepted it."""
+    """The handle that ``send`` returns when the invocation ID can't be computed in advance.
+
+    A call that has a unique key, or is debounced or batched, may join an existing invocation.
+    Reading ``id`` raises ``RuntimeError`` until the server has responded with the ID.
+    """
 
     def __init__(self, delivery: Delivery) -> None:
         self._delivery = delivery

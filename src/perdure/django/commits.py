@@ -86,9 +86,10 @@ def find_callbacks(connection: Any) -> list[Callable[[], object]]:
 
 
 def raise_after_callbacks(transactions: Sequence[Any], error: Exception) -> None:
-    """Defers a callback's error until the commit's other callbacks have run.
+    """Raises a commit callback's error once the remaining commit callbacks have run.
 
-    Django would skip them if the error were raised immediately.
+    Django would skip them if the callback raised the error itself. If none of the connections in
+    ``transactions`` is running its callbacks, the error is raised immediately.
     """
     for connection in transactions:
         if (errors := getattr(connection, "perdure_errors", None)) is not None:
@@ -122,10 +123,11 @@ def call_outside_loop(database: str, function: Callable[[], T]) -> T:
 
 
 class _EarlierSavepoints:
-    """A container of the IDs of all savepoints created before a commit callback was registered.
+    """Tells Django which savepoint rollbacks should discard a commit callback.
 
-    It stands in for the set that Django stores with each callback. Django discards the callback
-    when it rolls back to a savepoint in that set.
+    Django stores a set of savepoint IDs with each callback, and drops the callback on a rollback to
+    any of them. That set omits manual savepoints. This replacement contains every savepoint created
+    before the callback was registered.
     """
 
     def __init__(self, connection: Any) -> None:
@@ -183,7 +185,11 @@ def _merge(entries: list[Any]) -> list[Any]:
 
 
 def _on_commit(connection: Any, callback: Callable[[], object]) -> None:
-    """Adds a callback to ``run_on_commit``, which Django clears on every kind of rollback."""
+    """Like Django's ``on_commit``, but also works in manual transactions.
+
+    The callback goes in ``run_on_commit``, which Django clears on every kind of rollback. The first
+    call for a connection also patches its methods, to detect manual and failed commits.
+    """
     connection.ensure_connection()  # connecting clears the list, too
     if not hasattr(connection, "is_watched_by_perdure"):
         connection.is_watched_by_perdure = True

@@ -19,7 +19,7 @@ ATTRIBUTE = "perdure_options"
 
 
 class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The options that decide how a worker runs a task. See ``task_options``."""
+    """The retry, timeout and subprocess settings given to a task's ``@task_options``."""
 
     tries: int | None = None
     timeout: Duration | None = None

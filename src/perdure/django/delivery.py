@@ -29,7 +29,7 @@ from perdure.sdk.errors import TerminalError
 if TYPE_CHECKING:
     from perdure.django.backend import Backend
 
-# Retryable statuses, which persist only until the token is fixed or the queue has capacity.
+# HTTP statuses worth retrying: they clear once the token is fixed or the queue has capacity.
 _TRANSIENT_CODES = (401, 403, 429)
 _log = logging.getLogger("perdure.django")
 
@@ -162,7 +162,11 @@ class Delivery:
 
 
 class _Marker(partial[None]):
-    """A no-op commit callback that lets ``find_unsent`` see an uncommitted outbox message."""
+    """A commit callback that does nothing, registered for each message written to the outbox.
+
+    ``find_unsent`` finds uncommitted messages by scanning the commit callbacks, so it would
+    otherwise miss these.
+    """
 
     has_no_effect = True
 

@@ -1,7 +1,8 @@
 """The handler that runs Django tasks.
 
-A single object type runs all tasks, keyed by the task's dotted path, so the web UI and permissions
-can tell tasks apart. A task runs as one step, because its code can have arbitrary side effects.
+Tasks run on the virtual object ``DjangoTask``. Its key is the task's dotted path, which lets the
+web UI and permissions tell tasks apart. Each task runs as a single step, because its code can have
+arbitrary side effects.
 """
 
 import asyncio
@@ -54,8 +55,8 @@ from perdure.sdk.serialization.codecs import codec_for
 from perdure.sdk.source_location import find_raising_line
 
 TRIES = 10  # about five minutes, with backoff
-# A worker handles shorter retry delays locally. Exceeding that threshold makes the server record
-# every failed attempt.
+# The first retry delay. Workers retry after shorter delays without telling the server, so staying
+# just above that threshold ensures that the server records every failed attempt.
 _FIRST_DELAY_S = STEP_WAIT_MS / 1000 + 0.1
 _POOLS = "@tasks/{input:/queue}"
 _USUAL_URGENCY = 3  # on a scale from 0 (highest priority) to 7
@@ -165,12 +166,12 @@ def _alias_of(call: Enqueued) -> str:
 
 
 def _settings_of(call: Enqueued) -> Any:
-    """Returns the backend's entry in ``TASKS``, to avoid instantiating a backend for each task."""
+    """Returns the ``TASKS`` entry for a task's backend, without instantiating the backend."""
     return task_backends.settings[_alias_of(call)]
 
 
 def _sender_of(call: Enqueued) -> Any:
-    """Returns the backend's class, which is the sender of Django's signals."""
+    """Returns the class of a task's backend, to pass as ``sender`` in Django's task signals."""
     return import_string(_settings_of(call)["BACKEND"])
 
 
@@ -198,7 +199,10 @@ def _import_before_fork() -> None:
 
 @cache
 def _step_of(name: str, is_async: bool, tries: int, options: TaskOptions) -> Callable[..., Any]:
-    """Returns the step that runs a task. Cached, because declaring one analyses its return type."""
+    """Returns a step function that runs a task with the given retry and timeout settings.
+
+    The result is cached, because ``step`` analyses the function's return type each time.
+    """
     work: Callable[..., Any] = _run_async if is_async else _run
     return step(
         work,
@@ -247,7 +251,11 @@ def read_clock() -> datetime:
 
 
 def call_options(number: str, call: Enqueued, now: datetime) -> dict[str, Any]:
-    """Returns the ``using`` options for a task call, with ``number`` as its idempotency key."""
+    """Returns the keyword arguments to pass to ``using`` when sending a task to the server.
+
+    ``number`` becomes the idempotency key, the task's ``run_after`` becomes a delay from ``now``,
+    and its priority becomes a header.
+    """
     delay_s = 0.0
     if call.run_after is not None:
         due, now = (
@@ -362,11 +370,14 @@ def _succeed(result: Any, value: Any) -> Outcome:
 
 
 def _fail(result: Any, error: BaseException, has_returned: bool) -> TerminalError:
-    """Marks a task as failed, and returns the terminal error for its invocation.
+    """Handles an exception from a task, deciding whether the failure is final.
 
-    If the task will be retried or is being cancelled, this raises an error to end the attempt
-    instead. ``has_returned`` means that the error occurred after the task's function returned. The
-    task is then never retried, because that would repeat work that succeeded.
+    If it is, this marks ``result`` as failed and returns the terminal error for the caller to
+    raise. If the task will be retried or is being cancelled, this raises an error to end the
+    attempt instead.
+
+    ``has_returned`` means that the error occurred after the task's function returned. Such a task
+    is never retried, because that would repeat work that succeeded.
     """
     attempt = running_step.get()
     # There is no running step if the garbage collector is closing the coroutine.

@@ -1,7 +1,7 @@
-"""Serialization of task errors.
+"""Converts task exceptions to text for the server, and back to Django's ``TaskError``.
 
-The server stores the message and stack trace of each failed attempt as an event of the invocation,
-and ``get_result`` parses them. The message of ``AttemptFailed`` is therefore a stored format.
+The server stores the message and stack trace of each failed attempt, and ``get_result`` parses them
+later. The format of the ``AttemptFailed`` message must therefore stay backward compatible.
 """
 
 import re
@@ -73,7 +73,11 @@ def class_path(error: BaseException) -> str:
 
 
 def storable(text: str) -> str:
-    """Escapes lone surrogates, and truncates very long text in the middle."""
+    """Returns a version of an error message or traceback that the server can store.
+
+    Very long text is truncated in the middle. Lone surrogates, which UTF-8 can't encode, are
+    escaped.
+    """
     if len(text) > DJANGO_TRACEBACK_CHARACTERS_MAX:
         half = DJANGO_TRACEBACK_CHARACTERS_MAX // 2
         text = f"{text[:half]}\n...\n{text[-half:]}"

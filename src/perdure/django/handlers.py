@@ -1,6 +1,7 @@
-"""The program that ``manage.py perdure`` serves.
+"""Sets up Django and builds the ``App`` that ``manage.py perdure`` serves.
 
-It consists of the task services and any handlers that the apps' ``tasks`` modules declare.
+The app contains the services that run Django tasks, plus any handlers declared in the ``tasks``
+modules of installed apps.
 """
 
 import asyncio

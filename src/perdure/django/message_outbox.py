@@ -97,7 +97,10 @@ def has_rows(database: str, lane: str) -> bool:
 
 
 def find_delay(database: str) -> tuple[str, str] | None:
-    """Returns a warning and a hint if messages are stuck in the outbox, and None otherwise."""
+    """Checks for messages that have been stuck in the outbox for several minutes.
+
+    Returns a ``(warning, hint)`` pair for ``manage.py check``, or None if nothing is overdue.
+    """
     try:
         if not _exists(database, "created_at < now() - %s * interval '1 minute'", _OVERDUE_MINUTES):
             return None

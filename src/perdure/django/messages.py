@@ -1,7 +1,7 @@
-"""Client requests that need no response, and can therefore be deferred until a commit.
+"""Messages: the sends, signals and cancellations that wait for a transaction to commit.
 
-These are called messages. Each is a serialized ingress request, whose body has already passed
-through the payload codec.
+These requests can be deferred because the caller doesn't need the server's response. Each message
+holds an HTTP request for the ingress, with its body already encoded by the payload codec.
 """
 
 import re

@@ -39,7 +39,7 @@ _schemas = dict[tuple[str, ...], str]()
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A task call, as it is stored in an outbox row."""
+    """An enqueued task that hasn't reached its queue yet. Outbox rows store this as JSON."""
 
     path: str
     # The idempotency key, from which the task's ID is derived.
@@ -78,7 +78,11 @@ def write(database: str, id: str, entry: Entry) -> None:
 
 
 def insert(database: str, target: str, key: str, content: str, headers: str | None) -> None:
-    """Inserts an outbox row addressed to the handler ``target``. See ``write``."""
+    """Inserts a row into the outbox table, as part of the current transaction.
+
+    After the commit, the server calls the handler ``target`` (``"Service/handler"``) on the object
+    or workflow ``key``, with the JSON in ``content`` as its input.
+    """
     if problem := find_problem(database):
         raise ImproperlyConfigured(f"{problem[0]}. {problem[1]}")
     table = table_of(database)
@@ -99,10 +103,11 @@ def find(database: str, id: str) -> Entry | None:
 
 
 def find_schema(database: str) -> str | None:
-    """Returns the schema of the outbox table, or None if the table doesn't exist.
+    """Returns the PostgreSQL schema containing the outbox table, or None if there is no table.
 
-    The table is resolved with the ``search_path`` of a new connection. Writers and the server both
-    use its qualified name, so it doesn't matter if a request or the server's role has another path.
+    The lookup follows the ``search_path`` that a new connection would have. Django and the server
+    then both use the schema-qualified name, so they agree on the table even if their search paths
+    differ.
     """
     known = connections[database]
     key = (database, *(str(known.settings_dict[each]) for each in ("HOST", "PORT", "NAME")))
@@ -144,7 +149,11 @@ def sender_id(id: str) -> str:
 
 
 def find_problem(database: str) -> tuple[str, str] | None:
-    """Returns an error message and a hint if the database can't host an outbox, or else None."""
+    """Checks that the database's settings allow an outbox.
+
+    It must be PostgreSQL, and must not rely on local files for its connection parameters. Returns
+    an ``(error, hint)`` pair, or None if the settings are fine.
+    """
     known, place = connections[database], place_of(database)
     if known.vendor != "postgresql":
         return (
@@ -161,7 +170,11 @@ def find_problem(database: str) -> tuple[str, str] | None:
 
 
 def find_lack(database: str) -> tuple[str, str] | None:
-    """Returns a warning and a hint if the server couldn't read the outbox table, or else None."""
+    """Checks for anything that would prevent the server from reading the outbox.
+
+    The server needs psycopg 3, an existing table, and a schema name that it can use in a URL.
+    Returns a ``(warning, hint)`` pair for ``manage.py check``, or None if no problem was found.
+    """
     if find_spec("psycopg") is None:
         return (
             "the server needs psycopg 3 to read the outbox",
@@ -182,7 +195,7 @@ def find_lack(database: str) -> tuple[str, str] | None:
 
 
 def place_of(database: str) -> str:
-    """Formats a database alias for error messages."""
+    """Returns how error messages refer to a database, such as ``DATABASES['default']``."""
     return f"DATABASES[{database!r}]"
 
 

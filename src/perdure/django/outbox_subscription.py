@@ -1,7 +1,7 @@
-"""Creates the server's outbox subscriptions for ``manage.py perdure``.
+"""A background process that subscribes the server to the project's outbox tables.
 
-The server replaces the command's process, so this runs as a separate process. It waits until the
-table exists and the handlers are registered, creates the subscriptions, and exits.
+``manage.py perdure`` can't do this itself, because it execs the server. This process waits until
+the tables exist and the handlers are registered, creates the subscriptions, and exits.
 """
 
 import os
@@ -46,7 +46,8 @@ class _Wanted(msgspec.Struct, frozen=True):
 def subscribe_beside(outboxes: Sequence[Outbox]) -> None:
     """Starts a background process that subscribes the server to the given outboxes.
 
-    That process takes the caller's PID to be the server's, so the caller must exec the server next.
+    The process keeps trying for as long as the caller's PID is alive. The caller is expected to
+    exec the server next, which keeps that PID.
     """
     wanted = msgspec.json.encode(_Wanted(os.getpid(), [*outboxes]))
     subprocess.run([sys.executable, "-m", __name__], input=wanted, check=True)

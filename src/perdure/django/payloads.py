@@ -10,9 +10,10 @@ from perdure.sdk.runtime.payloads import UNCHANGED, Payloads, payloads_for
 
 
 def find_payloads() -> Payloads:
-    """Returns the project's payload encoding.
+    """Returns a ``Payloads`` that encodes and decodes values with the project's ``codec`` option.
 
-    All tasks and handlers share one encoding, because the same workers run them.
+    If no backend sets the option, values pass through unchanged. A project can have only one codec,
+    because the same workers run all its tasks and handlers.
 
     Raises:
         ImproperlyConfigured: Two backends have different codecs.

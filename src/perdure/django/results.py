@@ -43,7 +43,10 @@ def fetch(admin: SyncClient, id: str) -> Stored | None:
 
 
 def decode(content: bytes, kind: type[T]) -> T:
-    """Decodes a payload with the SDK's codec, which accepts NaN, unlike plain msgspec."""
+    """Decodes a stored payload as type ``kind``, first reversing the project's payload codec.
+
+    The JSON is parsed by the SDK, because plain msgspec would reject NaN.
+    """
     payloads = find_payloads()
     found: T = codec_for(kind).decode(payloads.decode_json(content) or payloads.decode(content))
     return found
@@ -97,7 +100,10 @@ def _get(admin: SyncClient, path: str) -> bytes | None:
 
 
 def _guess_call(details: dict[str, Any], backend: str) -> Enqueued:
-    """Rebuilds a task call, without its arguments, after its journal has been purged."""
+    """Approximates how a task was enqueued, when the server no longer has its input.
+
+    The arguments are left empty. The queue and priority come from the task's current definition.
+    """
     task = restore_task(details["key"])
     return Enqueued(
         args=[],

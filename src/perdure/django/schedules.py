@@ -1,7 +1,8 @@
-"""Periodic tasks.
+"""Runs Django tasks on a schedule.
 
-Each schedule becomes a handler of ``DjangoTask`` that calls its task and waits for it. The task is
-then an ordinary invocation with its queue and priority, and overlap policies see the whole run.
+Each schedule becomes a handler on ``DjangoTask`` that calls the task, so the task keeps its usual
+queue and priority. The handler waits for the result, so that the schedule's overlap policy applies
+for as long as the task is running.
 """
 
 import inspect
@@ -184,7 +185,10 @@ def _make_handler(name: str, entry: Entry) -> Handler[..., Any]:
 
 
 def _is_discovered(path: str) -> bool:
-    """Returns whether a task belongs to an app's ``tasks`` module, or is imported by one."""
+    """Returns whether workers will import the task at ``path`` on startup.
+
+    They will if its module is part of an installed app's ``tasks`` module, or is imported there.
+    """
     module = path.rpartition(".")[0]
     for app in apps.get_app_configs():
         if (tasks := sys.modules.get(f"{app.name}.tasks")) is None:

@@ -1,6 +1,7 @@
-"""Sends the tasks of one transaction in bulk.
+"""Sends the tasks enqueued in a transaction using bulk requests.
 
-Only consecutive tasks share a request, because a queue starts its tasks in the order of arrival.
+Only consecutive tasks are grouped into a request. Queues start tasks in the order they arrive, so
+regrouping them would change the order in which they run.
 """
 
 from collections.abc import Callable, Iterable

@@ -1,4 +1,7 @@
-"""Runs Django's tasks from a handler, as calls that are recorded in its journal."""
+"""Lets a handler run Django tasks and wait for their results.
+
+Unlike ``enqueue``, these calls are recorded in the journal, so a replay doesn't repeat them.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine

@@ -67,9 +67,11 @@ def note_real_databases() -> None:
 
 
 def check_command() -> None:
-    """Raises ``CommandError`` in a test, whose process ``manage.py perdure`` would replace.
+    """Prevents tests from running ``manage.py perdure`` unsafely.
 
-    Outside a test process, this calls ``check_worker``.
+    In the test process itself, this raises ``CommandError``, because the command would replace that
+    process. In a test's subprocess, it raises ``ImproperlyConfigured`` if the settings point to the
+    real database.
     """
     if is_django_test():
         raise CommandError("A test can't run this command. Use `Durable` or `Embedded` instead.")
@@ -89,9 +91,10 @@ def check_worker() -> None:
 
 
 def reset_step_table(sender: Any, using: str, **_: Any) -> None:
-    """Creates or empties the table of ``once`` steps, after a test database is migrated or flushed.
+    """A ``post_migrate`` receiver that gives a test database an empty ``perdure_steps`` table.
 
-    The table has no model, so Django neither flushes it nor creates it if migrations are disabled.
+    ``once`` steps record their results in this table. It has no model, so Django doesn't flush it
+    between tests, and doesn't create it if migrations are disabled.
     """
     first = next(config for config in apps.get_app_configs() if config.models_module)
     connection = connections[using]

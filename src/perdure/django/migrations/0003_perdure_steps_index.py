@@ -1,4 +1,7 @@
-"""Adds the pruning index to ``perdure_steps`` tables that were created by release 0.5.0."""
+"""Indexes ``perdure_steps`` by ``created_at``, so that old rows can be pruned efficiently.
+
+Only tables created by release 0.5.0 lack this index.
+"""
 
 from functools import partial
 from typing import Any

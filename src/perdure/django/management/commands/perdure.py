@@ -1,6 +1,7 @@
-"""The ``manage.py perdure`` command, which runs ``perdure`` with the project's settings.
+"""The ``manage.py perdure`` command, which runs the ``perdure`` CLI with the project's settings.
 
-It replaces its own process, so signals, options and reloading work as they do for ``perdure``.
+The CLI replaces this process through ``exec``, so signals, options and reloading work exactly as
+they do when you run ``perdure`` directly.
 """
 
 import argparse
@@ -102,9 +103,10 @@ def _become(arguments: list[str]) -> None:
 
 
 def _use_project_server(arguments: list[str]) -> None:
-    """Passes the project's program, admin URL and token to a command, through its environment.
+    """Sets environment variables that point the ``perdure`` CLI at this project and its server.
 
-    If the user has pointed the command at another server, the project's URL and token are left out.
+    If ``arguments`` or the environment already select another server, the backend's admin URL, CA
+    file and token are left out.
     """
     os.environ["PYTHONPATH"] = os.pathsep.join(_project_paths())
     os.environ[PROGRAM_VARIABLE] = PROGRAM
