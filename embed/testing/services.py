@@ -126,7 +126,7 @@ class ServicesInTest:
         if self._asgi is None and self.app.find(called.service_name, called.name) is None:
             raise RuntimeError(
                 f"this test doesn't serve {called}. Declare its service before the test's first "
-                "call, and pass it to serve() if the test calls that"
+                "call, and include it in any call to serve()"
             )
 
     @property

@@ -163,7 +163,7 @@ def find_problem(database: str) -> tuple[str, str] | None:
     for each in _FILES:
         if each in known.settings_dict["OPTIONS"]:
             return (
-                f"'outbox' can't use {each!r} of {place}, which only this process can read",
+                f"'outbox' can't use {each!r} in {place}, which only this process can read",
                 "Set HOST, NAME, USER and PASSWORD instead.",
             )
     return None
@@ -178,7 +178,7 @@ def find_lack(database: str) -> tuple[str, str] | None:
     if find_spec("psycopg") is None:
         return (
             "the server needs psycopg 3 to read the outbox",
-            "Install perdure with the extra `postgres`, too.",
+            "Install perdure's `postgres` extra.",
         )
     try:
         schema = find_schema(database)

@@ -33,13 +33,13 @@ def services_for(queues: Iterable[str]) -> list[str]:
     shared = set[str]().union(*declared) - separate
     allows_any_name = not all(declared)  # in Django, an empty QUEUES allows any name
     if not allows_any_name and (unknown := wanted - separate - shared):
-        raise ValueError(f"the setting TASKS has no queue {min(unknown)!r}")
+        raise ValueError(f"the TASKS setting has no queue {min(unknown)!r}")
     found = {service_of(queue).service_name for queue in wanted & separate}
     if others := wanted - separate:
         if missing := shared - others:
             raise ValueError(
                 f"the queue {min(others)!r} shares its workers with {min(missing)!r}: name both, "
-                "or list one of them in the backend's option 'separate_queues'"
+                "or list one of them in the backend's 'separate_queues' option"
             )
         found.add(SHARED_GROUP)
     return sorted(found)

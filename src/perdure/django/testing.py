@@ -85,8 +85,8 @@ def check_worker() -> None:
     for database in settings.DATABASES.values():
         if identify_database(database) in find_real_databases():
             raise ImproperlyConfigured(
-                f"A test has started this process, which would use the real database "
-                f"{database['NAME']}. Give it settings that name the test database."
+                f"This process was started by a test, but would use the real database "
+                f"{database['NAME']}. Give it settings that point to the test database."
             )
 
 
