@@ -45,7 +45,7 @@ def list_sends(target: Any, inputs: Iterable[Any], key: str | None) -> Iterator[
     """
     handler = target_of(target)[0]
     if handler.kind == "WORKFLOW":
-        raise TypeError(f"{handler!r} starts one workflow, so use send() for each key")
+        raise TypeError(f"{handler!r} starts a workflow, so call send() once per workflow key")
     if isinstance(inputs, str | bytes | Mapping):
         raise TypeError(f"inputs must be a list or another iterable, not a {type(inputs).__name__}")
     signature = handler.signature
