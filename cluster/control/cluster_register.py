@@ -1,4 +1,4 @@
-"""Reads the ``cluster`` register, which exists once the cluster has been provisioned."""
+"""Reads the ``cluster`` register: the metadata store's entry for cluster-wide settings."""
 
 import msgspec
 

@@ -79,7 +79,7 @@ class ControlPorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ControlPlane:
-    """Watches the cluster's registers, and leads or follows this node's partitions.
+    """Runs this node's part in the cluster: membership, failure detection and leader election.
 
     Create it before the transport starts listening, so that every message has a handler, and call
     ``start`` afterwards.
@@ -155,7 +155,7 @@ class ControlPlane:
         return rule
 
     def common_apply_version(self) -> int:
-        """Returns the highest apply version supported by all members, according to gossip."""
+        """Returns the newest state machine version that every node has reported support for."""
         return min(
             (self.detector.report_of(node).apply_version for node in self.membership.members()),
             default=1,
@@ -168,7 +168,7 @@ class ControlPlane:
         return sum(report.busy_percent for report in reports) / max(len(others), 1)
 
     def older_nodes(self, version: int) -> list[str]:
-        """Returns the names of the members that haven't reported support for ``version``."""
+        """Returns the names of nodes not known to support the given state machine version."""
         return [
             self.membership.nodes[node].name
             for node in self.membership.members()
@@ -217,7 +217,7 @@ class ControlPlane:
         self.transport.send(opened.writer.node, HandOver(partition, to, opened.epoch))
 
     async def start(self) -> None:
-        """Reads the registers, enables this node's storage and starts the background tasks.
+        """Loads the cluster metadata, enables the local log server and starts background tasks.
 
         This waits for as long as the metadata is unavailable.
 
@@ -278,7 +278,11 @@ class ControlPlane:
             pass
 
     async def _watch_register(self) -> None:
-        """Reacts when another node edits this node's register, for example to cancel a drain."""
+        """Rechecks this node's metadata after each membership change, until cancelled.
+
+        Other nodes can edit it too. After a cancelled drain, for example, this node has to enable
+        its log server again.
+        """
         while True:
             await self._node_changed.wait()
             self._node_changed.clear()
@@ -330,9 +334,10 @@ class ControlPlane:
         self.controller.wake()
 
     def _update_peers(self) -> None:
-        """Connects to all members, and to removed nodes that are still shutting down.
+        """Updates the set of nodes that this node connects to and gossips with.
 
-        A drained node needs its sessions to learn of its removal, and to finish its requests.
+        Removed nodes are included until they have shut down, because a drained node needs its
+        connections to learn of its removal and to finish its requests.
         """
         self._leaving = [
             node

@@ -1,4 +1,8 @@
-"""Runs the controller periodically and after changes, and carries out its decisions."""
+"""Runs the cluster controller, which decides where partitions' replicas and leaders belong.
+
+``ControllerCore`` makes the decisions. This module calls it periodically and after changes, and
+turns the results into messages and metadata updates.
+"""
 
 import asyncio
 
@@ -31,7 +35,10 @@ CONTROLLER_PAUSE_MS = 50
 
 
 def view(membership: Membership, detector: FailureDetector) -> View | None:
-    """Returns this node's view of the cluster, or None until the cluster register is read."""
+    """Combines the cached metadata and the nodes' liveness into one view of the cluster.
+
+    Returns None if the cluster's metadata hasn't been loaded yet.
+    """
     cluster = membership.cluster
     if cluster is None:
         return None

@@ -25,10 +25,13 @@ log = logger("membership")
 
 
 class Gossiper:
-    """Ticks the failure detector, sends its gossip and passes its findings to ``on_finding``.
+    """Connects the failure detector to a timer and to the network.
 
-    A blocked event loop counts as a single tick, however long it lasts, because the heartbeats that
-    arrived during that time haven't been read yet.
+    ``on_finding`` is called when a node changes state, an unknown node appears, or a newer process
+    replaces this one.
+
+    A stall of the event loop counts as a single tick, however long it lasts. Heartbeats that
+    arrived during the stall haven't been read yet, so healthy nodes would otherwise look dead.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Moves closed segments off lost and draining disks, for the partitions that this node leads."""
+"""Re-replicates log segments when one of their disks is lost or its node is being drained."""
 
 import asyncio
 
@@ -22,9 +22,10 @@ COPY_RETRY_MS_MAX = 60_000
 
 
 class LogMover:
-    """Copies closed log segments off lost and draining disks.
+    """Copies closed log segments to healthy nodes, to replace replicas that are lost or draining.
 
-    Segments are copied one at a time, which leaves most disk and network bandwidth for calls.
+    Each node does this for the partitions that it leads. Segments are copied one at a time, which
+    leaves most disk and network bandwidth for calls.
     """
 
     def __init__(self, plane: ControlPlane, server: LogServer, supervisor: Supervisor) -> None:
@@ -38,7 +39,7 @@ class LogMover:
         plane.membership.on_partition(lambda _partition, _meta: self._invalidate())
 
     def check(self) -> None:
-        """Starts copying if any segment needs to move. Call this periodically."""
+        """Starts a background copy if any log segment needs new replicas. Call it periodically."""
         led = self._plane.leaderships.led()
         is_busy = self._task is not None and not self._task.done()
         if self._is_closed or is_busy or led == self._checked:

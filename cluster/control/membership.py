@@ -1,4 +1,8 @@
-"""Joins a node to its cluster at startup, and then watches and edits the cluster's registers."""
+"""Joins a node to its cluster at startup, and then watches and edits the cluster's metadata.
+
+The metadata is kept in *registers*, which are versioned values updated by compare-and-swap. This
+module uses one for the cluster, one per node and one per partition.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Container
@@ -52,7 +56,7 @@ PARTITIONS_PREFIX = "p/"
 _PROBE_S = 2.0
 
 IsRunning = Callable[[NodeId, NodeMeta], Awaitable[bool]]
-"""Returns whether the process described by a node's register responds at its address."""
+"""Probes a node's address, and returns whether the process registered for that node answers."""
 
 
 class Identify(Request[Peer], frozen=True, tag=0x0205):
@@ -77,7 +81,10 @@ def make_running_check(transport: Transport) -> IsRunning:
 
 
 class Joined(msgspec.Struct, frozen=True):
-    """This process's published identity, and the outcome of checking its data directory."""
+    """The result of ``join``: the cluster's settings, and this node's ID and metadata.
+
+    ``verdict`` is the outcome of checking the data directory, for example that it has lost data.
+    """
 
     cluster: ClusterMeta
     node: NodeId
@@ -90,7 +97,10 @@ class Joined(msgspec.Struct, frozen=True):
 
 
 async def provision(store: Registers, proposed: ClusterMeta) -> ClusterMeta:
-    """Creates the cluster register if it doesn't exist yet, and returns its current value."""
+    """Creates a cluster with the ``proposed`` settings, unless one already exists.
+
+    Returns the settings that are in effect.
+    """
     created = await edit_register(
         store, CLUSTER_KEY, ClusterMeta, lambda known: proposed if known is None else None
     )
@@ -235,7 +245,10 @@ def decode_nodes(registers: dict[str, Versioned]) -> dict[NodeId, NodeMeta]:
 
 
 class Membership(RegisterCache):
-    """A cache of the decoded cluster, node and partition registers."""
+    """This node's cached copy of the metadata about the cluster, its nodes and its partitions.
+
+    Edits are written to the metadata store, and then to the cache.
+    """
 
     def __init__(self, store: Registers, me: Peer, entropy: Entropy) -> None:
         super().__init__(store, (CLUSTER_KEY, NODES_PREFIX, PARTITIONS_PREFIX), entropy)
@@ -264,7 +277,10 @@ class Membership(RegisterCache):
         return own.is_leaving and host_edits.is_leaving(self.nodes, own.host_name)
 
     def directory(self, leaving: Container[NodeId] = ()) -> Directory:
-        """Returns the addresses and identities of all members and the ``leaving`` nodes."""
+        """Returns the transport's address book, with each node's address, identity and zone.
+
+        Removed nodes are omitted unless they are listed in ``leaving``.
+        """
         return {
             node: PeerAddress(
                 address=value.addresses.fabric, identity=value.peer(node), zone=value.zone

@@ -54,7 +54,11 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeChanges:
-    """Replaces and removes nodes, a few steps at a time."""
+    """Carries out an operator's request to replace or remove a node or host.
+
+    Each call to ``advance`` plans from the cluster's current state and does what is possible at
+    that point. The caller repeats it until the change is complete.
+    """
 
     def __init__(
         self,
@@ -71,7 +75,7 @@ class NodeChanges:
         self._entropy = entropy
 
     async def plan(self, change: Change) -> Progress:
-        """Returns the steps that are due, without performing them.
+        """Works out the next steps of a node replacement or removal, without performing them.
 
         Raises:
             NotFound: there is no such node or host.
@@ -102,7 +106,7 @@ class NodeChanges:
         return Progress(seen=seen, quorums=quorums, targets=targets, disks=[*disks], plan=plan)
 
     async def advance(self, change: Change) -> Progress:
-        """Performs the steps that are due, and returns them.
+        """Performs the next steps of a node replacement or removal, and returns the plan it used.
 
         Raises:
             MembershipRefused: the steps may lose data, and the operator hasn't accepted that.

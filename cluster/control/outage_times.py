@@ -20,7 +20,7 @@ class OutageTimes:
         self._led_at: dict[int, float] = {}
 
     def observe(self, view: View) -> None:
-        """Records the current time for nodes with a new heartbeat and partitions with a leader."""
+        """Records which nodes have just sent a heartbeat, and which partitions have a leader."""
         now = self._clock.monotonic()
         for node in view.nodes:
             if view.detector.has_fresh_heartbeat(node):

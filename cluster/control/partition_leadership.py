@@ -80,7 +80,10 @@ class Replica(Protocol):
         ...
 
     def retire(self) -> None:
-        """Permanently stops the replica once it is unassigned. No further callbacks are made."""
+        """Stops the replica for good, because the partition is no longer assigned to this node.
+
+        The replica makes no further callbacks.
+        """
         ...
 
     async def take_over(
@@ -106,7 +109,10 @@ class Replica(Protocol):
         ...
 
     def lead(self, epoch: int) -> None:
-        """Starts the leader's work: timers, attempts, outbox and responses."""
+        """Starts the work that only a leader does.
+
+        This includes firing timers, running attempts, and sending outbox messages and responses.
+        """
         ...
 
     def pause(self, is_paused: bool) -> None:
@@ -114,7 +120,9 @@ class Replica(Protocol):
         ...
 
     async def drain(self) -> None:
-        """Rejects new proposals, waits for pending ones to be applied, and seals the segment.
+        """Prepares to hand over leadership by finishing the writes that are in progress.
+
+        It rejects new proposals, waits for pending ones to be applied, and seals the log segment.
 
         Raises:
             PerdureError: draining failed. The node steps down regardless.
@@ -215,10 +223,10 @@ class PartitionLeaderships:
                 pass
 
     def tick(self, own: Report) -> None:
-        """Ticks all partitions and updates this node's gossip report.
+        """Runs each partition's periodic leadership checks, and updates the gossiped status.
 
-        Call this on every tick of the failure detector. ``own`` is the base report, to which the
-        replica and clock fields are added.
+        Call this on every tick of the failure detector. ``own`` is this node's status report, to
+        which the state of its replicas and the current time are added.
         """
         now = self._now()
         for slot in [*self._slots.values()]:
@@ -243,7 +251,7 @@ class PartitionLeaderships:
         ]
 
     def core(self, partition: int) -> LeadershipCore | None:
-        """Returns a partition's state machine, or None if this node isn't one of its replicas."""
+        """Returns a partition's leadership state machine, or None without a local replica."""
         slot = self._slots.get(partition)
         return slot.core if slot is not None else None
 
@@ -283,7 +291,7 @@ class PartitionLeaderships:
             self._detector.send_report_soon()
 
     def _notify(self, partition: int, event: Callable[[LeadershipCore], list[Effect]]) -> None:
-        """Passes an event to a partition's state machine, if this node has a replica."""
+        """Passes an event to a partition's ``LeadershipCore``, if any, and performs the effects."""
         if (slot := self._slots.get(partition)) is not None:
             self._perform(slot, event(slot.core))
 

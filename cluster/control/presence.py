@@ -1,4 +1,4 @@
-"""Verifies that nodes are really down before an operator abandons them.
+"""Verifies that nodes are really down before an operator declares them permanently lost.
 
 The failure detector isn't enough for this. A node that rejects our connections looks dead, although
 it is running and has probably continued without us.
@@ -48,7 +48,10 @@ async def check_silent(transport: Transport, nodes: Sequence[AbsentNode]) -> Non
 
 
 async def _probe(transport: Transport, node: NodeId, address: str, retries: int = 2) -> str:
-    """Contacts a node, and describes its response. Returns "" if the node is absent."""
+    """Checks whether a node is running at ``address``, and returns "" if it isn't.
+
+    Otherwise, returns a phrase for the error message, such as "responds" or "is starting".
+    """
     try:
         found = (await transport.request_at(address, Identify(), _TIMEOUT_S)).node
     except Unreachable:

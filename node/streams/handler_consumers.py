@@ -26,7 +26,10 @@ _REPORTS_PER_LEASE = 3
 
 
 class HandlerNotice(msgspec.Struct):
-    """A consumer handler's input: the webhook body without the callback URL and token."""
+    """The input to a consumer handler, which lists the streams that have new content.
+
+    It has the same fields as a webhook's ``Notification``, minus the callback URL and token.
+    """
 
     subscription_id: str
     wake_id: str
@@ -51,7 +54,10 @@ def find_handler_problem(url: str, catalogue: Catalogue) -> str | None:
 async def run_worker(
     calls: NodeCalls, key: str, subscription: Subscription, delivery: Delivery
 ) -> None:
-    """Calls a consumer handler, renews its lease while it runs, and reports the outcome."""
+    """Calls a consumer handler, and reports the outcome to the subscription identified by ``key``.
+
+    The lease is renewed while the handler runs, so that the notification isn't redelivered.
+    """
     work = asyncio.create_task(_call(calls, key, subscription, delivery))
     pause_s = subscription.spec.lease_ttl_ms / _REPORTS_PER_LEASE / 1000
     try:

@@ -1,4 +1,8 @@
-"""Wakes stream consumers, either with a webhook or with a message in a wake stream."""
+"""Notifies stream consumers of new content.
+
+A notification is called a *wake*. It is either sent as a signed webhook, or appended to the
+subscription's *wake stream*, an ordinary stream that consumers read to find work.
+"""
 
 from collections.abc import Callable
 from ipaddress import ip_address
@@ -81,7 +85,7 @@ class WakeMessage(msgspec.Struct):
 
 
 class ConsumerResponse(msgspec.Struct):
-    """The result of delivering a wake."""
+    """The result of one attempt to notify a consumer of new content."""
 
     # True if the consumer has already processed everything in the wake.
     done: bool = False
@@ -109,10 +113,12 @@ class WakeDelivery:
     async def deliver(
         self, name: str, subscription: Subscription, delivery: Delivery
     ) -> ConsumerResponse:
-        """Makes one attempt to deliver a wake.
+        """Makes one attempt to notify the consumer of the subscription whose key is ``name``.
+
+        A failed delivery is reported in the result's ``problem`` field.
 
         Raises:
-            PerdureError: the partition of the wake stream has no leader now.
+            PerdureError: the wake stream's partition currently has no leader.
         """
         if subscription.spec.type == WEBHOOK:
             response = await self._post(name, subscription, delivery)

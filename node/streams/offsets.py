@@ -1,6 +1,7 @@
 """Formats and parses stream offsets for the Durable Streams protocol.
 
-An offset consists of two zero-padded numbers, so a stream's offsets sort lexicographically.
+An offset looks like ``0000000000000002_0000000000000145``: the number of the latest break, then the
+position. Both are zero-padded so that a stream's offsets sort lexicographically.
 """
 
 import re

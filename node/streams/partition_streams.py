@@ -71,7 +71,7 @@ from perdure.node.streams.stream_readers import (
 
 
 class StreamLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """The size limit for each stream."""
+    """The maximum size of a stream, and what happens when a stream reaches it."""
 
     bytes_max: int
     # Whether a full stream drops its oldest items instead of rejecting appends.
@@ -113,12 +113,15 @@ class PartitionStreams:
     # --- Called by the leader -------------------------------------------------------------------
 
     def start(self) -> None:
-        """Starts expiring streams and notifying followers for a new leadership term."""
+        """Starts expiring streams and notifying subscriptions once this node becomes the leader."""
         self._lifetimes.start()
         self.followers.start()
 
     def stop(self, error: PerdureError) -> None:
-        """Ends the leadership term. Pending requests fail, to be retried on the next leader."""
+        """Fails the waiting reads and fork requests with ``error`` when this node stops leading.
+
+        They can then be retried on the next leader.
+        """
         self._lifetimes.stop()
         self._readers.stop(error)
         forks, self._forks = self._forks, {}
@@ -127,7 +130,11 @@ class PartitionStreams:
                 respond(error)
 
     def act(self, action: StreamChanged | ForkDecided) -> None:
-        """Wakes the requests and followers that are waiting for a stream change or a fork."""
+        """Handles the state machine's report that streams changed or a fork succeeded or failed.
+
+        A change wakes the streams' readers and notifies their subscriptions. A fork's result is
+        sent to the clients that requested the fork.
+        """
         if isinstance(action, ForkDecided):
             key = action.stream
             is_made = action.result is StreamResult.DONE
@@ -158,11 +165,13 @@ class PartitionStreams:
     # --- Publishing over an attempt's connection ------------------------------------------------
 
     def open_writers(self, invocation: InvocationId, attempt: int) -> AttemptWriters:
-        """Returns the object that handles an attempt's stream frames."""
+        """Creates the receiver for the stream writes that an attempt sends over its connection."""
         return AttemptWriters(self, invocation, attempt)
 
     def write_first(self, request: Write, attempt: int, respond: Respond) -> None:
-        """Appends on behalf of an attempt, creating the stream if necessary.
+        """Appends to an invocation's stream on behalf of an attempt, creating it if necessary.
+
+        No token is checked, because the write arrived over the attempt's own connection.
 
         Raises:
             PerdureError: the append exceeds a limit, or can't be accepted at the moment.
@@ -414,7 +423,7 @@ class PartitionStreams:
         )
 
     def check_size(self, size: int, payload: bytes) -> None:
-        """Raises ``BodyTooLarge`` if ``payload`` would take a stream over its size limit."""
+        """Raises ``BodyTooLarge`` if a stream of ``size`` bytes has no room for ``payload``."""
         limit = self._limits.bytes_max
         if size + len(payload) > limit:
             raise BodyTooLarge(

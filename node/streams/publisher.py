@@ -40,7 +40,7 @@ _APPEND_BYTES = 64  # estimated overhead per append
 
 
 _Waiting = tuple[A, OnAppended, float]
-"""An addition, its callback, and the time when it was submitted."""
+"""A queued append, its callback, and the time when it was submitted."""
 
 
 class Publisher:

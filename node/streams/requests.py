@@ -75,7 +75,10 @@ class Describe(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class ReadInherited(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Reads a range of a stream on behalf of a fork, even if the stream has been deleted."""
+    """Reads content that a fork inherits from its source stream, which is identified by ``name``.
+
+    Unlike ``Read``, this works even after the source stream has been deleted.
+    """
 
     name: str
     position: int
@@ -95,7 +98,10 @@ class List(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class ReadGrowth(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Asks a partition which of a follower's streams have changed since the previous request."""
+    """Asks a partition which of a subscription's streams have changed since the previous request.
+
+    ``follower`` is the subscription's key.
+    """
 
     partition: int
     follower: str
@@ -131,7 +137,7 @@ class GrownStream(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StreamChanges(msgspec.Struct, frozen=True, array_like=True):
-    """The response to ``ReadGrowth``."""
+    """The response to ``ReadGrowth``: the changed streams, and a cursor for the next request."""
 
     # Identifies the leader's in-memory change feed. ``number`` is the position within that feed.
     feed: int

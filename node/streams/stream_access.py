@@ -59,7 +59,12 @@ T = TypeVar("T")
 
 
 class CallLeader(Protocol):
-    """Calls a partition's local or remote leader. See ``RoutedGateway.call_leader``."""
+    """A function that runs an operation on a partition's leader, wherever that leader is.
+
+    It uses ``call_local`` if this node is the leader, and ``call_node`` otherwise. ``may_repeat``
+    says whether a retry is safe when the outcome is unknown. ``RoutedGateway.call_leader`` is the
+    implementation.
+    """
 
     async def __call__(
         self,
@@ -144,10 +149,10 @@ class StreamAccess:
         return sorted(summaries, key=lambda each: stream_key(each.name))[:limit]
 
     async def read_growth(self, request: ReadGrowth) -> StreamChanges:
-        """Returns the changes to a follower's streams in one partition.
+        """Asks a partition's leader which of a subscription's streams have changed.
 
         Raises:
-            PerdureError: the partition has no leader now, or doesn't know the follower.
+            PerdureError: the partition currently has no leader, or doesn't know the subscription.
         """
         return (await self._query_leader(PartitionId(request.partition), request)).growth()
 
@@ -168,7 +173,11 @@ class StreamAccess:
         return self._count
 
     def submit(self, request: NamedRequest, respond: Respond) -> Cancel:
-        """Sends a request to the leader, and returns a function that cancels a waiting read."""
+        """Sends a request to the leader of the stream's partition, without waiting for the result.
+
+        ``respond`` is called with the response or error, possibly before this method returns.
+        Returns a function that cancels a waiting read.
+        """
         partition = partition_of(stream_partition_key(request.name), self._count)
         local, streams = self._local.get(partition, (None, None))
         if local is None or streams is None or not local.leader.is_leading:
@@ -203,14 +212,15 @@ class StreamAccess:
 
     @property
     def has_other_leaders(self) -> bool:
-        """True if leadership can move to another node."""
+        """True if other nodes can lead partitions, and False if this node always leads them all."""
         return self._call_leader is not None
 
     def follow(self, request: Read, take: Take) -> Cancel | None:
-        """Pushes all content after an offset to ``take`` as it arrives.
+        """Tails a stream from the requested offset, calling ``take`` whenever content arrives.
 
-        Returns a cancel function, or None if this node can't push the content. In that case, the
-        reader must fall back to individual reads.
+        Returns a function that stops the deliveries. Returns None if tailing isn't possible, for
+        example because another node leads the partition. The caller must then fall back to
+        individual reads.
         """
         partition = partition_of(stream_partition_key(request.name), self._count)
         local, streams = self._local.get(partition, (None, None))
@@ -219,7 +229,7 @@ class StreamAccess:
         return streams.follow(request, take)
 
     def serve_node(self, partition: int, request: Request, respond: Respond) -> None:
-        """Handles a request from another node.
+        """Handles a stream request that another node has forwarded to this one.
 
         Raises:
             PerdureError: this node doesn't lead the partition, or the request is rejected.
@@ -296,7 +306,11 @@ class StreamAccess:
         )
 
     async def _join(self, request: Read, response: StreamResponse) -> StreamResponse:
-        """Completes a read of a fork by joining its inherited content with its own content."""
+        """Completes a read that starts in content that a fork inherits from other streams.
+
+        The leader's ``response`` only says where that content is stored. This fetches it, and then
+        continues with the fork's own content.
+        """
         partition = partition_of(stream_partition_key(request.name), self._count)
         begin, rewound, capacity = response.begin, response.rewound, request.bytes_max
         texts: list[bytes] = []

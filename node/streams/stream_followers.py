@@ -38,7 +38,7 @@ STREAM_GROWTH_COUNT_MAX = 1_000
 SERVICE = "perdure.StreamFollowers"
 
 Notify = Callable[[str], None]
-"""Notifies the named follower, with at-least-once delivery."""
+"""Tells the subscription with the given key that its streams changed. Delivery is at least once."""
 
 
 def ignore(name: str) -> None:
@@ -51,7 +51,11 @@ _FEEDS_PER_TERM = 1 << 16
 
 
 def followers_key(partition: int, partition_count: int) -> str:
-    """Returns the key of the virtual object that stores a partition's followers."""
+    """Returns the key of the virtual object that lists the subscriptions following a partition.
+
+    The key is the smallest number that hashes to that partition, so that the leader can read the
+    object's state from its own tables.
+    """
     number = 0
     while partition_of(key_partition_key(str(number)), partition_count) != partition:
         number += 1
@@ -68,7 +72,10 @@ class _Follower:
 
 
 class StreamFollowers:
-    """Tracks stream changes for a partition's followers during one leadership term."""
+    """Tracks which of a partition's streams have changed, and notifies their subscriptions.
+
+    The changes are kept in memory, and are reset each time this node becomes the leader.
+    """
 
     def __init__(self, store: PartitionStore, key: str, notify: Notify) -> None:
         self._store = store
@@ -82,7 +89,10 @@ class StreamFollowers:
         self._known: dict[bytes, tuple[_Follower, ...]] = {}
 
     def start(self) -> None:
-        """Starts a leadership term, and notifies every follower in case changes were missed."""
+        """Loads the stored subscriptions when this node becomes the leader.
+
+        All of them are notified, because they may have missed changes under the previous leader.
+        """
         self._feed = self._store.applied_epoch * _FEEDS_PER_TERM
         self._numbers.clear()
         self._known.clear()
@@ -93,7 +103,7 @@ class StreamFollowers:
             self._tell(follower)
 
     def put(self, name: str, followed: Followed) -> None:
-        """Adds a follower, or changes what it follows."""
+        """Registers a subscription for change notifications, or updates the streams it follows."""
         self._followers[name] = _Follower(name, followed)
         self._known.clear()
 
@@ -109,7 +119,10 @@ class StreamFollowers:
         self._known.clear()
 
     def on_change(self, key: bytes, stream: Stream | None) -> None:
-        """Records a change and notifies followers. ``stream`` is None after a deletion."""
+        """Records that a stream has changed, and notifies the subscriptions that follow it.
+
+        ``stream`` is None if the stream was deleted.
+        """
         followers = self._known.get(key)
         if followers is None:
             name = stream.spec.name if stream is not None else free_stream_name(key)
@@ -125,10 +138,12 @@ class StreamFollowers:
                 self._tell(follower)
 
     def read(self, request: ReadGrowth) -> StreamChanges:
-        """Returns the changes since the previous read, and re-arms the follower's notification.
+        """Returns the streams that have changed since a subscription last asked.
+
+        This also re-enables its notifications, so that it hears about the next change.
 
         Raises:
-            NotFound: there is no such follower.
+            NotFound: the subscription isn't registered with this partition.
         """
         follower = self._followers.get(request.follower)
         if follower is None:

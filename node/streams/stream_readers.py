@@ -37,7 +37,7 @@ Cancel = Callable[[], None]
 MISSING = StreamResponse(StreamResult.MISSING)
 _PAUSE_SECONDS = STREAM_EVENT_PAUSE_MS / 1000
 _EARLY_SECONDS = _PAUSE_SECONDS / 4
-"""Content that arrives this close to the end of a pause is sent early, since writers batch too."""
+"""A delivery that is due within this time is made immediately, since writers batch too."""
 
 
 def nothing() -> None:
@@ -56,11 +56,11 @@ class _Reader:
 
 
 Take = Callable[[StreamResponse | PerdureError], bool]
-"""Receives a stream's next content, and returns whether the reader can accept more."""
+"""A callback that passes new content to a live reader. It returns False to stop the deliveries."""
 
 
 ResponseCache = dict[tuple[StreamRewrite | None, bool], StreamResponse]
-"""Responses by offset and ``rewinds`` flag, shared between identical reads."""
+"""Lets readers at the same offset share one response. The key is ``(offset, Read.rewinds)``."""
 
 
 class _Follower:
@@ -82,9 +82,10 @@ class _Follower:
         self.taken_at = 0.0
 
     def on_change(self, responses: "ResponseCache", stream: Stream | None = None) -> None:
-        """Delivers new content, either immediately or once the pause has elapsed.
+        """Delivers new content to the reader, after a delay if the last delivery was too recent.
 
-        ``responses`` is shared with other readers. See ``StreamReaders.proceed`` for ``stream``.
+        ``responses`` is a cache shared with the stream's other readers. ``stream`` is the stream's
+        current row, which saves a lookup if the caller already has it.
         """
         now = self._loop.time()
         pause = self.taken_at + _PAUSE_SECONDS - now
@@ -153,9 +154,10 @@ class StreamReaders:
             follower.fail(error)
 
     def follow(self, request: Read, take: Take) -> Cancel | None:
-        """Pushes all content after an offset to ``take``, and returns a cancel function.
+        """Tails a stream from the requested offset, calling ``take`` whenever content arrives.
 
-        Returns None if the request has no offset, or if the offset lies in inherited content.
+        Returns a function that stops the deliveries. Returns None if the request has no offset, or
+        if the offset lies in content that a fork inherits from another stream.
         """
         key = stream_key(request.name)
         stream = self._find(key)
@@ -173,7 +175,7 @@ class StreamReaders:
     def read_after(
         self, key: bytes, request: Read, at: StreamRewrite, stream: Stream | None
     ) -> StreamResponse:
-        """Returns the content after an offset for a live reader."""
+        """Returns the next content for a reader that is tailing a stream and has reached ``at``."""
         if stream is None or stream.outcome or stream.state == StreamState.FORKING:
             return self._read_response(key, request, at)
         return self._stream_response(stream, request, at)

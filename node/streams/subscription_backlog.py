@@ -12,7 +12,7 @@ from perdure.core.ids import PartitionId
 
 
 class Backlog(msgspec.Struct, frozen=True):
-    """The unprocessed work of one subscription."""
+    """How far one subscription's consumer lags behind the streams that it follows."""
 
     # The number of streams that have grown beyond their cursors.
     behind_count: int
@@ -23,7 +23,7 @@ class Backlog(msgspec.Struct, frozen=True):
 
 
 class BacklogStatistics(msgspec.Struct, frozen=True):
-    """The combined backlog of all subscriptions that this node leads."""
+    """The combined consumer lag of all subscriptions in the partitions that this node leads."""
 
     behind_count: int
     # Delivery errors by subscription key.
@@ -49,7 +49,10 @@ class SubscriptionBacklogs:
         self._found.get(partition, {}).pop(key, None)
 
     def statistics(self, leads: Callable[[PartitionId], bool], now_ms: int) -> BacklogStatistics:
-        """Returns the totals, after dropping partitions that this node no longer leads."""
+        """Returns the combined backlog of the subscriptions on this node.
+
+        Entries are first discarded for any partition for which ``leads`` returns False.
+        """
         for partition in [each for each in self._found if not leads(each)]:
             del self._found[partition]
         backlogs = [each for rows in self._found.values() for each in rows.items()]

@@ -26,7 +26,7 @@ class Creation(msgspec.Struct):
 
 
 class Paths(msgspec.Struct):
-    """Stream paths relative to a subscription's root."""
+    """The streams to add to or remove from a subscription, as paths relative to its root."""
 
     streams: list[str]
 
@@ -55,7 +55,10 @@ class Retry(msgspec.Struct):
 
 
 class Report(msgspec.Struct):
-    """The outcome of delivering a wake to a consumer, or a heartbeat while the consumer runs."""
+    """Tells a subscription whether its consumer was notified successfully.
+
+    It is also sent as a heartbeat while a consumer handler is running.
+    """
 
     wake_id: str
     problem: str = ""
@@ -81,7 +84,6 @@ def reject(status: int, code: str, message: str) -> HttpResponse:
 
 
 def json_response(status: int, body: Mapping[str, object]) -> HttpResponse:
-    """Returns a response with a JSON body."""
     return HttpResponse(status, msgspec.Raw(msgspec.json.encode(body)))
 
 

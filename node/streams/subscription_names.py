@@ -12,24 +12,24 @@ _SUBSCRIPTIONS = "__ds/subscriptions/"
 
 
 def subscription_key(name: str) -> str:
-    """Converts a display name to an object key."""
+    """Returns a subscription's virtual object key, given a name such as ``chat/archive``."""
     root = root_of(name)
     return f"{root}{_SUBSCRIPTIONS}{name[len(root) :]}"
 
 
 def subscription_name(key: str) -> str:
-    """Converts an object key to a display name."""
+    """Returns a subscription's name, such as ``chat/archive``, given its virtual object key."""
     root, _, id = key.rpartition(_SUBSCRIPTIONS)
     return root + id
 
 
 def root_of(name: str) -> str:
-    """Returns the path prefix of the streams that a subscription can follow."""
+    """Returns the prefix of the streams a subscription can follow: ``chat/`` for ``chat/log``."""
     return name[: name.rfind("/") + 1]
 
 
 def id_of(key: str) -> str:
-    """Returns a subscription's ID within its root."""
+    """Returns a subscription's ID, which is the last path segment of its key."""
     return key.rpartition("/")[2]
 
 

@@ -60,7 +60,7 @@ Change = Callable[[str, SubscriptionState, T], Awaitable[HttpResponse]]
 
 
 class SubscriptionPorts(msgspec.Struct, frozen=True):
-    """The parts of a running node that subscriptions need."""
+    """The dependencies of ``SubscriptionService``, which exist only once the node is running."""
 
     access: StreamAccess
     calls: NodeCalls
@@ -72,7 +72,11 @@ class SubscriptionPorts(msgspec.Struct, frozen=True):
 
 
 class SubscriptionService:
-    """Implements the subscription handlers. They fail and are retried until ``open`` is called."""
+    """The built-in virtual object that manages stream subscriptions.
+
+    Its handlers are registered before their dependencies exist. Until ``open`` supplies those,
+    invocations fail and are retried.
+    """
 
     def __init__(self, services: BuiltinServices) -> None:
         self.ports: SubscriptionPorts | None = None
@@ -106,7 +110,7 @@ class SubscriptionService:
         services.add(SERVICE, handlers, ServiceType.VIRTUAL_OBJECT)
 
     def open(self, ports: SubscriptionPorts) -> None:
-        """Starts serving subscriptions."""
+        """Supplies the dependencies that the handlers need to start serving subscriptions."""
         self.ports = ports
         self._followers.open(ports.access, ports.calls)
 
@@ -254,7 +258,11 @@ class SubscriptionService:
         return HttpResponse(204)
 
     async def _claim(self, key: str, state: SubscriptionState, given: Claim) -> HttpResponse:
-        """Grants the lease to a consumer, unless it is already held."""
+        """Handles a ``pull-wake`` consumer's request for the subscription's lease.
+
+        The response lists the streams to process. It is a 409 if the lease is already held or there
+        is no new content.
+        """
         ports = self._opened()
         if state.subscription.spec.type != PULL_WAKE:
             return reject(
@@ -290,7 +298,10 @@ class SubscriptionService:
     async def _acknowledge(
         self, key: str, state: SubscriptionState, given: Acknowledgement
     ) -> HttpResponse:
-        """Advances the cursors for the lease holder, and renews or ends its lease."""
+        """Records how far a consumer has processed its streams, provided it still holds the lease.
+
+        The lease is renewed, unless the consumer says that it is done or is releasing the lease.
+        """
         ports = self._opened()
         wake = state.subscription.wake
         now_ms = ports.clock.now_ms()
@@ -354,7 +365,11 @@ class SubscriptionService:
         return self._reply(call.key, state, None)
 
     async def _deliver(self, call: Call) -> bytes:
-        """Tries once to deliver a wake. The ``report`` handler makes any resulting state change."""
+        """Makes one attempt to notify the consumer of new content.
+
+        This is a shared handler, so it can't change the subscription's state. It sends the outcome
+        to the exclusive ``report`` handler instead.
+        """
         ports = self._opened()
         state = SubscriptionState.read(call.state)
         delivery = msgspec.json.decode(call.input, type=Delivery)
@@ -448,7 +463,10 @@ class SubscriptionService:
                 return feed, number, streams, growth.is_list
 
     async def _wake(self, key: str, state: SubscriptionState) -> bool:
-        """Starts a wake if any stream has pending content, and returns whether it did."""
+        """Checks for unprocessed content and, if there is any, schedules a consumer notification.
+
+        Returns whether a notification was scheduled.
+        """
         ports = self._opened()
         await self._query_changes(key, state)
         if not state.has_pending:
@@ -458,7 +476,7 @@ class SubscriptionService:
         return True
 
     async def _send_wake(self, key: str, state: SubscriptionState, links: list[StreamLink]) -> None:
-        """Schedules the delivery, or redelivery, of the current wake."""
+        """Schedules a call to ``deliver``, which tells the consumer about the given streams."""
         subscription = state.subscription
         assert subscription.wake is not None
         delivery = Delivery(subscription.wake.id, subscription.generation, links)
@@ -510,10 +528,10 @@ def _check_size(state: SubscriptionState) -> None:
 
 
 def _is_over(subscription: Subscription, delivery: Delivery) -> bool:
-    """Returns whether a delivery is obsolete, because its wake has already ended.
+    """Returns whether a queued notification is obsolete, and should no longer be sent.
 
-    A delivery can run before its wake has been saved, so one whose generation is ahead of the
-    subscription's is still valid.
+    The ``deliver`` handler can run before the handler that scheduled it has saved its state, so a
+    notification whose generation is ahead of the subscription's is still valid.
     """
     if subscription.generation != delivery.generation:
         return subscription.generation > delivery.generation

@@ -87,7 +87,7 @@ class Subscription(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True
 
 
 class Cursor(msgspec.Struct, frozen=True, array_like=True):
-    """A stream's acknowledged offset and its last known end."""
+    """A consumer's progress in one stream: the acknowledged offset and the last known end."""
 
     acked: str
     end: str
@@ -137,7 +137,10 @@ class SubscriptionState:
         return loaded
 
     def changes(self) -> dict[str, bytes | None]:
-        """Returns the state entries to write. A value of None deletes the entry."""
+        """Serializes the subscription and its changed cursors as updates to the object's state.
+
+        A value of None means that the state key should be deleted.
+        """
         paths = self.cursors.keys() | self._stored.keys()
         changed = {_group(at) for at in paths if self.cursors.get(at) != self._stored.get(at)}
         groups: dict[str, dict[str, Cursor]] = {group: {} for group in changed}
@@ -167,7 +170,10 @@ class SubscriptionState:
         return self.capacity < _CURSOR_BYTES + STREAM_NAME_BYTES_MAX
 
     def add(self, paths: Iterable[str]) -> list[str]:
-        """Follows streams explicitly, and returns the paths that weren't followed before."""
+        """Subscribes to streams by path, regardless of whether they match the pattern.
+
+        Returns the paths that didn't have a cursor yet.
+        """
         new: list[str] = []
         for path in paths:
             known = self.cursors.get(path)
@@ -177,7 +183,7 @@ class SubscriptionState:
         return new
 
     def drop(self, path: str) -> None:
-        """Stops following a stream explicitly. Its cursor remains if the pattern matches it."""
+        """Undoes ``add`` for one stream. The stream is still followed if it matches the pattern."""
         known = self.cursors.get(path)
         if known is None or not known.is_explicit:
             return
@@ -194,9 +200,10 @@ class SubscriptionState:
                 self.cursors[path] = replace(known, acked=known.end)
 
     def grow(self, streams: Iterable[GrownStream]) -> None:
-        """Updates the known ends of streams. A new stream gets a cursor at its start.
+        """Updates the cursors with the new end offsets that a partition has reported.
 
-        If the subscription is full, new streams are ignored until they grow again.
+        A new stream is read from its start. If there is no room for its cursor, it is ignored until
+        it grows again. A deleted stream's cursor is removed, or reset if it was added by path.
         """
         capacity = self.capacity
         for stream in streams:
@@ -217,7 +224,10 @@ class SubscriptionState:
     def keep_only(
         self, present: set[str], partition: int, partition_of: Callable[[str], int]
     ) -> None:
-        """Treats a partition's streams as deleted unless they are in ``present``."""
+        """Reconciles the cursors with ``present``, a full listing of one partition's streams.
+
+        Any stream that belongs to the partition but isn't listed is treated as deleted.
+        """
         root = self.subscription.spec.root
         names = (root + path for path in self.cursors)
         gone = [name for name in names if name not in present and partition_of(name) == partition]
@@ -283,10 +293,11 @@ class SubscriptionState:
         )
 
     def begin(self, id: str, now_ms: int, worker: str = "") -> list[StreamLink]:
-        """Starts a wake, or assigns the current one to ``worker``.
+        """Records that a consumer is being notified, or that ``worker`` has claimed the lease.
 
-        Returns the streams that have pending content. For a webhook subscription, the lease starts
-        immediately. Otherwise, it starts only when ``worker`` is given.
+        ``id`` identifies the new ``Wake``, unless one is already in progress. A webhook's lease
+        starts immediately, and a ``pull-wake`` lease only when it is claimed. Returns the streams
+        that have unprocessed content.
         """
         known = self.subscription
         has_lease = bool(worker) or known.spec.type == WEBHOOK
@@ -307,11 +318,11 @@ class SubscriptionState:
             self.subscription = replace(known, wake=replace(known.wake, ends_at_ms=ends_at_ms))
 
     def end(self) -> None:
-        """Ends the current wake or backoff."""
+        """Makes the subscription idle, clearing any outstanding notification, lease or backoff."""
         self.subscription = replace(self.subscription, wake=None, retry_at_ms=0)
 
     def expire(self) -> None:
-        """Ends a wake whose lease has expired because the consumer crashed or was too slow."""
+        """Makes the subscription idle, recording that the consumer let its lease expire."""
         wake = self.subscription.wake
         assert wake is not None
         worker = wake.worker or "the worker"
@@ -324,7 +335,7 @@ class SubscriptionState:
         self.subscription = replace(self.subscription, failures=0, problem="", retry_at_ms=0)
 
     def fail(self, problem: str, now_ms: int, jitter: float) -> None:
-        """Ends a wake that couldn't be delivered, and backs off exponentially.
+        """Records a failure to notify the consumer, and sets a retry time with exponential backoff.
 
         ``jitter`` is a random factor close to 1 that scales the delay.
         """
@@ -339,9 +350,10 @@ class SubscriptionState:
         )
 
     def next_poll(self) -> int:
-        """Records and returns the time of the next poll, which the caller must schedule.
+        """Returns when to check on the subscription next: when its lease or backoff ends.
 
-        Returns 0 if no poll is needed, or if one is already scheduled by that time.
+        The time is recorded as scheduled, so the caller must schedule the poll. Returns 0 if no
+        poll is needed, or if one is already due by then.
         """
         known = self.subscription
         due_ms = known.wake.ends_at_ms if known.wake is not None else known.retry_at_ms
@@ -351,7 +363,7 @@ class SubscriptionState:
         return due_ms
 
     def on_poll(self, planned_ms: int) -> None:
-        """Clears the scheduled poll time if it equals ``planned_ms``."""
+        """Marks the poll planned for ``planned_ms`` as done, so that another can be scheduled."""
         if planned_ms == self.subscription.look_at_ms:
             self.subscription = replace(self.subscription, look_at_ms=0)
 

@@ -84,7 +84,11 @@ class AttemptTrace:
         return _TracingResolver(inner, self.context)
 
     def sent(self, entry: Entry) -> None:
-        """Updates the set of unfinished steps when a journal entry is sent to the service."""
+        """Tracks which steps are still to run, given a journal entry sent to the service.
+
+        A replayed step command opens a span. The span is discarded if the step's completion is sent
+        too, because the step then won't run again.
+        """
         if not self.context.is_sampled:
             return
         if entry.type == T.RUN_COMMAND and self._is_replaying:  # `received` handles new commands
@@ -93,7 +97,11 @@ class AttemptTrace:
             self._steps.pop(pb.NotificationMessage.FromString(entry.payload).completion_id, None)
 
     def received(self, effects: Sequence[Effect]) -> None:
-        """Records step spans and events for the effects that the service sent."""
+        """Updates the trace with the commands and step results received from the service.
+
+        Each step gets a child span. Other commands, except for the handler's output, become events
+        on the attempt's span.
+        """
         if not self.context.is_sampled:
             return
         for effect in effects:

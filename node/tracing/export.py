@@ -27,7 +27,7 @@ class Sink(Protocol):
 
 
 class Tracing:
-    """Owns a span sink, and closes it without blocking the event loop."""
+    """A handle to the running span exporter, which the node uses to emit spans and to stop it."""
 
     def __init__(self, sink: Sink, closing: Executor) -> None:
         self._sink = sink

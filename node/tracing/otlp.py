@@ -62,7 +62,7 @@ class OtlpSink:
             self._is_due.set()
 
     def close(self) -> None:
-        """Sends queued spans until a deadline. Blocks, so it must not run on the event loop."""
+        """Flushes the queued spans, with a timeout. This blocks, so keep it off the event loop."""
         self._exporter.begin_shutdown()
         self._is_closing = True
         self._is_due.set()
@@ -82,7 +82,7 @@ class OtlpSink:
 
 
 class Sender:
-    """A lazily created exporter for one protocol."""
+    """One protocol (gRPC or HTTP) to try with the collector. Its exporter is created on demand."""
 
     def __init__(self, protocol: str, make: Callable[[], Exporter]) -> None:
         self.protocol = protocol

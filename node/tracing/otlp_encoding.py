@@ -1,7 +1,8 @@
 """Encodes spans as an OTLP ``ExportTraceServiceRequest``, in the protobuf wire format.
 
-Building the library's objects and messages would cost more than half as much as the traced call.
-Most attributes repeat, so their encoded form is cached. Each tag is ``field number << 3 | type``.
+The bytes are written directly, because building OpenTelemetry's objects and messages would add more
+than 50% to the cost of a traced call. Most attributes repeat, so their encoded form is cached. The
+byte literals are protobuf tags: ``field number << 3 | wire type``.
 """
 
 import struct

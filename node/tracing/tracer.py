@@ -210,7 +210,7 @@ class Tracer:
             self._emit(span)
 
     def span_id(self) -> int:
-        """Returns a random ID, for spans that don't need to survive a restart."""
+        """Returns a random span ID, for a span whose ID needn't be reproducible after a restart."""
         return self._entropy.bits(64) or 1
 
     def now_ns(self) -> int:
@@ -251,7 +251,10 @@ def _caller(headers: Headers) -> Context | None:
 
 
 def _recorded_caller(invocation: InvocationId, store: PartitionStore) -> Context | None:
-    """Returns the trace context recorded in the invocation's input, if the journal has one."""
+    """Returns the caller's trace context, from the request headers stored in the journal.
+
+    Returns None if the journal is empty or the request had no valid ``traceparent`` header.
+    """
     entry = store.journal.get(invocation, index_suffix(0))
     if entry is None:
         return None

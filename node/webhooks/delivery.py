@@ -71,7 +71,11 @@ class _ReceiverResponse(msgspec.Struct):
 
 
 def open_client(config: Config, clock: Clock, entropy: Entropy) -> HttpClient:
-    """Returns the HTTP client for webhooks, with the invoker's address restrictions."""
+    """Creates the HTTP client for outgoing webhooks.
+
+    Like the client that calls services, it won't connect to link-local addresses unless
+    ``invoker.allow-link-local`` is set.
+    """
     return HttpClient(
         partial(make_client_codec, config.http_core.value),
         entropy,
@@ -82,10 +86,10 @@ def open_client(config: Config, clock: Clock, entropy: Entropy) -> HttpClient:
 
 
 class WebhookDelivery:
-    """Delivers events to hooks.
+    """The built-in service that sends invocation events to hooks' URLs and handlers.
 
-    ``takes_lists`` is called with a service and handler name, and returns whether the handler
-    batches lists, in which case each event must be wrapped in an array.
+    ``takes_lists(service, handler)`` returns whether the handler batches its calls and expects each
+    caller to send a list. Events for such a handler are wrapped in a JSON array.
     """
 
     def __init__(
@@ -127,10 +131,11 @@ class WebhookDelivery:
         services.add(SERVICE, {HANDLER: deliver, FORWARD: forward}, ServiceType.VIRTUAL_OBJECT)
 
     async def forward(self, call: Call) -> Reply:
-        """Forwards an event to a hook's handler, applying the handler's declared call options.
+        """Passes an event on to a hook's handler as an ordinary one-way call.
 
-        This extra hop is needed because ``apply`` can't resolve pools, unique keys, labels or
-        deadlines.
+        The state machine normally invokes the handler directly, but it can't resolve call options
+        such as pools, unique keys, labels and deadlines. Handlers that use them need this extra
+        hop.
         """
         name = dict(call.headers).get(HOOK_HEADER, call.key)
         hook = self._ruleset().hooks.get(name)
@@ -148,7 +153,11 @@ class WebhookDelivery:
         return Reply(b"", sends=(send,))
 
     async def deliver(self, call: Call) -> bytes:
-        """Makes one delivery attempt. The invoker retries until the receiver accepts the event."""
+        """Posts an event to a hook's URL, raising an exception on failure to trigger a retry.
+
+        A 410 response is a terminal error. If the receiver keeps failing for
+        ``HOOK_RETRIES_MS_MAX``, the invocation is paused.
+        """
         name = dict(call.headers).get(HOOK_HEADER, call.key)
         hook = self._ruleset().hooks.get(name)
         if hook is None or hook.to.startswith(HANDLER_PREFIX):

@@ -22,7 +22,10 @@ class Receiver(Protocol):
     outcomes: Counter[tuple[str, str]]
 
     def receive(self, exchange: Exchange, recorded: RecordedHeaders) -> Invoke | Signal:
-        """Verifies a request, and returns the command to propose for it."""
+        """Verifies an incoming webhook's signature, and converts the request to a log command.
+
+        The command either invokes a handler or completes an awakeable.
+        """
         ...
 
     def failing(self) -> dict[str, str]:

@@ -94,7 +94,11 @@ def make_hook(
 
 
 def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tuple[int, int]]:
-    """Returns the handler that receives a hook's events, and its retention periods."""
+    """Returns the handler to invoke for each of a hook's events, and its retention periods.
+
+    This is the built-in ``deliver`` handler if ``to`` is a URL. Otherwise it is the handler named
+    by ``to``, or the built-in ``forward`` handler if there are call options to apply.
+    """
     if to.startswith(HANDLER_PREFIX):
         service, key, handler = parse_handler_path(to.removeprefix(HANDLER_PREFIX), catalogue)
     else:
@@ -113,7 +117,11 @@ def _find_target(name: str, to: str, catalogue: Catalogue) -> tuple[Target, tupl
 
 
 def _has_call_options(catalogue: Catalogue, service: str, route: Route) -> bool:
-    """Returns whether the handler has call options, from either its code or the cluster rules."""
+    """Returns whether a handler uses options that a node has to resolve for each call.
+
+    These are debouncing, batching, pools, unique keys, deadlines and labels. Both the handler's own
+    declaration and the cluster's rules are checked.
+    """
     handler = route.handler
     return (
         any(key.startswith(_CALL_METADATA) for key in handler.metadata)
@@ -144,7 +152,10 @@ def forward_events(ruleset: Ruleset, handlers: Container[str], catalogue: Catalo
 
 
 def handlers_with_call_options(services: Iterable[Service]) -> set[str]:
-    """Returns the handlers that declare call options, and so need hook events to be forwarded."""
+    """Returns the handlers that declare per-call options, such as pools or debouncing.
+
+    Hooks must reach these handlers through ``WebhookDelivery.forward``, which applies the options.
+    """
     return declaring(services, *_CALL_METADATA)
 
 

@@ -87,7 +87,10 @@ class SigningKey:
         return f"t={timestamp},kid={self.id},ed25519={_base64url(signature)}"
 
     def token(self, *parts: str) -> str:
-        """Returns an HMAC token that authenticates ``parts``."""
+        """Returns an unforgeable token (an HMAC) for the given strings.
+
+        A stream consumer presents this token to prove that it was granted a particular lease.
+        """
         return _base64url(_hmac(self._token_key, "\n".join(parts).encode(), "sha256"))
 
 

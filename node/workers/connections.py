@@ -72,7 +72,8 @@ class ConnectedWorkers:
         headers: Returns the headers that are sent to a worker with each credential check.
         on_connection: Called with the worker's id for each new connection.
         zone: This node's zone, or an empty string.
-        are_heartbeats_forwarded: See ``Liveness``.
+        are_heartbeats_forwarded: Returns whether every node forwards workers' heartbeats. If not,
+            a silent worker may still be alive, so it isn't dropped.
     """
 
     def __init__(
@@ -134,10 +135,11 @@ class ConnectedWorkers:
         return any(each.has_capacity() for each in self._connections.get(id, ()))
 
     def taking_work(self, deployment: str, host: str = "") -> list[str]:
-        """Returns the ids of a deployment's available workers, optionally filtered by host.
+        """Returns the ids of the workers that should receive a deployment's new requests.
 
-        Only the best available group is returned. Responsive workers come before those that miss
-        pings, and within each group, fallback workers come last.
+        Workers that are draining or full are excluded, as are those on other hosts if ``host`` is
+        given. Of the rest, only the best tier is returned: responsive workers are preferred, and
+        then those that aren't supervised by another node.
         """
         ranked: dict[tuple[bool, bool], list[str]] = {}
         for id, worker in self._on_host(host).items():
@@ -150,7 +152,10 @@ class ConnectedWorkers:
         return {each.deployment for each in self._on_host(host).values() if self._takes_work(each)}
 
     def is_any_full(self, host: str) -> bool:
-        """Returns whether any worker on the host is unavailable only due to its stream limit."""
+        """Returns whether any worker on ``host`` has hit its limit of concurrent requests.
+
+        Workers that are draining or disconnected don't count.
+        """
         return any(
             not connection.is_retired() and not connection.is_draining
             for id, worker in self._on_host(host).items()
@@ -206,10 +211,11 @@ class ConnectedWorkers:
     def take(
         self, worker: WorkerInfo, origin: Origin, transport: asyncio.Transport, admit: Admit | None
     ) -> bool:
-        """Adopts a worker's connection. Returns True if the worker wasn't already connected.
+        """Takes over a connection opened by a worker, so that the node can send requests on it.
 
-        ``admit`` rechecks the worker's credentials. It is None if the kernel identifies the
-        worker's user, which can't change.
+        Returns True if the worker wasn't already connected. ``admit`` is called periodically to
+        recheck the worker's credentials. It is None if the worker was authenticated by its
+        operating system user, which can't change.
         """
         is_new = worker.id not in {each.id for each in self.all()}
         if is_new:
@@ -243,7 +249,10 @@ class ConnectedWorkers:
         return is_new
 
     def inform(self) -> None:
-        """Pushes changed headers to all workers, without waiting for the next check."""
+        """Sends the current ``headers()``, such as the list of nodes, to every worker right away.
+
+        Workers would otherwise see a change only at their next credential check.
+        """
         for worker in self.all():
             usable = (each for each in self._connections[worker.id] if each.can_open())
             if (connection := next(usable, None)) is not None:
@@ -269,7 +278,10 @@ class ConnectedWorkers:
             return None
 
     def close_removed(self, deployments: Container[str]) -> None:
-        """Disconnects workers that aren't in ``deployments``, so that they register again."""
+        """Disconnects the workers of removed deployments, so that they register again.
+
+        ``deployments`` contains the ids of the deployments that still exist.
+        """
         for worker in self.all():
             if worker.deployment not in deployments:
                 for connection in list(self._connections[worker.id]):
@@ -316,9 +328,10 @@ def _ignore(worker: WorkerInfo) -> None:
 
 
 class _Peer:
-    """Exposes the peer details of a worker's connection for authentication.
+    """A stub ``Responder`` that lets authentication inspect a worker's socket and TLS details.
 
-    A relayed connection exposes none, because they would describe the relaying node.
+    A relayed connection has no transport here, because its details would describe the relaying node
+    rather than the worker.
     """
 
     is_http2 = False

@@ -14,7 +14,7 @@ CRASH_LOOP_MS = 120_000
 
 
 CrashSite = tuple[str, str]
-"""A machine and a deployment."""
+"""A ``(machine, deployment id)`` pair, used to match a lost worker with its replacement."""
 
 
 class Streak(NamedTuple):
@@ -27,7 +27,11 @@ class Streak(NamedTuple):
 
 
 class CrashLoops:
-    """Counts consecutive crashes. Several workers dying together don't count as a loop."""
+    """Detects workers that keep crashing soon after they are restarted.
+
+    Crashes are counted separately for each worker and its replacements, so several workers dying at
+    once don't look like a loop.
+    """
 
     def __init__(self) -> None:
         self._streaks: dict[str, Streak] = {}  # by name, or by the id of the latest replacement

@@ -1,4 +1,8 @@
-"""Stores the hash seed for supervised workers in a write-once register."""
+"""Stores the ``PYTHONHASHSEED`` that nodes give to the workers they start.
+
+The seed is written once to the metadata store and shared by the whole cluster, so that sets iterate
+in the same order when another process replays an invocation.
+"""
 
 import msgspec
 
@@ -48,7 +52,7 @@ def generate_seed(entropy: Entropy) -> HashSeed:
 
 
 async def read_seed(metadata: MetadataStore) -> HashSeed | None:
-    """Returns the seed, or None if no worker has needed one yet.
+    """Returns the cluster's hash seed without creating it, or None if there isn't one yet.
 
     Raises:
         MetadataUnavailable: The metadata can't be read now.

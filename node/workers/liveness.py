@@ -16,10 +16,11 @@ WORKER_SILENCE_MS = CONNECTED_RETURN_MS + 6_000
 
 
 class Liveness:
-    """Monitors workers that send heartbeats, and drops any connection that goes silent.
+    """Drops a worker's connection when neither data nor heartbeats have arrived for too long.
 
     Args:
-        are_heartbeats_forwarded: Returns False while any node would discard heartbeats.
+        are_heartbeats_forwarded: Returns whether every node forwards workers' heartbeats. If not,
+            silence proves nothing, and no connection is dropped.
         on_silent: Called with a worker's ID after one of its connections was dropped.
     """
 

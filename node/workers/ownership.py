@@ -15,7 +15,7 @@ from perdure.node.registry.model import Deployment, Registry
 from perdure.node.registry.versions import PROGRAM
 
 OWNER, PROJECT = "perdure.program-owner", "perdure.program-project"
-"""Keys in a deployment's metadata.
+"""The deployment metadata keys that record a program's owner and project.
 
 The owner is a caller's name, and is empty until a worker connects with credentials. Programs
 registered under release 0.5.0 never get an owner, because their workers may use several keys.
@@ -35,7 +35,11 @@ class Claimant:
         self.name = "" if caller.name.startswith("socket/") else caller.name
 
     def may_serve(self, deployment: Deployment, services: Iterable[str]) -> bool:
-        """Returns whether the deployment's ownership allows this caller to run ``services``."""
+        """Returns whether this caller's workers may run the given services of a deployment.
+
+        If someone else owns the deployment, the caller needs either permission to deploy those
+        services, or credentials that are limited to specific services.
+        """
         owner = deployment.metadata.get(OWNER)
         if owner is None or owner == self.name or self._is_vacant(owner):
             return True
@@ -53,10 +57,10 @@ class Claimant:
             raise Conflict(describe_owner(next(iter(deployment.services)), deployment))
 
     def claim(self, registry: Registry, program: str, services: set[str]) -> Registry:
-        """Returns the registry with this caller as the owner of a program's orphaned deployments.
+        """Makes this caller the owner of a program's unowned deployments.
 
-        A deployment is orphaned if its owner's API key is no longer valid. It is claimed only if
-        ``services`` includes all of its services.
+        A deployment is unowned if its owner is empty or is an API key that is no longer valid. It
+        is claimed only if ``services`` includes all of its services. Returns the updated registry.
         """
         claimed = {
             id: replace(deployment, metadata={**deployment.metadata, OWNER: self.name})

@@ -61,7 +61,7 @@ class Announced(msgspec.Struct, frozen=True):
 
 
 def uri_of(announcement: Announcement, *variant: str) -> str:
-    """Returns the synthetic address of a program version.
+    """Returns the synthetic URL under which a version of a worker's program is registered.
 
     Each version gets its own host name, because connections are pooled by host. ``variant``
     distinguishes deployments with the same name and version.
@@ -79,9 +79,10 @@ def uri_of(announcement: Announcement, *variant: str) -> str:
 
 
 def id_of(uri: str) -> str:
-    """Derives a version's deployment id from its address.
+    """Derives the deployment id of a program version from its synthetic URL.
 
-    The id is deterministic, so in-flight invocations can find a removed version if it returns.
+    If a version is removed and later registers again, it gets the same id, so its unfinished
+    invocations can continue.
     """
     return format_deployment_id(int.from_bytes(sha256(uri.encode()).digest()[:_ID_BYTES]))
 
@@ -108,10 +109,11 @@ def find_owners(
 def announce(
     registry: Registry, announcement: Announcement, claimant: Claimant, candidate: Candidate
 ) -> Registered:
-    """Registers a version of a program with the services that it owns.
+    """Registers a worker's program as a deployment, or finds the matching existing deployment.
 
-    A deployment's services never change, because any of its workers may receive any of its calls. A
-    known name and version with different services or options becomes a separate deployment.
+    Services that belong to another program are left out. A deployment's services never change,
+    because any of its workers may receive any of its calls. A known name and version with different
+    services or options therefore becomes a separate deployment.
 
     Raises:
         BadRequest: The program declares no services.

@@ -20,7 +20,7 @@ from perdure.web.codec_interface import Headers
 from perdure.web.relay import Relay
 
 NODE, NODES = b"x-perdure-node", b"x-perdure-nodes"
-"""Headers that identify the node using a connection, and all nodes a worker should connect to."""
+"""Header names: ``NODE`` says which node a connection serves, and ``NODES`` which to connect to."""
 
 
 class RelayWorker(Request[PipeExpected], frozen=True, tag=0x0423):
@@ -52,9 +52,9 @@ class WorkerHeartbeat(Message, frozen=True, tag=0x0424):
 
 
 Accept = Callable[[WorkerInfo, bool], Take]
-"""Given a worker and ``is_local``, returns a callback that adopts its connection.
+"""Called when another node offers a relayed worker, with the worker and ``RelayWorker.is_local``.
 
-Raises PerdureError if the worker is rejected.
+Returns a callback that takes over the connection, or raises PerdureError to reject the worker.
 """
 
 
@@ -84,7 +84,10 @@ class OtherNodes:
         return self._headers(self._transport.me.node)
 
     def find(self, name: str) -> NodeId | None:
-        """Resolves a node id requested by a worker. Returns None for this node or an unknown id."""
+        """Returns the node to relay a connection to, given the node id that a worker asked for.
+
+        Returns None if the id is this node's own, or isn't a node that can lead partitions.
+        """
         matches = (node for node in self._workers() if str(node) == name)
         return next((node for node in matches if node != self._transport.me.node), None)
 
@@ -173,6 +176,6 @@ class OtherNodes:
         self.on_heartbeat(heartbeat.deployment, heartbeat.process)
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
-        """Closes the relays to a node whose session was lost, so that the workers reconnect."""
+        """Closes the connections relayed to a node when it disconnects, so workers reconnect."""
         if not is_up:
             self._relay.close(peer.node)

@@ -15,7 +15,10 @@ VERSION_KEPT_MS = 86_400_000
 
 
 def find_unserving(registry: Registry) -> set[str]:
-    """Returns the candidates for removal: versions that aren't the latest for any service."""
+    """Returns the ids of worker deployments that are no longer the latest for any service.
+
+    These are the candidates for garbage collection.
+    """
     programs = {id for id, deployment in registry.deployments.items() if is_program(deployment)}
     return programs - set(registry.latest.values())
 

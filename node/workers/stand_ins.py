@@ -13,15 +13,16 @@ from perdure.node.workers.ownership import OWNER, PROJECT
 
 
 def follow_workers(registry: Registry, hosts: Container[str], *, may_fall_back: bool) -> Registry:
-    """Updates each service's latest revision according to which versions have workers.
+    """Points each service's latest revision at a version that has connected workers.
 
-    Returns the same registry object if nothing changed.
+    Returns the updated registry, or the same object if nothing changed.
 
     Args:
         registry: The current registry.
-        hosts: The hosts of the versions that have workers.
+        hosts: The synthetic host names (see ``uri_of``) of the versions that have workers.
         may_fall_back: Whether an older version may take over. Nodes can see different workers, so
-            a node that reacts to another node's change must pass False, or they could alternate.
+            pass False when reacting to another node's change, or the two could keep undoing each
+            other's updates.
     """
     present = [each for each in registry.deployments.values() if host_of(each) in hosts]
     for name in registry.latest:

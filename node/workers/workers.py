@@ -63,7 +63,10 @@ RESERVE_TIMEOUT_MS = 2_000
 
 
 class Workers:
-    """Tracks worker availability for all partitions on this node, whose id is ``node``."""
+    """Tracks the availability of this node's workers, and sends them control requests.
+
+    One instance is shared by the invokers of all partitions. ``node`` is this node's id.
+    """
 
     def __init__(
         self, client: HttpClient, catalogue: Callable[[], Catalogue], clock: Clock, node: int
@@ -185,7 +188,7 @@ class Workers:
         self._subscribers.remove(on_claims)
 
     def on_listening(self) -> None:
-        """Called once the node's ports and socket are open, so that workers can reconnect."""
+        """Starts the grace period for workers to reconnect, once the node's ports are open."""
         self._reconnected_by = self._clock.monotonic() + CLAIMS_WAIT_MS / 1000
         self._is_listening.set()
 
@@ -254,7 +257,14 @@ class Workers:
         await self._request(worker, "POST", FREEZE_LIMIT_PATH, b"%d" % limit_ms)
 
     async def _isolate(self, deployment: str, machine: str) -> IsolatedWorker | None:
-        """Asks a worker to spawn an isolated worker, and waits for it. See ``Isolate``."""
+        """Starts a separate worker process for an invocation suspected of crashing workers.
+
+        An existing worker spawns it, preferably on ``machine``. Returns the new worker once it has
+        connected, or None if it couldn't be started.
+
+        Raises:
+            ConnectionError: No worker is currently available to spawn the process.
+        """
         assert self.processes is not None, "a worker has died"
         usable = [
             self.describe(each, deployment) for each in self.processes.taking_work(deployment)
@@ -369,7 +379,10 @@ class Workers:
             await asyncio.sleep(WORKER_POLL_MS / 1000)
 
     async def _request_stop(self, worker: Worker, invocation: InvocationId) -> bool:
-        """Asks a worker to stop steps. Returns False if the connection broke before a response."""
+        """Sends one request to stop an invocation's steps, and returns False if it needs a retry.
+
+        A retry is needed if the connection broke before the worker responded.
+        """
         request = self._run(self._request(worker, "POST", STOP_PATH, invocation))
         while not request.done():
             if not self.is_responsive(worker.id):
