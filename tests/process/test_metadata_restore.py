@@ -20,6 +20,8 @@ from tests.process.driver import RunOptions
 from tests.process.processes import watch
 from tests.process.programs import RUNNER, Program, Sleep, Step
 
+from perdure.cluster.metadata.raft.member_storage import decode_backup
+
 pytestmark = pytest.mark.long
 
 _STEP_SECONDS = 40.0
@@ -67,7 +69,7 @@ class Disaster:
     async def _copy_and_kill(self) -> dict[str, int]:
         """Backs up the metadata and kills all nodes. Returns the registers' versions in the backup.
 
-        Leaders are frozen before, so that no register changes between the two.
+        Leaders are frozen before, so that no partition changes between the two.
         """
         for partition in range(PARTITIONS):
             path = f"/perdure/partitions/{partition}/freeze"
@@ -75,12 +77,12 @@ class Disaster:
             assert response.status == 200, response
         await self._run.cluster.wait_led(self._nodes)
         await self._command(self._nodes[0], "metadata", "backup", str(self._copy))
-        copied = await _registers(self._nodes[0])
         for node in self._nodes:  # at one moment, else the last ones take over from the first
             node.signal(signal.SIGSTOP)
         for node in self._nodes:
             node.kill()
-        return copied
+        _, registers = decode_backup(self._copy.read_bytes())
+        return {key: register.version for key, register in registers.items()}
 
     async def _restore(self, node: ClusterNode) -> None:
         words = ("metadata", "restore", str(self._copy), "--yes")
