@@ -1,6 +1,8 @@
 """The messages that nodes exchange to create metadata members and agree on the current quorum."""
 
-from perdure.cluster.metadata.raft.configuration import Quorums
+from msgspec.structs import replace
+
+from perdure.cluster.metadata.raft.configuration import Quorum, Quorums
 from perdure.cluster.protocol.message_codec import Message, Request
 
 
@@ -48,6 +50,18 @@ class CurrentQuorum(Message, frozen=True, tag=0x0323):
     quorums: Quorums
     # True if the node has confirmed this against the registers since it started.
     is_certain: bool
+    # The current quorum's members, ordered by member number. Empty before 0.7.0.
+    voters: tuple[str, ...] = ()
+
+    def ordered_quorum(self) -> Quorum | None:
+        """Returns the current quorum, or None if the order of its members is unknown.
+
+        The order determines the member numbers, but protobuf maps don't preserve it.
+        """
+        current = self.quorums.current
+        if current is None or not self.voters:
+            return None
+        return replace(current, members={name: current.members[name] for name in self.voters})
 
 
 class GetCurrentQuorum(Request[CurrentQuorum], frozen=True, tag=0x0322):

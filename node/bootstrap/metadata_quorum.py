@@ -19,6 +19,7 @@ import asyncio
 import contextlib
 import shutil
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from itertools import starmap
 from pathlib import Path
 from typing import TypeVar
 
@@ -292,7 +293,8 @@ class MetadataMember:
             marker = read_marker(self._disk)
             cluster = marker.fingerprint if marker is not None else ""
             is_certain = self._is_confirmed and not self.is_withdrawn
-            respond(CurrentQuorum(cluster, self.quorums, is_certain))
+            voters = tuple(self.quorums.current.members) if self.quorums.current else ()
+            respond(CurrentQuorum(cluster, self.quorums, is_certain, voters))
 
         serve_metadata_requests(transport, _MemberProxy(self))
         self._ports.serve(transport)
@@ -304,36 +306,40 @@ class MetadataMember:
     async def run(self) -> None:
         """Watches for changes of voters and carries out this node's part, until cancelled."""
         unwatch = self._registers.watch(QUORUM_KEY, lambda _: self._wakeup.set())
-        logged = ""
+        last_failure: str | None = None
         self._wakeup.set()
         try:
             while True:
                 is_moving = self.quorums.following is not None
-                is_settled = self._is_confirmed and not is_moving
+                is_settled = self._is_confirmed and not is_moving and last_failure is None
                 pause_ms = REGISTER_REFRESH_MS if is_settled else FORMATION_RETRY_MS
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(pause_ms / 1000):
                         await self._wakeup.wait()
                 self._wakeup.clear()
                 try:
+                    # A voter may start at a new address after the others have formed a majority.
+                    if last_failure is not None or self._may_have_stale_addresses():
+                        await self._catch_up()
                     await self._update()
-                    logged = ""
+                    last_failure = None
                 except (PerdureError, OSError) as failure:
-                    if is_moving and str(failure) != logged:
+                    if is_moving and str(failure) != last_failure:
                         log.warning("metadata.quorum.awaited", reason=failure)
-                    logged = str(failure)
-                    await self._find_new_addresses()
+                    last_failure = str(failure)
         finally:
             unwatch()
 
     def _on_redirect(self, register: bytes) -> None:
         """Follows a stopped quorum's redirect to its successor."""
         following = decode_quorums(register).following
-        if following is not None and following.number > self.quorums.number:
+        if following is not None:
             self._follow(following)
 
     def _follow(self, following: Quorum) -> None:
-        if following == self.quorums.following:
+        # Never go back to an earlier quorum. Its members may have deleted their storage, and this
+        # node would wait for them forever.
+        if following.number <= (self.quorums.following or self.quorums).number:
             return
         log.info("metadata.quorum.following", quorum=following.number, members=[*following.members])
         self.save(Quorums(self.quorums.current, following))
@@ -473,35 +479,50 @@ class MetadataMember:
         failpoint("recovery.stored")
         self.save(Quorums(quorum))
 
-    # --- Members with new addresses -------------------------------------------------------------
+    # --- Catching up with other nodes -----------------------------------------------------------
 
     def _latest_addresses(self, members: Mapping[str, str]) -> dict[str, str]:
         return {name: self._new_addresses.get(name, address) for name, address in members.items()}
 
+    def _other_voters(self) -> list[tuple[str, str]]:
+        """Returns the name and address of each other voter in the current and the next quorum."""
+        current, following = self.quorums.current, self.quorums.following
+        groups = (
+            current.members if current else self._seeds,
+            following.members if following else {},
+        )
+        voters = {voter for group in groups for voter in self._latest_addresses(group).items()}
+        return sorted(voter for voter in voters if voter[0] != self._me)
+
+    def _may_have_stale_addresses(self) -> bool:
+        return any(self._seeds.get(name, at) != at for name, at in self._other_voters())
+
     async def _request_quorum(self, name: str, address: str) -> CurrentQuorum | None:
         """Asks a node which quorum it uses, falling back to its address in ``cluster.members``."""
         response = await self._request(address, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
-        current = self.quorums.current
+        known = self.quorums.current or self.quorums.following
         configured = self._seeds.get(name, address)
-        if response is None and current is not None and configured != address:
+        if response is None and known is not None and configured != address:
             response = await self._request(configured, GetCurrentQuorum(), _PROBE_TIMEOUT_S)
-            if response is not None and response.cluster == current.cluster:
+            if response is not None and response.cluster == known.cluster:
                 self._new_addresses[name] = configured
         return response
 
-    async def _find_new_addresses(self) -> None:
-        """Probes the members' addresses, and restarts the local member if any have changed.
+    async def _catch_up(self) -> None:
+        """Asks the other voters directly for any new addresses and any later quorum.
 
-        This is needed when all addresses change together, because no majority can then form at the
-        addresses recorded in the quorum.
+        The registers can't always provide these. No majority forms at outdated addresses, and a
+        quorum that this node doesn't know about may need its vote.
         """
-        current = self.quorums.current
         before = dict(self._new_addresses)
-        members = self._latest_addresses(current.members) if current is not None else {}
-        members.pop(self._me, None)
-        await asyncio.gather(
-            *(self._request_quorum(name, address) for name, address in members.items())
-        )
+        responses = await asyncio.gather(*starmap(self._request_quorum, self._other_voters()))
+        marker = read_marker(self._disk)
+        # A restore starts a different history, which a node adopts only while it starts.
+        history = (marker.fingerprint, self.quorums.restored_at_ms) if marker else None
+        for response in responses:
+            theirs = response.ordered_quorum() if response is not None else None
+            if theirs is not None and (theirs.cluster, theirs.restored_at_ms) == history:
+                self._follow(theirs)
         if self._new_addresses != before:
             log.info("metadata.members.moved", members=self._new_addresses)
             await self._restart_member()
@@ -562,7 +583,8 @@ class MetadataMember:
         self, following: Quorum, *, with_content: bool
     ) -> list[InitialRegisters]:
         request = GetInitialRegisters(following.cluster, following.number, with_content)
-        others = [at for name, at in following.members.items() if name != self._me]
+        members = self._latest_addresses(following.members)
+        others = [at for name, at in members.items() if name != self._me]
         responses = await asyncio.gather(
             *(self._request(address, request, _REQUEST_TIMEOUT_S) for address in others)
         )

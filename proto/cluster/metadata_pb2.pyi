@@ -311,14 +311,16 @@ class GetCurrentQuorum(_message.Message):
     def __init__(self) -> None: ...
 
 class CurrentQuorum(_message.Message):
-    __slots__ = ("cluster", "quorums", "is_certain")
+    __slots__ = ("cluster", "quorums", "is_certain", "voters")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     QUORUMS_FIELD_NUMBER: _ClassVar[int]
     IS_CERTAIN_FIELD_NUMBER: _ClassVar[int]
+    VOTERS_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     quorums: Quorums
     is_certain: bool
-    def __init__(self, cluster: _Optional[str] = ..., quorums: _Optional[_Union[Quorums, _Mapping]] = ..., is_certain: _Optional[bool] = ...) -> None: ...
+    voters: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster: _Optional[str] = ..., quorums: _Optional[_Union[Quorums, _Mapping]] = ..., is_certain: _Optional[bool] = ..., voters: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Quorums(_message.Message):
     __slots__ = ("current", "following")

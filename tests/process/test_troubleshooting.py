@@ -59,6 +59,7 @@ async def _change_addresses(cluster: ClusterServers) -> None:
     cluster.start()
     await cluster.wait_healthy(SECONDS)
     first = cluster.nodes[0]
+    await succeed(first, "cluster wait")
     before = await _get(first, "/perdure/metadata/voters")
     after = await succeed(first, "cluster voters n1 n2 n3 --auto")
     assert (after["quorum"], after["is_automatic"]) == (before["quorum"] + 1, True)

@@ -165,6 +165,13 @@ class SimulatedVoters:
                     self._start_at[name] = self.loop.time() + pause
             await asyncio.sleep(0.2)
 
+    async def until(self, condition: Callable[[], bool]) -> None:
+        deadline = self.loop.time() + 120.0
+        while not condition():
+            self._check()
+            assert self.loop.time() < deadline, self._notes()
+            await asyncio.sleep(0.2)
+
     def _on_done(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (failure := task.exception()) is not None:
             self.failures.append(failure)
@@ -186,7 +193,7 @@ class SimulatedVoters:
         config = Config()
         members = tuple((name, self.machines[name].address) for name in self.seeds)
         cluster = replace(
-            config.cluster, members=members, bind_address=Address(machine.name, 5122), insecure=True
+            config.cluster, members=members, bind_address=Address(machine.host, 5122), insecure=True
         )
         return replace(config, node_name=machine.name, cluster_name="sim", cluster=cluster)
 

@@ -42,13 +42,6 @@ class _Recovering(SimulatedVoters):
     def on_apply(self, quorum: int, index: int, blob: bytes) -> None:
         """Checks nothing: quorums that are restored on different sides can have the same number."""
 
-    async def until(self, condition: Callable[[], bool]) -> None:
-        deadline = self.loop.time() + 120.0
-        while not condition():
-            self._check()
-            assert self.loop.time() < deadline, self._notes()
-            await asyncio.sleep(0.2)
-
     def cut(self, side: Sequence[str]) -> None:
         others = [each for name, each in self.machines.items() if name not in side]
         for one, other in product((self.machines[name] for name in side), others):

@@ -47,14 +47,20 @@ class Machine:
 
     def __init__(self, world: "SimulatedVoters", name: str) -> None:
         self.world = world
-        self.name = name
-        self.address = f"{name}:5122"
-        self.member_address = f"{name}:5123"
+        self.name = self.host = name
         self.node: Process | None = None
         self.children: list[Child] = []
         self.locks: dict[str, Child] = {}
         self.disk: _MachineDisk
         self.get_disk()
+
+    @property
+    def address(self) -> str:
+        return f"{self.host}:5122"
+
+    @property
+    def member_address(self) -> str:
+        return f"{self.host}:5123"
 
     def get_disk(self) -> None:
         """Replaces the disk by an empty one."""

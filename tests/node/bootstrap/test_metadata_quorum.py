@@ -179,7 +179,7 @@ def test_members_are_found_at_new_addresses(tmp_path: Path) -> None:
         )
         member.open_registers()
         try:
-            await member._find_new_addresses()
+            await member._catch_up()
         finally:
             for fabric in fabrics:
                 await fabric.aclose()
