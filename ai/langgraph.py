@@ -54,6 +54,8 @@ errors.results += (GraphRecursionError, ToolException)
 P = ParamSpec("P")
 R = TypeVar("R")
 
+_OPTIONS = "_perdure_step_options"
+
 
 class _Steps(HandlerExecutor):
     """An executor that runs LangChain's synchronous functions as steps instead of in threads."""
@@ -78,7 +80,7 @@ class _Steps(HandlerExecutor):
             def call_within() -> bytes:
                 return within(call)
 
-            return step(call_within, name=_name_of(function))()
+            return step(call_within, name=_name_of(function), **_options_of(function))()
 
         result: R = await run_asking(record)
         return result
@@ -86,6 +88,12 @@ class _Steps(HandlerExecutor):
 
 def _call(function: Callable[[], R]) -> R:
     return function()
+
+
+def _options_of(function: Any) -> dict[str, Any]:
+    """Returns the step options that ``durable`` has attached to a synchronous tool, if any."""
+    tool = getattr(function, "__self__", None)
+    return getattr(getattr(tool, "func", None), _OPTIONS, {})
 
 
 def _name_of(function: Any) -> str:
@@ -132,7 +140,7 @@ def _with_steps(tool: StructuredTool, retry: Retry, timeout: float | None) -> St
     """Wraps a tool so that each call runs as a step."""
     function, explain = tool.coroutine, tool.handle_tool_error
     if function is None:
-        return tool  # synchronous functions already run as steps
+        return _with_options(tool, {"retry": retry, "timeout": timeout})
 
     @wraps(function)
     async def call(*args: Any, **kwargs: Any) -> Any:
@@ -157,6 +165,18 @@ def _with_steps(tool: StructuredTool, retry: Retry, timeout: float | None) -> St
     if callable(explain):
         changes["handle_tool_error"] = lambda error: error.args[0]
     return tool.model_copy(update=changes)
+
+
+def _with_options(tool: StructuredTool, options: dict[str, Any]) -> StructuredTool:
+    """Attaches step options to a copy of a synchronous tool, which already runs as a step."""
+    function = cast("Callable[..., Any]", tool.func)
+
+    @wraps(function)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return function(*args, **kwargs)
+
+    setattr(call, _OPTIONS, options)
+    return tool.model_copy(update={"func": call})
 
 
 def _as_step(

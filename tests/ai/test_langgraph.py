@@ -13,7 +13,7 @@ from langchain_core.tools import StructuredTool, ToolException
 from langgraph.graph import END, START, MessagesState, StateGraph
 from langgraph.prebuilt import ToolNode, tools_condition
 
-from perdure import Service, awakeable, step
+from perdure import Retry, Service, StepFailed, awakeable, step
 from perdure.ai.langgraph import DurableModel, durable
 from perdure.testing import Durable, Stuck
 
@@ -151,6 +151,30 @@ def test_tools_of_a_server_run_once(durable_engine: Durable, handle: Any, answer
     assert run.result == ["9", answer]
     assert sorted(called) == sorted(teas)
     assert run.journal[:2] == ["step price"] * 2
+
+
+def test_synchronous_tool_follows_its_retry_policy(durable_engine: Durable) -> None:
+    called = list[str]()
+
+    def price(tea: str) -> str:
+        """Returns the price."""
+        called.append(tea)
+        if len(called) < 5:
+            raise ConnectionError("closed")
+        return "9"
+
+    tool = durable(StructuredTool.from_function(price), retry=Retry(tries=2))
+    shop = Service("Shop", elsewhere=True)
+
+    @shop.handler
+    async def ask() -> str:
+        try:
+            return await tool.ainvoke({"tea": "green"})
+        except StepFailed:
+            return "unknown"
+
+    assert durable_engine.run(ask).result == "unknown"
+    assert called == ["green"] * 2
 
 
 def test_tokens_arrive_in_the_step(durable_engine: Durable) -> None:
