@@ -10,7 +10,7 @@ from perdure.core.errors import BadRequest, NotFound, Unprocessable
 from perdure.core.http_urls import check_http_url
 from perdure.core.labels import DEADLINE_METADATA, LABEL_METADATA
 from perdure.core.limits import HOOK_PATTERNS_MAX
-from perdure.engine.hook_events import EVENTS, FAILED, PAUSED, PAYLOADS
+from perdure.engine.hook_events import CANCELED, EVENTS, FAILED, PAUSED, PAYLOADS
 from perdure.engine.tables.invocations import HandlerKind, Target
 from perdure.engine.tables.ruleset import Hook
 from perdure.node.config import coalescing
@@ -59,9 +59,11 @@ def make_hook(
         Unprocessable: a setting is invalid, or the target handler isn't registered.
     """
     check_name(name)
-    _check_words("events", settings.events, EVENTS)
+    # Statuses are spelled "cancelled", so accept that spelling for the event too.
+    events = tuple(CANCELED if event == "cancelled" else event for event in settings.events)
+    _check_words("events", events, EVENTS)
     _check_words("include", settings.include, PAYLOADS)
-    if not settings.events:
+    if not events:
         raise Unprocessable(f"events: specify at least one of {', '.join(EVENTS)}")
     if len(settings.handlers) > HOOK_PATTERNS_MAX:
         raise Unprocessable(f"handlers: the limit is {HOOK_PATTERNS_MAX} patterns")
@@ -80,7 +82,7 @@ def make_hook(
     if secrets and settings.to.startswith(HANDLER_PREFIX):
         raise Unprocessable("secrets: only requests to a URL are signed")
     return Hook(
-        events=tuple(dict.fromkeys(settings.events)),
+        events=tuple(dict.fromkeys(events)),
         to=settings.to,
         target=target,
         retention=retention,

@@ -170,8 +170,10 @@ def test_command_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Non
 
         receiver = Receiver([200, 503])
         async with serving(receiver) as url:
-            code, shown, _ = await perdure("create", "pager", "--to", url, "--on", "failed,killed")
-            assert (code, "failed, killed" in shown) == (0, True)
+            code, shown, _ = await perdure(
+                "create", "pager", "--to", url, "--on", "failed,cancelled"
+            )
+            assert (code, "failed, canceled" in shown) == (0, True)
             code, _, told = await perdure("test", "pager")
             assert (code, "accepted the event" in told) == (0, True)
             assert receiver.events()[0]["type"] == "perdure.invocation.test"
