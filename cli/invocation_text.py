@@ -12,11 +12,13 @@ from perdure.core.status_words import STATUS_WORDS
 # The list is truncated, because `asyncio.gather` may wait for thousands of results.
 _AWAITED_SHOWN = 5
 _CANCEL_SIGNAL = 1
+_RESERVED_SIGNALS = 16
 _CANCELLED_CODE = 409
 # Values of `engine.tables.futures.Combinator`.
 _ALL = (2, 4)
 _FIRST_SUCCESS = 3
 _EVENT_WORDS = {"transient_error": "attempt failed"}
+_ENTRY_WORDS = {"Run": "Step", "RunCompletion": "StepCompletion"}
 
 
 def status_word(invocation: Document) -> str:
@@ -32,6 +34,12 @@ def event_word(event: Document) -> str:
     """Returns the display name of an event's type."""
     kind = str(event.get("event"))
     return _EVENT_WORDS.get(kind, kind.replace("_", " "))
+
+
+def entry_word(entry: Document) -> str:
+    """Returns the display name of a journal entry's type. The protocol calls a step a "run"."""
+    kind = str(entry["type"])
+    return _ENTRY_WORDS.get(kind, kind)
 
 
 def entry_duration(entry: Document, milliseconds: int) -> str:
@@ -60,7 +68,7 @@ def name_completions(journal: Iterable[Document]) -> dict[int, str]:
     for entry in journal:
         if entry.get("is_command"):
             subject = entry.get("target") or entry.get("name") or entry.get("key")
-            words = f"{entry['type']} {subject}" if subject else str(entry["type"])
+            words = f"{entry_word(entry)} {subject}" if subject else entry_word(entry)
             for number in cast(list[int], entry.get("completion_ids", [])):
                 names[number] = f"{words} (entry {entry['index']})"
     return names
@@ -73,6 +81,8 @@ def awaited_text(awaited: Document, completions: Mapping[int, str]) -> str:
 
 def field_text(name: str, value: object) -> str:
     """Formats a field with its name, as in ``completion id 3``."""
+    if name == "signal_index" and isinstance(value, int):
+        return _signal_text(value)
     if name.endswith("_ids") and len(cast(list[object], value)) == 1:
         name = name.removesuffix("s")
     return f"{name.replace('_', ' ')} {value_text(value)}"
@@ -90,13 +100,20 @@ def value_text(value: object) -> str:
     return plain(value)
 
 
+def _signal_text(index: int) -> str:
+    """Names a numbered signal. Awakeables are counted from 1, in the order of their creation."""
+    if index > _RESERVED_SIGNALS:
+        return f"awakeable {index - _RESERVED_SIGNALS}"
+    return "cancellation" if index == _CANCEL_SIGNAL else f"signal {index}"
+
+
 def _describe_node(node: Document, completions: Mapping[int, str], is_nested: bool = False) -> str:
     """Describes a tree of awaited futures, omitting the cancel signal that every wait includes."""
     numbers = cast(list[int], node.get("completions", []))
     signals = cast(list[int], node.get("signals", []))
     leaves = [
         *(completions.get(number, f"completion {number}") for number in numbers),
-        *(f"awakeable (signal {index})" for index in signals if index != _CANCEL_SIGNAL),
+        *(_signal_text(index) for index in signals if index != _CANCEL_SIGNAL),
         *(f"signal {name}" for name in cast(list[str], node.get("signal_names", []))),
     ]
     nested = rows_of(node, "nested")

@@ -13,6 +13,7 @@ from perdure.cli.invocation_attempts import describe_step_attempts
 from perdure.cli.invocation_text import (
     awaited_text,
     entry_duration,
+    entry_word,
     event_word,
     field_text,
     name_completions,
@@ -129,7 +130,7 @@ def describe(change: Document, timeline: Timeline) -> str:
     at = change.get("appended_at") or change.get("at") or change.get("completed_at") or ""
     match change["change"]:
         case "step":
-            words = [f"#{change['index']}", str(change["type"]), _details(change)]
+            words = [f"#{change['index']}", entry_word(change), _details(change)]
         case "event":
             words = [event_word(change), _failure(change.get("failure"))]
         case "state":
@@ -189,7 +190,7 @@ def _steps(steps: list[Step], now_ms: int) -> "Table":
         table.add_row(
             Text(mark, style=style),
             Text(str(entry["index"]), style="dim"),
-            Text(plain(entry["type"])),
+            Text(plain(entry_word(entry))),
             Text(plain(what), no_wrap=True, overflow="ellipsis"),
             Text(took, style="dim"),
         )

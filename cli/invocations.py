@@ -25,6 +25,7 @@ from perdure.cli.invocation_selection import (
 )
 from perdure.cli.invocation_text import (
     awaited_text,
+    entry_word,
     event_word,
     field_text,
     move_text,
@@ -241,7 +242,7 @@ def _show(document: Document, awaited: list[Document]) -> None:
         click.echo()
         emit_table(
             ["INDEX", "ENTRY", "NAME", "BYTES", "APPENDED", ""],
-            ([*(entry.get(name) for name in _ENTRY_COLUMNS), _rest(entry)] for entry in journal),
+            map(_entry_row, journal),
         )
     events = rows_of(document, "events")
     if events:
@@ -306,6 +307,8 @@ def _running_step(step: Document) -> str:
 
 def _status(row: Document) -> str:
     status = status_word(row)
+    if "rerun_as" in row:
+        return f"{status}, then rerun"
     return f"{status}, cancelling" if row.get("is_cancelling") else status
 
 
@@ -354,6 +357,11 @@ def _text(value: object) -> object:
         if failure.get(name) is not None
     )
     return f"[{code}] {failure['message']}" + (f" (at {where})" if where else "")
+
+
+def _entry_row(entry: Document) -> list[object]:
+    cells = {**entry, "type": entry_word(entry)}
+    return [*(cells.get(name) for name in _ENTRY_COLUMNS), _rest(entry)]
 
 
 def _rest(entry: Document) -> str:

@@ -43,6 +43,7 @@ def test_children_are_hidden_although_the_node_ignores_the_filter() -> None:
     [
         ({"combinator": 1, "signals": [1], "completions": [2]}, "Sleep"),
         ({"combinator": 1, "signals": [1]}, "cancellation"),
+        ({"combinator": 1, "signals": [1, 17]}, "awakeable 1"),
         (
             {"combinator": 1, "signals": [1], "nested": [{"combinator": 4, "completions": [2, 3]}]},
             "all of Sleep, completion 3",

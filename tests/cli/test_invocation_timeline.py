@@ -135,7 +135,7 @@ def test_long_failure_leaves_room_for_steps() -> None:
     timeline.update(look("backing-off", run, last_failure=failure, events=[event] * 3))
     timeline.update(look("backing-off", entry(0, "Input"), run, last_failure=failure))
     text = screen(timeline)
-    assert "attempt failed" in text and "Run" in text
+    assert "attempt failed" in text and "Step" in text
     assert len(text.splitlines()) <= 10
 
 

@@ -221,7 +221,7 @@ def test_list_and_describe_invocations(shop: Shop) -> None:
     assert {row["handler"] for row in narrow} == {"refuse"}
     shown = shop.type("invocations", "describe", done)
     assert ["target", "Greeter/greet"] in shown.table
-    assert next(row[:3] for row in shown.table if row[:1] == ["1"]) == ["1", "Run", "compose"]
+    assert next(row[:3] for row in shown.table if row[:1] == ["1"]) == ["1", "Step", "compose"]
 
 
 def test_lists_read_all_pages(shop: Shop) -> None:
@@ -340,6 +340,8 @@ def test_retry_starts_a_failed_invocation_once(shop: Shop) -> None:
     words = ("invocations", "retry", "--status", "failed", "--since", "1d", "--yes", "--json")
     started = {each["old_invocation_id"]: each for each in shop.type(*words).json["succeeded"]}
     assert shop.describe(old)["rerun_as"] == started[old]["new_invocation_id"]
+    listed = shop.type("invocations", "list", "--status", "failed").out.splitlines()
+    assert any(old in line and "failed, then rerun" in line for line in listed)
     again = shop.type("invocations", "retry", old)
     assert (again.code, "1 skipped: it has been retried before" in again.err) == (0, True)
     assert shop.type("invocations", "retry", "--since", "soon").code == exit_codes.USAGE

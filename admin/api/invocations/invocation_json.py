@@ -100,6 +100,7 @@ class Invocation(msgspec.Struct, kw_only=True):
     - `deadlocked_with` is an invocation that holds the lock that this one needs, and is itself
       waiting for this one.
     - `sticky_host` is the host that runs all attempts, if there is one.
+    - `rerun_as` is the ID of the invocation's latest rerun or retry.
     """
 
     id: str
@@ -138,6 +139,7 @@ class Invocation(msgspec.Struct, kw_only=True):
     deadline_at: Given[Time] = UNSET
     reason: Given[Reason] = UNSET
     moved: Given[DeploymentMove] = UNSET
+    rerun_as: Given[str] = UNSET
 
 
 class Invocations(msgspec.Struct, kw_only=True):
@@ -191,7 +193,6 @@ class InvocationDetail(Invocation, kw_only=True):
     - `step_attempts` counts the failed attempts of each unfinished step.
     - `run_number` is 2 or more if the invocation has continued as new or is a rerun. The journal
       then belongs to the latest run.
-    - `rerun_as` is the ID of the invocation's latest rerun or retry.
     """
 
     completion_retention_ms: Count
@@ -209,7 +210,6 @@ class InvocationDetail(Invocation, kw_only=True):
     step_progress: Given[list[ReportedProgress]] = UNSET
     step_attempts: Given[list[StepAttempts]] = UNSET
     run_number: Given[Count] = UNSET
-    rerun_as: Given[str] = UNSET
 
 
 def summary(
@@ -260,6 +260,8 @@ def summary(
         invocation.completed_at = format_time(row.completed_at_ms)
         invocation.result = _outcome(row, result)
         invocation.expires_at = format_time(row.completed_at_ms + spec.completion_retention_ms)
+        if row.rerun_as is not None:
+            invocation.rerun_as = format_invocation_id(row.rerun_as)
     return invocation
 
 
@@ -280,8 +282,6 @@ def detail(
     )
     if row.spec.run is not None:
         invocation.run_number = row.spec.run.number + 1
-    if isinstance(row, Completed) and row.rerun_as is not None:
-        invocation.rerun_as = format_invocation_id(row.rerun_as)
     if isinstance(row, Suspended):
         invocation.awaiting = _awaited(row.awaiting)
     if isinstance(row, Invoked) and row.is_pausing:
