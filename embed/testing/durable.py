@@ -417,10 +417,15 @@ class Durable:
 
         Completions and the input and output entries are left out.
         """
-        document = self._do(self._read(f"/perdure/invocations/{invocation_id}?limit=1000"))
+        entries: list[dict[str, Any]] = []
+        page: dict[str, Any] = {"next_from": 0}
+        while "next_from" in page:
+            query = f"from={page['next_from']}&limit=1000"
+            page = self._do(self._read(f"/perdure/invocations/{invocation_id}?{query}"))
+            entries += page["journal"]
         return [
             entry
-            for entry in document["journal"]
+            for entry in entries
             if entry["is_command"] and entry["type"] not in ("Input", "Output")
         ]
 

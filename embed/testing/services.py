@@ -154,7 +154,7 @@ class ServicesInTest:
         It contains the services passed to ``Durable.serve``, or all declared services by default.
         """
         chosen = self._chosen or tuple(declared)
-        return chosen[0] if isinstance(chosen[0], App) else App(*chosen)
+        return chosen[0] if chosen and isinstance(chosen[0], App) else App(*chosen)
 
     def has_handler(self, recording: Recording) -> bool:
         """Returns whether ``app`` has the handler that wrote a journal, and so can replay it."""

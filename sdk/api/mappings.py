@@ -1,9 +1,11 @@
 """Mappings: state whose entries are stored and loaded individually."""
 
+import warnings
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from perdure.sdk.api.states import (
+    StateField,
     advise_on_writing,
     decode_state,
     encode_state,
@@ -33,9 +35,10 @@ class Entries(Generic[T]):
     """
 
     def __init__(
-        self, invocation: Invocation, prefix: str, codec: Codec, is_writable: bool
+        self, invocation: Invocation, owner: type[Any], prefix: str, codec: Codec, is_writable: bool
     ) -> None:
         self._invocation = invocation
+        self._owner = owner
         self._prefix = prefix
         self._codec = codec
         self._is_writable = is_writable
@@ -81,8 +84,20 @@ class Entries(Generic[T]):
         self._invocation.journal.add(commands.clear_state(self._prefix + key))
 
     def clear(self) -> None:
-        """Removes all of the object's state, including fields outside this mapping."""
+        """Removes all of the object's state, including fields outside this mapping.
+
+        Issues a ``RuntimeWarning`` if the object has such fields. To remove only this mapping's
+        entries, delete each of its ``keys``.
+        """
         self._check_writable()
+        if others := _fields_outside(self._owner, self._prefix):
+            warnings.warn(
+                f"clear() deletes all state of {self._owner.__name__}, including "
+                f"{', '.join(others)}. To empty only the mapping, delete each of its keys(). To "
+                'delete everything without this warning, clear a mapping with prefix=""',
+                RuntimeWarning,
+                stacklevel=2,
+            )
         self._invocation.journal.add(commands.clear_all())
 
     def _check_writable(self) -> None:
@@ -97,11 +112,11 @@ class MappingField(Generic[T]):
 
     def __init__(self, kind: "TypeForm[T]", prefix: str | None) -> None:
         self._codec = codec_for(kind, Use.STATE)
-        self._prefix = prefix
+        self.prefix = prefix
 
     def __set_name__(self, owner: type[Any], name: str) -> None:
-        if self._prefix is None:
-            self._prefix = f"{name}/"
+        if self.prefix is None:
+            self.prefix = f"{name}/"
 
     @overload
     def __get__(self, instance: None, owner: type[Any]) -> "MappingField[T]": ...
@@ -110,8 +125,8 @@ class MappingField(Generic[T]):
     def __get__(self, instance: "Object | None", owner: type[Any]) -> Any:
         if instance is None:
             return self
-        states = states_of(instance, f"{owner.__name__}.{self._prefix}")
-        return Entries(states.invocation, self._prefix or "", self._codec, states.is_writable)
+        states = states_of(instance, f"{owner.__name__}.{self.prefix}")
+        return Entries(states.invocation, owner, self.prefix or "", self._codec, states.is_writable)
 
 
 @overload
@@ -139,6 +154,17 @@ def mapping(kind: "TypeForm[T]", *, prefix: str | None = None) -> MappingField[T
             field's name followed by a slash.
     """
     return MappingField(kind, prefix)
+
+
+def _fields_outside(owner: type[Any], prefix: str) -> list[str]:
+    """Returns the names of the class's fields whose state keys don't start with ``prefix``."""
+    keys = {
+        name: field.name if isinstance(field, StateField) else field.prefix or ""
+        for base in owner.__mro__
+        for name, field in vars(base).items()
+        if isinstance(field, StateField | MappingField)
+    }
+    return [name for name, key in keys.items() if not key.startswith(prefix)]
 
 
 def _read_keys(prefix: str, notification: Notification) -> list[str]:

@@ -471,7 +471,7 @@ def running(invocation_id: str, kind: type[T] = object) -> SyncSent[T]: ...  # t
 @overload
 def running(invocation_id: str, kind: "TypeForm[T]") -> SyncSent[T]: ...
 def running(invocation_id: str, kind: Any = object) -> SyncSent[Any]:
-    """Returns a reference to another invocation. See ``running``."""
+    """Returns a handle with blocking methods for the invocation with this ID. See ``running``."""
     return SyncSent(context.running(invocation_id, kind))
 
 
@@ -479,7 +479,7 @@ def running(invocation_id: str, kind: Any = object) -> SyncSent[Any]:
 
 
 class Entries(Generic[T]):
-    """The entries of a ``sync.mapping`` field. See ``Entries``."""
+    """The entries of a ``sync.mapping`` field, with methods that block. See ``Entries``."""
 
     def __init__(self, entries: mappings.Entries[T]) -> None:
         self._entries = entries

@@ -1,5 +1,7 @@
 """``run.journal`` names what the handler did in the words with which it was written."""
 
+import pytest
+
 from perdure import (
     Object,
     Service,
@@ -65,6 +67,20 @@ def test_journal_has_the_words_of_a_workflow(durable: Durable) -> None:
     assert refusal.journal == ["reject approved"]
 
 
+def test_long_journal_is_complete(durable: Durable) -> None:
+    class Bin(Object, elsewhere=True):
+        parts = mapping(int)
+
+        @handler
+        async def fill(self) -> None:
+            for number in range(1_100):
+                self.parts[str(number)] = number
+            self.parts.clear()  # the only field, so there is no warning
+
+    expected = [f"set parts/{number}" for number in range(1_100)]
+    assert durable.run(Bin("tea").fill).journal == [*expected, "clear"]
+
+
 def test_journal_has_the_words_of_an_object(durable: Durable) -> None:
     answers = list[str]()
 
@@ -76,7 +92,8 @@ def test_journal_has_the_words_of_an_object(durable: Durable) -> None:
 
     durable.serve(desk, Shelf)
     listener = durable.start(listen)
-    run = durable.run(Shelf("tea").tidy, answers[0])
+    with pytest.warns(RuntimeWarning, match=r"deletes all state of Shelf, including left\. "):
+        run = durable.run(Shelf("tea").tidy, answers[0])
     assert (run.result, listener.result) == (None, "!")
     assert run.journal == [
         "get left",
