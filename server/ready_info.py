@@ -1,7 +1,6 @@
 """Reports that a node has finished starting, both in the log and to the code that started it."""
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -10,9 +9,6 @@ from perdure.admin.metrics.listener_statistics import Listener
 from perdure.core import structured_logging
 from perdure.node.access.port_auth import PortAuthenticators
 from perdure.node.runtime.base import Runtime
-
-if TYPE_CHECKING:
-    pass
 
 log = structured_logging.logger("node")
 
