@@ -213,7 +213,7 @@ class ControlPlane:
                 f"{name} is {self.detector.state(to).value}: choose a replica that is alive"
             )
         if self.detector.clocks.is_wrong(to):
-            raise MembershipRefused(f"the clock of {name} is wrong: fix it first")
+            raise MembershipRefused(f"the clock on {name} is wrong: fix it first")
         self.transport.send(opened.writer.node, HandOver(partition, to, opened.epoch))
 
     async def start(self) -> None:
@@ -369,8 +369,8 @@ class ControlPlane:
     def _on_replaced(self, by: Writer) -> None:
         me = self.detector.me
         failure = NodeReplaced(
-            f"a later process (generation {by.generation}) runs as node {me.node}: this process "
-            f"(generation {me.generation}) stops"
+            f"a newer process (generation {by.generation}) is running as node {me.node}, so this "
+            f"process (generation {me.generation}) is stopping"
         )
         self._ports.supervisor.fail(failure)
 

@@ -356,7 +356,7 @@ class PartitionLeaderships:
         def on_claimed(epoch: int) -> None:
             self._perform(slot, slot.core.on_claimed(epoch))
             if (objection := slot.core.check_claim(self._now())) is not None:
-                raise PartitionUnavailable(f"the claim of epoch {epoch} is given up: {objection}")
+                raise PartitionUnavailable(f"abandoned the claim to epoch {epoch}: {objection}")
 
         try:
             epoch = await slot.replica.take_over(seen_epoch, reason, on_claimed)

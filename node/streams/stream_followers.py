@@ -147,7 +147,7 @@ class StreamFollowers:
         """
         follower = self._followers.get(request.follower)
         if follower is None:
-            raise NotFound(f"{request.follower} follows no streams of this partition")
+            raise NotFound(f"{request.follower} follows no streams in this partition")
         follower.is_notified = False
         if request.feed != self._feed or request.after:
             return self._list(follower.followed, request)
