@@ -15,7 +15,7 @@ _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}", re.ASCII)
 
 
 def check_name(name: str) -> None:
-    """Validates an entry's name, which must be safe to use in a URL path.
+    """Validates the name of a hook or webhook, which must be safe to use in a URL path.
 
     Raises:
         Unprocessable: the name is too long or contains invalid characters.
@@ -27,10 +27,13 @@ def check_name(name: str) -> None:
 
 
 def with_entry(entries: Mapping[str, E], name: str, entry: E, count_max: int) -> dict[str, E]:
-    """Returns a copy with an entry added or replaced. An unchanged entry keeps its timestamp.
+    """Returns a copy of ``entries`` with the named hook or webhook added or replaced.
+
+    If only the modification time differs, the existing entry is kept, so repeating a request
+    changes nothing.
 
     Raises:
-        Unprocessable: there are too many entries.
+        Unprocessable: the name is new, and there are already ``count_max`` entries.
     """
     known = entries.get(name)
     if known is None and len(entries) >= count_max:

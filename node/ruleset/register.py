@@ -1,4 +1,7 @@
-"""The ``book`` register, which stores the cluster rules and the cluster's signing key."""
+"""The format of the cluster rules and the cluster's signing key in the metadata store.
+
+Both are kept in one register (a versioned value that is updated atomically), named ``book``.
+"""
 
 from functools import cached_property
 

@@ -53,7 +53,11 @@ def parse_pattern(text: str) -> str:
 
 
 def version_of_rule(pattern: str, rule: Rule) -> int:
-    """Returns the minimum apply version required by the rule's features."""
+    """Returns the apply version that the cluster must have reached before it can use a rule.
+
+    Shared pools, rates, queue limits, weights and idle times require a later version of the state
+    machine than plain concurrency limits do.
+    """
     is_plain = (rule.rate, rule.queue, rule.weight, rule.idle_ms) == (None, None, 1, None)
     return FLOW_CONTROL if is_plain and not pattern.startswith("@") else SHARED_POOLS
 

@@ -1,7 +1,8 @@
-"""Reads, updates and watches the register that holds the cluster rules.
+"""Reads, updates and watches the cluster rules in the metadata store.
 
-``apply`` can't read the register, because replicas would diverge. Instead, each leader listens to
-this store and appends the changes to its partition's log.
+A partition's state machine must not read the rules from here: its replicas would see a change at
+different points in the log, and diverge. Instead, each leader listens to this store and appends the
+changes to its partition's log.
 """
 
 import asyncio

@@ -1,1 +1,1 @@
-"""Connects a node's partitions to their log, on a single node or in a cluster."""
+"""Assembles and runs a node's log, tables and partitions, either standalone or in a cluster."""

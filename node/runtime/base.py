@@ -85,7 +85,7 @@ class Runtime(ABC):
     @property
     @abstractmethod
     def metas(self) -> Mapping[int, PartitionMeta]:
-        """The latest known value of each partition's register."""
+        """The latest known metadata of each partition, such as its replicas and log segments."""
 
     def as_cluster(self) -> "ClusterRuntime | None":
         """Returns this runtime if the node is part of a cluster, or None on a single node."""
@@ -114,14 +114,20 @@ class Runtime(ABC):
         return self.is_disk_full or self.writer.is_stuck(OWN_DISK_LAG_MS_MAX)
 
     def on_catalogue_change(self) -> None:
-        """Retries attempts that failed because their deployment was missing from the registry."""
+        """Notifies the partitions that the registered deployments have changed.
+
+        This retries any attempts that failed because their deployment wasn't known yet.
+        """
         for local in self.partitions:
             local.leader.invoker.on_catalogue_change()
             local.leader.delay_scan.start()
         self._factory.on_catalogue_change()
 
     def on_workers_changed(self, host: str, count: int) -> None:
-        """Records the number of connected workers for a program version, and notifies invokers."""
+        """Records that ``count`` workers are now connected for the program version ``host``.
+
+        Each partition's invoker is notified, since attempts may be waiting for such a worker.
+        """
         self._factory.on_workers_changed(host, count)
         for local in self.partitions:
             local.leader.invoker.on_catalogue_change()
@@ -130,7 +136,7 @@ class Runtime(ABC):
     def _route_message(
         self, source: PartitionId, target: int, sequence: int, message: Outgoing
     ) -> int:
-        """Delivers an outbox message to the leader of the ``target`` partition."""
+        """Delivers a message from the ``source`` partition to the ``target`` partition's leader."""
 
     @abstractmethod
     def _route_applied(self, target: PartitionId, source: int, sequence: int) -> None:

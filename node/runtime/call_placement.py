@@ -1,4 +1,7 @@
-"""Load-aware placement of clients' keyless calls, which can run in any partition.
+"""Load-aware placement of client calls that have no key, and so can run in any partition.
+
+Each service has a fixed number of buckets, and each bucket maps to a partition. Placing a call
+means choosing its bucket.
 
 A node prefers the partitions that it leads, which saves forwarding the call. Consecutive calls go
 to the same partition so that they share log batches and flushes. While the node is busier than its
@@ -80,7 +83,11 @@ class CallPlacement:
             self._placed = min(self._placed + _MORE, _SHARES)
 
     def choose_partition_key(self, service: str, bucket: int) -> int:
-        """Returns a call's partition key, given a randomly chosen ``bucket`` of its service."""
+        """Returns the partition key for a new call, preferring partitions that this node leads.
+
+        ``bucket`` is one of the service's buckets, picked at random by the caller. It is used
+        unchanged if the node leads no suitable partition, or is too busy to keep this call.
+        """
         if bucket % _SHARES < self._placed:
             buckets = self._buckets.get(service) or self._list_buckets(service)
             partition = self._partition
@@ -112,7 +119,7 @@ class CallPlacement:
         return advice
 
     def _find_next(self, buckets: dict[PartitionId, list[int]]) -> PartitionId | None:
-        """Picks the next locally led partition that has buckets, in round-robin order."""
+        """Returns the next partition in ``buckets`` that this node leads, in round-robin order."""
         for number in range(self._cursor, self._cursor + self._count):
             partition = PartitionId(number % self._count)
             if partition in buckets and self._leads(partition):

@@ -15,9 +15,10 @@ _CROWD_SHARE = 4  # A partition is crowded once this fraction (1/n) of its slots
 
 
 class ChildPlacement:
-    """Chooses a partition for each keyless call made by one partition's handlers.
+    """Chooses where to run the calls to unkeyed services made by handlers in ``partition``.
 
-    ``load`` returns the number of running or queued invocations, and the total ever started.
+    ``load`` returns two counts for that partition: the invocations that are running or queued now,
+    and the total started so far.
     """
 
     def __init__(
@@ -36,7 +37,11 @@ class ChildPlacement:
         self._keys = dict[str, tuple[int, ...]]()
 
     def choose_partition_key(self, service: str, bucket: int) -> int:
-        """Returns a call's partition key, given a randomly chosen ``bucket`` of its service."""
+        """Returns the partition key for a new call, preferring the calling handler's partition.
+
+        ``bucket`` is one of the service's buckets, picked at random. It is used unchanged if this
+        partition is crowded or owns none of those buckets.
+        """
         running, begun = self._load()
         # Calls show up in the load only once they start, so count them separately until then.
         if begun != self._begun:

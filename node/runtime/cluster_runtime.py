@@ -348,10 +348,11 @@ class ClusterRuntime(Runtime):
         return self.plane.detector.state(NodeId(node)) is NodeState.DEAD
 
     def older_nodes(self, version: int) -> list[str]:
-        """Returns the names of the members that don't support the given apply version.
+        """Returns the names of the nodes that don't support the given apply version.
 
-        Until a member has sent a report, the release recorded in its register is used. Reports are
-        missing just after this node starts, and never arrive from members that are down.
+        Nodes report the version that they support through gossip. No report is available just after
+        this node starts, or for a node that is down. In that case, the version is taken from the
+        upgrade hold if there is one, or else from the release recorded in that node's metadata.
         """
         nodes, report_of = self.plane.membership.nodes, self.plane.detector.report_of
 
@@ -363,7 +364,7 @@ class ClusterRuntime(Runtime):
         return [nodes[n].name for n in self.plane.membership.members() if latest(n) < version]
 
     def blocked_takeovers(self) -> dict[int, Wait]:
-        """Maps each partition with a blocked takeover to the reason for the wait."""
+        """Returns the partitions that this node is blocked from taking over, and the reasons."""
         return {
             partition: replica.takeover_wait
             for partition, replica in self._replicas.items()
@@ -415,19 +416,25 @@ class ClusterRuntime(Runtime):
             self.gateway.on_leader_changed(PartitionId(partition))
 
     def _first_lsn(self, partition: int) -> int:
-        """Returns the first LSN in the partition's chain. Replicas may have trimmed further."""
+        """Returns the LSN at which the partition's log starts, according to its metadata.
+
+        This is a lower bound, because individual replicas may have trimmed more records.
+        """
         meta = self.plane.membership.partitions[partition]
         return meta.chain[0].base_lsn if meta.chain else meta.trim_lsn
 
     def _table_holders(self, partition: int) -> list[NodeId]:
-        """Returns the other replicas of the partition, with the leader first."""
+        """Returns the nodes from which the partition's tables can be downloaded, leader first."""
         leader = self.leader_of(PartitionId(partition))
         replicas = self.plane.membership.partitions[partition].replicas.current
         others = [node for node in replicas if node != self.identity.node_id]
         return sorted(others, key=lambda node: node != leader)
 
     def is_replica(self, partition: int) -> bool:
-        """Returns whether this node follows or leads a partition, or True if that is unknown."""
+        """Returns whether this node is assigned to the partition, or still follows or leads it.
+
+        To be safe, this also returns True if the partition's replicas aren't known yet.
+        """
         meta = self.plane.membership.partitions.get(partition)
         if meta is None or not meta.replicas.current:
             return True
@@ -551,9 +558,9 @@ class _PartitionDisks:
         self._plane = plane
 
     def lacks_copies(self, partition: int) -> bool:
-        """Returns whether the open segment has lost too many disks to form a write quorum.
+        """Returns whether the log's current segment has too few disks left for a write quorum.
 
-        A takeover must not wait for disks that are permanently lost.
+        Only permanently lost disks count as missing. A new leader must not wait for them to return.
         """
         membership = self._plane.membership
         opened = segment_chain.open_segment(membership.partitions[partition])
@@ -563,10 +570,11 @@ class _PartitionDisks:
         return not opened.rule.is_write_quorum(left)
 
     def has_only_tables(self, partition: int, lsn: int, holders: tuple[Member, ...]) -> bool:
-        """Returns whether a record survives only in other replicas' tables, and not in any log.
+        """Returns whether the record at ``lsn`` is lost from the log, but applied on some replica.
 
-        ``holders`` are the currently unreadable disks that may store the record. When disks fail
-        one after another, each may take with it the last copy of records applied long ago.
+        If so, the only way to catch up is to copy that replica's tables. This can happen when disks
+        fail one after another, taking with them every copy of a record that was applied long ago.
+        ``holders`` are the currently unreadable disks that may store the record.
         """
         plane = self._plane
         nodes = plane.membership.nodes

@@ -49,7 +49,7 @@ class CompactorStatistics(msgspec.Struct, frozen=True):
     running: CompactionProgress | None = None
     # Partitions that are queued because a compaction was explicitly requested.
     requested: tuple[int, ...] = ()
-    # The reason for each partition that can't be compacted.
+    # The error message for each partition that can't be compacted.
     failing: Mapping[int, str] = {}
 
 
@@ -102,7 +102,10 @@ class Compactor:
         }
 
     def request_rewrite(self, partitions: Iterable[PartitionId]) -> None:
-        """Requests a row-by-row rewrite, which leaves no trace of deleted rows."""
+        """Requests a compaction of the given partitions that rewrites their tables row by row.
+
+        Unlike an ordinary compaction, this leaves no trace of deleted rows in the file.
+        """
         self.rewrites.update(each for each in partitions if each in self._tables)
         self._requested |= self.rewrites
 

@@ -53,9 +53,11 @@ class DiskStatistics(msgspec.Struct, frozen=True):
 
 
 class DiskSpace:
-    """Checks free space every second and after each flush. Does nothing for in-memory tables.
+    """Monitors free disk space, rejects new work when it runs low, and starts compactions.
 
-    ``is_cluster_full`` returns whether too few nodes in the cluster have space for new work.
+    Space is measured every second and after each flush, unless the tables are in memory. New work
+    is also rejected while ``is_cluster_full`` returns True, meaning that too few of the other nodes
+    have space for it.
     """
 
     def __init__(
@@ -81,7 +83,7 @@ class DiskSpace:
         self._check()
 
     def compact(self) -> None:
-        """Compacts all partitions in sequence, whether or not they are due."""
+        """Starts compacting every partition that has space to reclaim, even if it isn't due."""
         self.compactor.request()
         self._check()
 

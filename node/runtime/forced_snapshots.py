@@ -19,9 +19,10 @@ from perdure.node.snapshots.messages import ReplaceSnapshots, SnapshotsReplaced
 
 
 class ForcedSnapshots:
-    """The RPC client and server for ``ReplaceSnapshots``.
+    """Sends ``ReplaceSnapshots`` requests to the cluster's controller, and handles them there.
 
-    On the controller, ``replace_here`` is called to take the new snapshots.
+    The node that handles a request calls ``replace_here`` to take the new snapshots. Concurrent
+    requests share a single call.
     """
 
     def __init__(
@@ -36,7 +37,9 @@ class ForcedSnapshots:
         )
 
     async def replace(self) -> None:
-        """Asks the controller to replace the snapshots, or joins the round in progress.
+        """Asks the controller to replace the retained snapshots, and waits until it has finished.
+
+        If a replacement is already in progress, this waits for it instead of starting another.
 
         Raises:
             PerdureError: The controller is unreachable, or a snapshot failed.

@@ -26,5 +26,5 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def member(self) -> Member:
-        """The identity of this node's disk as a member of a nodeset."""
+        """The identity of this node's disk among the disks that store a replicated log."""
         return Member(NodeId(self.node_id), self.storage_uuid)

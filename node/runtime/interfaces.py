@@ -24,7 +24,7 @@ def _none_unsent(_: Route) -> int:
 
 
 class RuntimePorts(StoragePorts, frozen=True, kw_only=True):
-    """The runtime's external dependencies, all of which the simulator replaces."""
+    """The runtime's external dependencies, injected so that the simulator can replace them."""
 
     caller: DeploymentCaller
     # Returns the amount of request data that is waiting to be sent to a service.

@@ -51,7 +51,7 @@ async def find_confirmed(
 async def find_confirmed_holder(
     local: LocalPartition, digest: bytes, workflow: InvocationId | None
 ) -> InvocationId | None:
-    """Like ``find_confirmed``, but returns the invocation that holds a unique key."""
+    """Confirms this node's leadership, then returns the invocation holding a unique key, if any."""
     await local.leader.confirm()
     return find_holder(local.processor.store, digest, workflow)
 
@@ -64,9 +64,10 @@ def propose_once(
     on_lost: OnLost,
     is_awaited: bool = False,
 ) -> None:
-    """Proposes a command, reporting ``OutcomeUnknown`` only if the command may be in the log.
+    """Proposes a command to a leader on this node, without retrying.
 
-    After any other error, it is safe to retry on the next leader.
+    ``on_lost`` receives ``OutcomeUnknown`` if the command may have reached the log. After any other
+    error, it is safe to retry on the next leader.
 
     Raises:
         PerdureError: The command was not accepted. This is never an ``OutcomeUnknown``.
@@ -98,7 +99,7 @@ def not_found(invocation: InvocationId) -> NotFound:
 
 
 def is_repeatable(command: Command) -> bool:
-    """Returns whether a command is idempotent.
+    """Returns whether a command is idempotent, and so can be resent if its outcome is unknown.
 
     Numbered signals are idempotent, because duplicates are ignored. Named signals are delivered
     every time.
@@ -109,9 +110,10 @@ def is_repeatable(command: Command) -> bool:
 
 
 def make_repeatable(command: Command) -> Command:
-    """Returns the command with its retention extended, if necessary, to make retries safe.
+    """Makes an ``Invoke`` command safe to resend, by enforcing a minimum retention for its result.
 
-    If the result were deleted immediately, a retried command would run the invocation again.
+    If the result were deleted immediately, a resent command wouldn't be recognized as a duplicate
+    and would run the invocation again. Other commands are returned unchanged.
     """
     if not isinstance(command, Invoke):
         return command

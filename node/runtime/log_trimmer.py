@@ -60,7 +60,8 @@ class TrimmerPorts(msgspec.Struct, frozen=True, kw_only=True):
     # Returns the size of this node's log on disk.
     log_bytes: Callable[[], int]
     is_disk_full: Callable[[], bool]
-    # Returns whether an erasure is waiting for a partition's log, which shortens the trim delay.
+    # Returns whether a partition's log holds erased data that must be removed urgently. If so, the
+    # trim delay is shortened.
     is_urgent: Callable[[int], bool] = lambda _partition: False
 
 
@@ -137,9 +138,10 @@ class LogTrimmer:
             )
 
     def _policy(self) -> TrimPolicy:
-        """Returns the trim policy for the cluster's current size.
+        """Returns the configured trim policy, with ``copies_min`` set for the current cluster.
 
-        Without snapshots, a record must be in as many replicas' tables as the log had copies.
+        Without snapshots, trimming must not reduce redundancy, so the number of replicas that must
+        have flushed a record is the log's replication factor, capped at the intended replica count.
         """
         cluster = self._plane.membership.cluster
         assert cluster is not None  # known before any partition is led

@@ -107,7 +107,7 @@ class PartitionFactory:
         self.sources.on_catalogue_change()
 
     def on_workers_changed(self, host: str, count: int) -> None:
-        """Updates the limiters with the number of connected workers for a program version."""
+        """Tells the concurrency limiters how many workers serve the program version ``host``."""
         self._limiters.set_workers(host, count)
 
     def announcement(self, epoch: int) -> Announce:

@@ -52,7 +52,7 @@ log = logger("partition")
 
 
 class ReplicaObserver(Protocol):
-    """Receives a replica's events. Implemented by ``PartitionLeaderships``."""
+    """Is notified when a replica's state changes. Implemented by ``PartitionLeaderships``."""
 
     def on_bootstrapped(self, partition: int) -> None: ...
 
@@ -103,10 +103,11 @@ class ReplicaPorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PartitionReplica:
-    """Implements the ``Replica`` protocol from ``cluster/control/partition_leadership.py``.
+    """This node's replica of one partition, which acts as either a follower or the leader.
 
-    An instance lives as long as the process. If the node stops being a replica and later becomes
-    one again, the tables are still as this object left them.
+    It implements the ``Replica`` protocol from ``cluster/control/partition_leadership.py``. An
+    instance lives as long as the process, so it still knows the state of the tables if the node
+    stops being a replica and later becomes one again.
     """
 
     def __init__(self, parts: LocalPartition, ports: ReplicaPorts) -> None:
@@ -254,9 +255,10 @@ class PartitionReplica:
         )
 
     def replace_tables(self, sources: tuple[NodeId, ...], lsn: int) -> None:
-        """Replaces tables that had diverged at ``lsn`` with a copy from one of ``sources``.
+        """Starts replacing this follower's tables with a copy from one of the ``sources`` nodes.
 
-        This node must be a follower.
+        This repairs tables that were found to differ from those of the other replicas at ``lsn``.
+        It must not be called on the leader.
         """
         self._stop_following()
         self.digest = (0, 0)
@@ -269,13 +271,16 @@ class PartitionReplica:
         await self._download.discard()
 
     def trim(self, below_lsn: int) -> None:
-        """Trims this node's segment below ``below_lsn``, on all its replicas."""
+        """Deletes the records before ``below_lsn`` from every copy of the current log segment.
+
+        Does nothing unless this node is the leader.
+        """
         if self._log is not None:
             self._log.trim(below_lsn)
 
     @property
     def committed_lsn(self) -> int:
-        """Last committed LSN if this node leads, otherwise 0."""
+        """The LSN of the last committed record, or 0 if this node isn't the leader."""
         return self._log.committed_lsn - 1 if self._log is not None else 0
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""The RPC server through which other nodes reach locally led partitions."""
+"""The RPC server through which other nodes reach the partitions that this node leads."""
 
 import asyncio
 from collections.abc import Callable
@@ -49,11 +49,14 @@ from perdure.node.runtime.leader_requests import (
 )
 
 _Ticket = tuple[Writer, int]
-"""Identifies a watch by the waiting process and the ticket number that it chose."""
+"""Identifies a remote wait for a result: the waiting process, and a number unique within it."""
 
 
 class PartitionRpc:
-    """Handles the requests defined in ``node/partition/rpc_messages.py``."""
+    """Serves commands, invocation lookups and cross-partition messages sent by other nodes.
+
+    The request types are defined in ``node/partition/rpc_messages.py``.
+    """
 
     def __init__(self, partitions: list[LocalPartition], transport: Transport) -> None:
         self._partitions = {local.processor.partition: local for local in partitions}
@@ -207,7 +210,7 @@ class PartitionRpc:
         self._forget((peer.writer, message.ticket))
 
     def _on_session(self, peer: Peer, is_up: bool) -> None:
-        """Drops the watches left by a node's previous process when the node reconnects."""
+        """When a node reconnects after a restart, cancels its old process's waits for results."""
         if is_up:
             for ticket in [*self._watches]:
                 if ticket[0].node == peer.node and ticket[0] != peer.writer:

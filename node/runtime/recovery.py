@@ -51,7 +51,7 @@ class StoragePorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Recovery:
-    """Owns a single node's tables and log.
+    """Opens a standalone node's tables and log at startup, and owns them until ``close``.
 
     Call ``open`` to read them, then ``take_over`` to make the log writable.
     """
@@ -101,7 +101,9 @@ class Recovery:
         self.wal, self.frames_scanned, self.torn_at = opened.wal, opened.frames, opened.torn_at
 
     async def take_over(self) -> tuple[WalWriter, LogServer]:
-        """Claims every partition and opens its next segment. Returns the log writer and server.
+        """Makes the log writable by starting a new epoch and log segment for every partition.
+
+        Returns the log's writer and server.
 
         Raises:
             PerdureError: The data directory is unusable. Nothing but the epochs has been changed.
@@ -125,7 +127,7 @@ class Recovery:
         return writer, server
 
     def unapplied(self, partition: PartitionId) -> Iterator[Record]:
-        """Yields the records after a partition's durable LSN, in order.
+        """Yields, in order, the log records that a partition's flushed tables don't include yet.
 
         Raises:
             LogDamaged: A record is missing.

@@ -32,9 +32,10 @@ class ReadRegistry(Request[RegistryRead], frozen=True, tag=0x0421):
 
 
 class RegistryAnnouncements:
-    """The RPC client and server for ``ReadRegistry``.
+    """Makes the other nodes reload ``stores`` whenever this node changes one of them.
 
-    ``alive`` returns the cluster's live nodes.
+    It also serves the same ``ReadRegistry`` requests from those nodes. ``alive`` returns the
+    cluster's live nodes.
     """
 
     def __init__(

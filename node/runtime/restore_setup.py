@@ -41,11 +41,14 @@ def check_first_start(config: Config) -> None:
 
 
 def plan_restore(config: Config) -> tuple[Backup, Takeover]:
-    """Finds the snapshot set at ``cluster.restore-from``, and plans the destination's takeover.
+    """Finds and validates the backup named by ``cluster.restore-from``.
+
+    Returns the backup, and a plan for the restored cluster to take over the snapshot destination
+    from the cluster that it replaces.
 
     Raises:
-        NewerSnapshotsExist: The node's destination holds a newer set.
-        SnapshotNotFound, SnapshotDamaged, SnapshotForeign: The set is unusable.
+        NewerSnapshotsExist: The node's destination holds a newer snapshot set.
+        SnapshotNotFound, SnapshotDamaged, SnapshotForeign: The snapshot set is unusable.
     """
     cluster, url = config.cluster, config.snapshots.destination
     source = open_store(replace(config.snapshots, destination=cluster.restore_from))
@@ -72,7 +75,10 @@ def plan_restore(config: Config) -> tuple[Backup, Takeover]:
 
 
 def _command(config: Config) -> str:
-    """Returns a restore command that works without the node's configuration."""
+    """Returns a ``perdure snapshots restore`` command line to suggest in an error message.
+
+    The relevant settings are spelled out, so it works without the node's configuration file.
+    """
     snapshots = config.snapshots
     settings = {
         "cluster-name": config.cluster_name != Config().cluster_name and config.cluster_name,

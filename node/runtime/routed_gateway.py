@@ -109,7 +109,7 @@ class _Awaited(NamedTuple):
 
 
 class RoutedGateway:
-    """Implements ``Gateway`` for all partitions of a cluster."""
+    """A ``Gateway`` that forwards each request to whichever node leads its partition."""
 
     def __init__(
         self,
@@ -134,7 +134,7 @@ class RoutedGateway:
         self._tasks = TaskSet()
         self._early_results: dict[InvocationId, Result] = {}  # received along with the outcome
         self._leader_changes: dict[PartitionId, asyncio.Future[None]] = {}  # set on a new leader
-        # only retryable ones
+        # Remote requests in flight that are safe to interrupt and retry if the leader changes.
         self._requests: dict[asyncio.Timeout, tuple[PartitionId, NodeId]] = {}
         self._sent: dict[int, _Sent] = {}
         self._promised: dict[InvocationId, tuple[NodeId, int]] = {}  # pushes: leader and ticket
@@ -307,9 +307,10 @@ class RoutedGateway:
         on_lost: OnLost,
         is_awaited: bool,
     ) -> bool:
-        """The fast path for remote proposals, which uses callbacks instead of a task.
+        """Tries to send a command to a remote leader without the overhead of creating a task.
 
-        Returns False if the caller must use ``_propose`` instead. Retries also use ``_propose``.
+        Returns False, having sent nothing, unless the command is idempotent and the leader is
+        connected and keeping up. The caller must then use ``_propose``, which also handles retries.
         """
         partition = partition_of(partition_key, self._count)
         node = self._leaders.leader_of(partition)
@@ -545,7 +546,12 @@ class RoutedGateway:
         *,
         may_repeat: bool,
     ) -> T:
-        """Calls the partition's leader on this or another node, and retries until the timeout."""
+        """Runs a request on the partition's leader, and returns the result.
+
+        This awaits ``call_local`` if this node is the leader, and ``call_node`` otherwise.
+        Transient failures are retried with backoff for ``ROUTE_TIMEOUT_MS``. A request that may
+        already have taken effect is retried only if ``may_repeat`` is true.
+        """
         pause_ms = ROUTE_RETRY_MS_INITIAL
         deadline = self._loop.time() + ROUTE_TIMEOUT_MS / 1000
         while True:

@@ -51,10 +51,13 @@ _OTHERS_WAIT_S = 10.0
 
 
 async def schedule_scrub(gateway: Gateway, delay_ms: int | None) -> None:
-    """Appends ``ScheduleScrub`` to the log of every partition.
+    """Asks every partition to scrub erased data from its files within ``delay_ms``.
+
+    If ``delay_ms`` is None, no scrub is requested. The appended record then only serves to make
+    idle partitions eligible for another snapshot.
 
     Raises:
-        PerdureError: Some partitions may lack the record.
+        PerdureError: An append failed, so only some partitions may have received the request.
     """
     count = gateway.partition_count
     keys = (first_partition_key(partition, count) for partition in range(count))
@@ -62,7 +65,10 @@ async def schedule_scrub(gateway: Gateway, delay_ms: int | None) -> None:
 
 
 class Scrubber:
-    """Runs the pending scrubs for one node."""
+    """Removes erased data from this node's tables, log and snapshots as scrubs become due.
+
+    Progress is saved in the data directory, so finished scrubs aren't repeated after a restart.
+    """
 
     def __init__(
         self,
@@ -70,7 +76,7 @@ class Scrubber:
         snapshots: "SnapshotScheduler | None",
         supervisor: Supervisor,
     ) -> None:
-        # The reason for each target that isn't making progress.
+        # Why scrubbing is stuck, for each target that isn't making progress.
         self.failing: dict[ScrubTarget, str] = {}
         # The start time of each running scrub.
         self.began_ms: dict[ScrubTarget, int] = {}
@@ -142,7 +148,7 @@ class Scrubber:
         return scrubs
 
     def pending(self, scrub_target: ScrubTarget) -> list[Scrub]:
-        """Returns a target's unfinished scrubs, including those that aren't due yet."""
+        """Returns the unfinished scrubs of the tables, log or snapshots, whether due or not."""
         done = self._scrubbed[scrub_target]
         return [scrub for each, scrub in self.scrubs().items() if scrub.lsn > done.get(each, 0)]
 
@@ -285,7 +291,7 @@ class Scrubber:
     async def _renew_snapshots(
         self, scrub_target: ScrubTarget, is_gone: Callable[[], Awaitable[bool]], pause_s: float
     ) -> None:
-        """Causes the retained snapshots to be replaced until ``is_gone`` returns True.
+        """Cycles out old snapshots until ``is_gone`` reports that the erased data is gone.
 
         An ordinary scrub waits for the scheduled snapshots. Those skip idle partitions, so it
         periodically appends a record to every partition's log.

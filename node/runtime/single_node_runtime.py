@@ -120,7 +120,7 @@ class SingleNodeRuntime(Runtime):
 
     @property
     def metas(self) -> Mapping[int, PartitionMeta]:
-        """Each partition's chain, as this node wrote it to the partition's register."""
+        """Each partition's metadata, including its log segments, as written at startup."""
         return self._recovery.chains
 
     def statistics(self) -> RuntimeStatistics:

@@ -1,4 +1,4 @@
-"""Sets up a node's snapshots from its configuration: destination, writer, schedule and source."""
+"""Sets up a node to take snapshots and to load tables from them, based on its configuration."""
 
 import asyncio
 from collections.abc import Callable, Iterator
@@ -67,7 +67,9 @@ _WITH_SNAPSHOTS = (DurabilityMode.SNAPSHOT, DurabilityMode.BALANCED, DurabilityM
 
 
 def open_store(config: SnapshotsConfig) -> SealedStore | None:
-    """Returns the destination's object store, or None if none is set. Sends no requests.
+    """Returns a client for the object store at ``snapshots.destination``, or None if it is unset.
+
+    The client encrypts snapshots if a key file is configured. Creating it sends no requests.
 
     Raises:
         InvalidConfiguration: The encryption keys can't be read.
@@ -131,7 +133,11 @@ class SnapshotContext(msgspec.Struct, frozen=True):
 async def open_snapshots(
     config: Config, metadata: MetadataStore, context: SnapshotContext
 ) -> "NodeSnapshots":
-    """Sets up snapshots without taking any. Call this before opening the partitions."""
+    """Creates the node's snapshot subsystem, without starting it.
+
+    Call this before opening the partitions. On the first startup after a restore, it also takes
+    over the snapshot destination from the original cluster.
+    """
     origin = await retry_until_available(
         lambda: read_origin(metadata),
         "the origin of the cluster",
@@ -164,9 +170,10 @@ async def wait_for_store(job: Callable[[], T], destination: str | None) -> T:
 async def _take_over_destination(
     config: Config, metadata: MetadataStore, context: SnapshotContext
 ) -> bool:
-    """Starts a new generation at the snapshot destination, on the first startup after a restore.
+    """Claims the snapshot destination for a restored cluster, on its first startup.
 
-    Returns True only if this step was skipped because the restored node is read-only.
+    This starts a new generation, which keeps new snapshots apart from the original cluster's.
+    Returns True if that was postponed because the node is read-only, and False in all other cases.
     """
     url = config.snapshots.destination
     stored = await metadata.get(TAKEOVER_KEY) if url is not None else None

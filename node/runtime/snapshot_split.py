@@ -153,7 +153,7 @@ def _check_space(target: SplitTarget, manifests: list[Manifest]) -> None:
 
 
 class _Job:
-    """Performs a single split, keeping its temporary files in ``folder``."""
+    """The working state of one ``split_set`` call, with its temporary files in ``folder``."""
 
     def __init__(
         self,
@@ -208,7 +208,7 @@ class _Job:
                 _flush(store)
 
     def split(self, parent: int) -> list[SetMember]:
-        """Splits a partition, uploads its children, and deletes the local files."""
+        """Divides an old partition into new ones, uploads them, and deletes the local files."""
         count = self._target.partition_count
         with closing(LmdbStore(self._parent(parent))) as tables:
             split = Split(

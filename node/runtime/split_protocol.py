@@ -1,7 +1,8 @@
-"""A node's side of the in-place split protocol. See ``node/snapshots/DESIGN.md``.
+"""Each node's part in ``perdure cluster split``, which increases the partition count in place.
 
-Nodes coordinate only through the ``split`` register. A node reads it before it joins, and restarts
-whenever the split moves to another phase.
+Nodes coordinate only through the ``split`` register in the metadata store. A node reads it before
+it joins the cluster, and restarts whenever the split moves to another phase. See
+``node/snapshots/DESIGN.md``.
 """
 
 import asyncio
@@ -45,22 +46,23 @@ class SplitSteps(Protocol):
     """A split's operations on local files and the snapshot destination. All are idempotent."""
 
     async def split(self, final: SnapshotSet, partitions: int, progress: Progress) -> SnapshotSet:
-        """Splits the ``final`` snapshot set into the given number of partitions.
+        """Splits ``final``, the last snapshot set of the old partitions, and returns the new set.
 
-        The new set is stored in a generation that hasn't started yet.
+        The new set is stored in a separate generation (a folder at the snapshot destination), which
+        stays inactive until ``start_generation`` is called.
         """
         ...
 
     async def stage(self, id: str, document: SnapshotSet, progress: Progress) -> None:
-        """Stages the replacement for this node's data, without modifying the current data."""
+        """Prepares this node's post-split data in a staging folder, leaving live data untouched."""
         ...
 
     async def verify(self, document: SnapshotSet, progress: Progress) -> None:
-        """Checks that the whole set can be read."""
+        """Checks that every snapshot in the new set can be read back from the object store."""
         ...
 
     async def start_generation(self, document: SnapshotSet) -> None:
-        """Starts the snapshot set's generation, making it the newest at the destination."""
+        """Activates the generation that holds the new set, so that future snapshots go there."""
         ...
 
     def settle(self, committed_id: str) -> None:
@@ -82,7 +84,11 @@ async def read_members(registers: Registers) -> list[str]:
 
 
 class SplitParticipant:
-    """Performs this node's part of a split, for the phase in which the process started."""
+    """Performs this node's part of a partition split.
+
+    Call ``before_joining`` during startup, and ``run`` once the node is up. ``run`` returns when a
+    split begins or changes phase, and the node must then restart.
+    """
 
     def __init__(self, name: str, registers: Registers, steps: SplitSteps) -> None:
         self._name = name
@@ -93,7 +99,7 @@ class SplitParticipant:
 
     @property
     def is_paused(self) -> bool:
-        """True if this process must be read-only."""
+        """True if the node started in a split's pausing phase, and so must run read-only."""
         return self._started_in is not None
 
     async def before_joining(self, show: Progress) -> None:
@@ -109,7 +115,11 @@ class SplitParticipant:
             await asyncio.sleep(_POLL_S)
 
     async def run(self, take_set: TakeSet | None) -> None:
-        """Watches the ``split`` register, and returns when the node has to restart."""
+        """Waits until a split begins or changes phase, at which point the node has to restart.
+
+        Meanwhile, if this node coordinates a split in the pausing phase, it calls ``take_set`` to
+        snapshot the old partitions, and splits the result.
+        """
         changed = asyncio.Event()
         unwatch = self._registers.watch(SPLIT_KEY, lambda _: changed.set())
         try:
@@ -151,7 +161,10 @@ class SplitParticipant:
     async def _advance(
         self, state: SplitState, step: Callable[[Progress], Coroutine[Any, Any, None]]
     ) -> None:
-        """Runs the coordinator's step once all nodes are ready, or cancels a stalled split."""
+        """Runs ``step`` if this node is the coordinator and all nodes are ready.
+
+        Otherwise, it cancels the split if no node has made progress within the split's timeout.
+        """
         awaited = edits.awaited_nodes(state, await read_members(self._registers))
         if not awaited and state.coordinator == self._name:
             await self._work(state, step)
@@ -233,9 +246,10 @@ class SplitParticipant:
     async def _edit(
         self, state: SplitState, change: Callable[[SplitState], SplitState | None]
     ) -> bool:
-        """Applies ``change`` to the ``split`` register if its ID and phase still match ``state``.
+        """Applies ``change`` to the stored split state, unless the split has moved on.
 
-        Returns whether they also match after the edit.
+        The split has moved on if its ID or phase differs from that in ``state``. Returns False in
+        that case, or if ``change`` itself ends the phase.
         """
         stage = stage_of(state)
         edited = await edit_register(

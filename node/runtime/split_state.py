@@ -63,10 +63,13 @@ def stage_of(state: SplitState | None) -> Stage | None:
 
 
 def begin(known: SplitState | None, proposed: SplitState) -> SplitState | None:
-    """Starts a split, unless an equivalent one is in progress.
+    """Returns the initial state of the ``proposed`` split, given the stored state ``known``.
+
+    Returns None if the request is redundant: the same split is under way or has ended, or an
+    earlier split already produced that many partitions.
 
     Raises:
-        MembershipRefused: A split into another number of partitions is in progress.
+        MembershipRefused: A split into a different number of partitions is in progress.
     """
     if known is None:
         return proposed
@@ -84,7 +87,10 @@ def begin(known: SplitState | None, proposed: SplitState) -> SplitState | None:
 
 
 def mark_ready(state: SplitState, node: str) -> SplitState | None:
-    """Records that a node has restarted in the current phase."""
+    """Records that a node has restarted and is ready for the current phase to proceed.
+
+    If the coordinator has restarted too many times while pausing, the split is cancelled instead.
+    """
     starts = state.coordinator_starts
     if node == state.coordinator and state.phase is Phase.PAUSING:
         starts += 1
@@ -99,7 +105,7 @@ def report(state: SplitState, progress: str) -> SplitState:
 
 
 def switch(state: SplitState, document: SnapshotSet) -> SplitState:
-    """Enters the switching phase, in which all nodes leave their old partitions.
+    """Enters the switching phase, in which nodes close the old partitions and stage the new ones.
 
     ``document`` is the snapshot set that contains the new partitions.
     """

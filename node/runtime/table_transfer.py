@@ -83,10 +83,10 @@ class TableServer:
 
 
 class TableDownload:
-    """Downloads a replica's tables when the log no longer reaches back to its applied LSN.
+    """Downloads fresh tables for a replica that can't catch up from the log, or has diverged.
 
-    An instance lives as long as the process. An interrupted download stays required until one
-    succeeds, because records must never be applied to incomplete tables.
+    An instance lives as long as the process. After an interrupted download, ``is_required`` remains
+    true until another succeeds, because records must never be applied to incomplete tables.
 
     Args:
         table_holders: Returns the other nodes that store a partition's tables.
@@ -113,7 +113,7 @@ class TableDownload:
         self._lock = asyncio.Lock()  # a cancelled download may still run for a moment
 
     def require(self, first_lsn: int) -> None:
-        """Marks a download as required if the tables need records before ``first_lsn``.
+        """Marks a download as required if the next record to apply has already been trimmed.
 
         ``first_lsn`` is the oldest LSN still in the log.
         """
@@ -166,7 +166,8 @@ class TableDownload:
     async def start_over(self, empty_file: Callable[[], bool]) -> None:
         """Resets damaged tables to empty, and clears the processor's halted state.
 
-        ``empty_file`` returns False while the damaged file is still in use.
+        ``empty_file`` is called to replace the damaged file with an empty one. It returns False
+        while the file is still in use, and is retried until it succeeds.
         """
         store = self._processor.store
         async with self._quiet():

@@ -1,9 +1,10 @@
-"""Puts an upgrade on hold, so that the previous release can still open the data.
+"""Puts an upgrade on hold, so that it can still be rolled back to the previous release.
 
-All irreversible changes are gated on the apply version, which increases only once every node
-announces a newer one. During a hold, nodes keep announcing the previous release's version. The
-``hold-upgrade`` setting stores the hold in a register, and only ``finalize`` clears it, so
-restarting a node without the setting can't end the hold by accident.
+All irreversible changes are gated on the apply version (the version of the partitions' state
+machine), which increases only once every node announces a newer one. During a hold, nodes keep
+announcing the previous release's version. The ``hold-upgrade`` setting saves the hold in the
+metadata store, and only ``finalize`` clears it, so restarting a node without the setting can't end
+the hold by accident.
 """
 
 from collections.abc import Callable, Iterable
@@ -58,7 +59,10 @@ class UpgradeHold(WatchedRegister[_Hold]):
         return self.held_version or self._known
 
     def check(self, version: int, feature: str) -> None:
-        """Raises ``NotImplementedHere`` if ``feature`` needs a version above the held one."""
+        """Raises ``NotImplementedHere`` if a hold keeps the apply version below ``version``.
+
+        ``feature`` names what needs that version in the error message, such as "schedules".
+        """
         if 0 < self.held_version < version:
             raise NotImplementedHere(
                 f"{feature} are unavailable while the upgrade to release {VERSIONS[version]} is "
@@ -89,9 +93,9 @@ class UpgradeHold(WatchedRegister[_Hold]):
 
 
 def oldest_version(nodes: Iterable[NodeMeta], known: int) -> int:
-    """Returns the lowest apply version among the releases that the members last ran.
+    """Returns the apply version of the oldest release in use among ``nodes``.
 
-    Returns ``known`` if there are no members.
+    Removed nodes are ignored. If no others remain, this returns ``known``.
     """
     releases = (node.software for node in nodes if not node.is_removed)
     return min(map(version_of_release, releases), default=known)

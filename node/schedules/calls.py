@@ -1,6 +1,7 @@
-"""Builds the call for each run of a schedule.
+"""Builds the handler call for each run of a schedule.
 
-Calls are resolved on the leader rather than in ``apply``, because the registry isn't in the log.
+The leader resolves the handler before proposing the call. The state machine can't do that
+deterministically, because the service registry isn't part of the log.
 """
 
 from collections.abc import Callable
@@ -35,7 +36,9 @@ class RunCalls:
         self._entropy = entropy
 
     def make(self, name: str, row: Schedule, planned_ms: int) -> Invoke:
-        """Returns the command for a run. The same run always gets the same invocation ID.
+        """Returns the command that starts the named schedule's run for the time ``planned_ms``.
+
+        The same run always gets the same invocation ID.
 
         Raises:
             NotFound, BadRequest: the handler isn't registered, or the call is not valid for it.

@@ -20,7 +20,7 @@ RUN_STATUSES: dict[int, RunStatusName] = {
     RunStatus.CANCELED: "canceled",
 }
 PAUSED_BY = "paused by "
-"""The prefix that distinguishes a deliberate pause's reason from an error."""
+"""Prefixes the pause reason if a schedule was paused on request, rather than after an error."""
 CauseName = Literal["plan", "trigger", "backfill"]
 CAUSES: dict[int, CauseName] = {
     RunCause.PLAN: "plan",

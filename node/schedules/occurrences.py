@@ -51,7 +51,10 @@ class PlannedTimes(Protocol):
 
 
 class Timetable:
-    """The union of a schedule's planned times, minus its exclusions.
+    """The times at which a schedule runs, searchable forwards and backwards.
+
+    It combines the ``cron``, ``every`` and ``at`` fields, and leaves out times that match
+    ``except`` or fall outside the range set by ``from`` and ``until``.
 
     Raises:
         ValueError: ``times`` contains an invalid expression, or specifies no times.

@@ -16,7 +16,7 @@ SCHEDULE_LATE_MS = 10_000
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """The outcome of planning a schedule."""
+    """The result of ``decide``: which runs to start or record as missed, and when to wake next."""
 
     due: tuple[int, ...]
     missed: tuple[int, ...]
@@ -73,7 +73,10 @@ def needs_check(row: Schedule, now_ms: int) -> bool:
 
 
 def is_ahead(row: Schedule, now_ms: int) -> bool:
-    """Returns whether the schedule was last planned with a clock that was far ahead."""
+    """Returns whether the schedule has already handled run times that lie well in the future.
+
+    This happens when a clock that was far ahead is set back.
+    """
     return row.planned_until_ms > now_ms + CLOCK_BACK_MS_MAX
 
 
@@ -102,7 +105,11 @@ def _latest(
 def _divide(
     definition: Definition, due: list[int], late: list[int]
 ) -> tuple[tuple[int, ...], tuple[int, ...]]:
-    """Splits due times into runs and missed times, according to the catch-up policy."""
+    """Splits the ``due`` times into those to run and those to record as missed.
+
+    ``late`` gives the number of milliseconds by which each is overdue. Runs that are on time always
+    start. Late ones are added, newest first, as far as the schedule's catch-up policy allows.
+    """
     runs = [index for index, each in enumerate(late) if each <= SCHEDULE_LATE_MS]
     for index in reversed(range(len(due))):
         if len(runs) >= definition.catch_up_most or late[index] > definition.catch_up_ms:

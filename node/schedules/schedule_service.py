@@ -88,7 +88,7 @@ class TriggeredRun(msgspec.Struct, omit_defaults=True):
 
 
 class ScheduleService:
-    """Implements the service's handlers. The node's partitions must already be open."""
+    """Implements the handlers of ``perdure.Schedules``. The node's partitions must be open."""
 
     def __init__(self, changes: ScheduleChanges) -> None:
         self._changes = changes
