@@ -15,7 +15,10 @@ ExceptionClasses = type[BaseException] | tuple[type[BaseException], ...] | Union
 
 
 class Failure(NamedTuple):
-    """A terminal error in the form that the server stores. Metadata needs protocol version 6."""
+    """A serialized ``TerminalError``, as the server stores it.
+
+    ``metadata`` is only transmitted by version 6 and later of the service protocol.
+    """
 
     code: int
     message: str
@@ -70,7 +73,10 @@ class TerminalError(Exception):
             TerminalError._classes.setdefault(name, {})[cls.__module__] = cls
 
     def __getattr__(self, name: str) -> Any:
-        """Supplies defaults for subclasses that never call ``__init__``, such as dataclasses."""
+        """Supplies defaults for ``message``, ``code`` and ``metadata``.
+
+        Some subclasses, such as dataclasses, never call ``TerminalError.__init__`` to set them.
+        """
         if name not in COMMON_ATTRIBUTES:
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
         if name == "metadata":
@@ -250,9 +256,9 @@ class PauseForPeople(Exception):
 
 
 class NeedsCorrection(PauseForPeople):
-    """Raised for a problem that retrying can't fix, to pause the invocation.
+    """Pauses the invocation because of a problem that someone has to fix before a retry can work.
 
-    Clients that are waiting for its result receive ``InvocationPaused``.
+    Clients that are waiting for the invocation's result receive ``InvocationPaused``.
     """
 
 
@@ -333,7 +339,7 @@ class JournalMismatch(BaseException):
 
 
 class AttemptOver(BaseException):
-    """Unwinds a task that was still waiting when its attempt ended."""
+    """Raised in handler tasks that are still waiting when the attempt ends, to make them exit."""
 
 
 def identify_class(kind: type[BaseException]) -> str:
@@ -352,7 +358,10 @@ def text_of(error: BaseException) -> str:
 def _restore(
     kind: type[TerminalError], args: tuple[Any, ...], state: dict[str, Any]
 ) -> TerminalError:
-    """Rebuilds an error without calling its ``__init__``. Pickles refer to this by name."""
+    """Unpickles a ``TerminalError`` without calling its ``__init__``.
+
+    Existing pickles refer to this function by name, so it must not be renamed.
+    """
     error = kind.__new__(kind, *args)
     error._set(state)
     return error

@@ -42,10 +42,9 @@ def check_delay(delay: Duration | datetime) -> float | datetime:
 
 
 def check_duration(name: str, duration: object) -> None:
-    """Validates a duration.
+    """Raises ``TypeError`` unless ``duration`` is a non-negative number or ``timedelta``.
 
-    Raises:
-        TypeError: The value is negative or is not a duration.
+    ``name`` is the name of the option, for the error message.
     """
     if not to_seconds(name, duration) >= 0:
         raise TypeError(f"{name} can't be negative, but is {duration!r}")

@@ -1,4 +1,8 @@
-"""The logger for the SDK's own messages, which often quote text from callers."""
+"""The logger for the SDK's own messages.
+
+These messages often quote untrusted text from callers, so the logger escapes control characters to
+prevent log injection.
+"""
 
 import logging
 from functools import cache
@@ -47,7 +51,10 @@ log.addFilter(_escape_record)
 
 @cache
 def warn_unsupported(subject: str, options: str) -> None:
-    """Warns, once per subject, that the server is too old to support the given options."""
+    """Warns that ``subject``, such as a handler, uses options that the server is too old for.
+
+    The cache ensures that each distinct warning is logged only once.
+    """
     log.warning(
         "%s uses %s, which this server ignores. Use perdure 0.6.0 or later on every node",
         subject,

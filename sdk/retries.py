@@ -6,7 +6,10 @@ from perdure.sdk.errors import PauseForPeople, RetryLater
 from perdure.sdk.options import Duration, check_duration, to_exceptions, to_seconds
 
 TRIES_OF_MISTAKES = 3
-"""Attempts before a non-retryable error pauses. A truncated response can look like a bug."""
+"""The number of attempts after which an error not listed in ``Retry.on`` pauses the invocation.
+
+It is more than one because a transient fault, such as a truncated response, can look like a bug.
+"""
 _LONGEST_S_DEFAULT = 60.0
 _ALWAYS_RETRIED = (TimeoutError, RetryLater, PauseForPeople)
 
@@ -63,7 +66,10 @@ class Retry(msgspec.Struct, frozen=True, kw_only=True):
             raise ValueError(f"jitter must be between 0 and 1, not {self.jitter!r}")
 
     def is_mistake(self, error: BaseException) -> bool:
-        """Returns whether ``on`` makes an error non-retryable. Timeouts are always retryable."""
+        """Returns whether an error is treated as a bug, because ``on`` is set and doesn't list it.
+
+        ``TimeoutError``, ``RetryLater`` and ``PauseForPeople`` never count as bugs.
+        """
         return self.on != () and not isinstance(
             error, (*to_exceptions("on", self.on), *_ALWAYS_RETRIED)
         )

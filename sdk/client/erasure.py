@@ -53,7 +53,7 @@ async def erase(
     scope: str,
     **options: bool,
 ) -> Erasure:
-    """Implements ``Client.erase``."""
+    """Sends the admin API request for ``Client.erase``, and returns the server's report."""
     label = None
     if labels is not None:
         if len(labels) != 1:
@@ -67,7 +67,7 @@ async def erase(
 
 
 async def read_pending(admin: "Client") -> dict[str, datetime | None]:
-    """Implements ``Client.pending_erasure``."""
+    """Asks the server where erased data may still be on disk, for ``Client.pending_erasure``."""
     return msgspec.json.decode(await admin.request("GET", _PATH, b"", {}), type=_Files).pending
 
 

@@ -1,4 +1,8 @@
-"""Fetches inspection reports from the admin API, and formats them as text."""
+"""Fetches inspection reports from the admin API, and formats them as text.
+
+To inspect an invocation, a worker replays its journal without running any steps. The report shows
+the arguments of each step and call, and where the handler is waiting or has failed.
+"""
 
 from base64 import b64decode
 from collections.abc import Iterator
@@ -103,7 +107,10 @@ class InspectionResponse(msgspec.Struct):
 
 
 async def fetch_inspection(client: "Client", invocation: str, first: int, limit: int) -> Inspection:
-    """Implements ``Started.inspect``."""
+    """Requests one page of an invocation's inspection report, for ``Started.inspect``.
+
+    If the worker encoded the report with a payload codec, the client's codec decodes it.
+    """
     path = f"/perdure/invocations/{quote(invocation, safe='')}/inspect?from={first}&limit={limit}"
     try:
         reply = await client._admin().fetch("POST", path, b"", {}, wait_s=INSPECTION_WAIT_MS / 1000)
@@ -151,7 +158,10 @@ def _format(inspection: Inspection) -> Iterator[str]:
 
 
 def format_command(command: InspectedCommand) -> Iterator[str]:
-    """Formats a step or call as lines of text. The caller must escape them."""
+    """Yields lines that show a step's or call's name, source location and arguments.
+
+    The lines contain user data, so the caller must escape control characters before printing them.
+    """
     number = "(not in the journal)" if command.index is None else f"#{command.index}"
     note = "  [differs from the recorded arguments]" if command.has_changed else ""
     yield f"  {number} {command.kind} {command.name}{note}"

@@ -13,7 +13,10 @@ class Engine(Protocol):
     """The in-process server that the pytest fixture runs for a test."""
 
     def connect(self, *, is_admin: bool = False) -> Client:
-        """Returns a client whose coroutines block, for a thread without an event loop."""
+        """Returns a client for the engine's ingress, or for its admin API if ``is_admin`` is set.
+
+        The client's coroutines block instead of suspending, so they don't need an event loop.
+        """
 
     def now(self) -> datetime:
         """Returns the time on the engine's clock."""

@@ -43,7 +43,7 @@ class Filters(TypedDict, total=False):
 
 
 class Page(msgspec.Struct, Generic[T], frozen=True):
-    """One page of a selection.
+    """One page of invocations, as returned by ``Selection.page``.
 
     Attributes:
         items: The invocations on this page.

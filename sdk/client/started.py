@@ -1,4 +1,4 @@
-"""A client's references to invocations, for awaiting, inspecting and managing them."""
+"""The handles that a client returns for awaiting, inspecting and managing invocations."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Mapping
 from datetime import datetime
@@ -117,11 +117,12 @@ class Handle(Generic[R]):
         return await client._describe(self.id, codec)
 
     async def inspect(self, *, first: int = 0, limit: int = 100) -> "Inspection":
-        """Has a worker replay the journal, and returns the handler's arguments and stacks.
+        """Returns the arguments of the invocation's steps and calls, and its stack traces.
 
             print(await order.inspect())
 
-        No step runs. This requires the ``inspect`` permission.
+        A worker recovers them by replaying the journal, without running any steps. This requires
+        the ``inspect`` permission.
 
         Args:
             first: The journal index at which the page of steps and calls starts. For the next
@@ -205,9 +206,10 @@ class Handle(Generic[R]):
     reject = reject_signal
 
     async def stream(self, name: str = "") -> AsyncIterator[Any]:
-        """Yields the messages that the invocation publishes, from the first until it completes.
+        """Yields every message that the invocation publishes, until the invocation completes.
 
-        If a retried step retracts messages, the iterator yields a ``Rewind``.
+        Iteration starts at the beginning of the stream. If a retried step retracts messages, the
+        iterator yields a ``Rewind``.
 
         Args:
             name: The name of an additional stream. Defaults to the main stream.
@@ -269,7 +271,10 @@ class Handle(Generic[R]):
         return (await client._admin().fetch("PATCH", path, b"", {}, may_repeat=False)).body
 
     async def _read(self, name: str, offset: str) -> _Part:
-        """Waits for messages after an offset, or until the server ends the long poll."""
+        """Long-polls the named stream for messages after ``offset``.
+
+        The result contains no messages if the poll times out.
+        """
         client, _ = self._origin
         place = "/".join(quote(each, safe="") for each in ([self.id, name] if name else [self.id]))
         query = f"offset={quote(offset, safe='')}&live=long-poll&rewind=true"

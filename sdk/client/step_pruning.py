@@ -1,7 +1,7 @@
-"""Prunes rows of ``perdure_steps`` that are no longer needed.
+"""Prunes ``perdure_steps``, the table in the user's database that deduplicates ``once`` steps.
 
-Age alone isn't enough, because an invocation can stay paused indefinitely, so each row is also
-checked with the server.
+An old row may still be needed, because an invocation can stay paused indefinitely. A row is
+therefore only deleted once the server confirms that its invocation has finished.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine

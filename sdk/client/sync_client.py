@@ -72,7 +72,7 @@ class SyncHandle(Generic[R]):
         return _bind_listed(self._do(self._started.describe()), self.__dict__["runner"])
 
     def inspect(self, *, first: int = 0, limit: int = 100) -> "Inspection":
-        """Returns the handler's arguments and stacks. See ``Started.inspect``."""
+        """Returns the invocation's step arguments and stack traces. See ``Started.inspect``."""
         return self._do(self._started.inspect(first=first, limit=limit))
 
     def pause(self) -> None:

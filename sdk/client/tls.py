@@ -12,10 +12,10 @@ _PASS_CERTIFICATE = "pass certificate_file and key_file to the client"
 
 
 class TlsFiles:
-    """The CA certificate that a client trusts, and the certificate that it presents.
+    """A client's TLS files: an extra CA certificate to trust, and its own certificate and key.
 
     Raises:
-        ValueError: A file can't be used.
+        ValueError: A file can't be loaded, or a key is given without a certificate.
     """
 
     def __init__(

@@ -1,7 +1,9 @@
-"""Distinguishes mixed-up results from changed arguments when a replay differs from its journal.
+"""Detects replays in which a step or call would receive another one's recorded result.
 
-Different arguments alone are harmless: a deploy may have changed a constant. In a *mix-up*, the
-arguments have moved from one step or call to another, which would receive the wrong result.
+Results are matched to commands by position. If a handler ran ``charge(a)`` and then ``charge(b)``,
+and a replay runs them in the opposite order, each gets the other's result. This is called a
+*mix-up*, and it is recognized by arguments that have moved from one command to another. Arguments
+that have merely changed are harmless: a deploy may have edited a constant.
 """
 
 import json
@@ -144,7 +146,12 @@ class ArgumentComparison:
     def compare(
         self, recorded: Command, now: Command, fingerprint: bytes, position: Position
     ) -> MixUp | None:
-        """Compares a replayed command's arguments with the recorded ones. Returns any mix-up."""
+        """Compares the arguments of the replayed command ``now`` with those of ``recorded``.
+
+        Steps are compared by fingerprint, and calls by input and host. Any difference is added to
+        ``differences``. Returns a ``MixUp`` if the arguments have moved between commands, and
+        otherwise None.
+        """
         number, location, origin = position
         is_expected = number <= self._last_retained
         if is_step := commands.is_run(now):
@@ -192,7 +199,10 @@ class ArgumentComparison:
         return self.differences[first:]
 
     def _read_fingerprint(self, run: Command) -> bytes | None:
-        """Returns the recorded fingerprint: None if absent, or empty if it can't be decoded."""
+        """Returns the argument fingerprint recorded with a step, decoding it if necessary.
+
+        Returns None if no fingerprint was recorded, and empty bytes if it can't be decoded.
+        """
         plain, encoded = commands.read_fingerprint(run)
         if encoded is None:
             return plain

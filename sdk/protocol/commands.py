@@ -1,4 +1,8 @@
-"""Encodes, compares and describes journal commands."""
+"""Encodes, compares and describes journal commands.
+
+A command is the protocol message for one durable operation of a handler, such as a call, a sleep or
+a state write. The protocol calls a step a *run command*, and a send a *one-way call*.
+"""
 
 import json
 import re
@@ -54,7 +58,11 @@ class Command(NamedTuple):
 
 
 class _Kind(NamedTuple):
-    """How to identify and describe commands of one type. ``identity`` lists field numbers."""
+    """How to compare and describe the commands of one message type.
+
+    ``identity`` lists the protobuf fields that must be unchanged in a replay, such as a step's
+    name. ``describe`` takes the values of those fields and returns a readable description.
+    """
 
     identity: tuple[int, ...]
     describe: Callable[..., str]
@@ -124,7 +132,10 @@ def describe(command: Command) -> str:
 
 
 def describe_difference(recorded: Command, now: Command) -> tuple[str, str]:
-    """Describes two commands, including their values if nothing else distinguishes them."""
+    """Describes the recorded and the replayed command for a journal mismatch message.
+
+    If the two descriptions would be identical, each command's argument or value is appended.
+    """
     texts = describe(recorded), describe(now)
     if texts[0] != texts[1]:
         return texts
@@ -137,8 +148,9 @@ def _show(command: Command) -> str:
 
 
 def fits(recorded: Command, now: Command, *, is_strict: bool) -> bool:
-    """Returns whether a command is compatible with the recorded one.
+    """Returns whether the replayed command ``now`` matches the one recorded at its position.
 
+    They must have the same type, completion ID and subject, such as the step name or state key.
     Values may differ, because a new version of a library may serialize them differently. Tests set
     ``is_strict`` to compare values too.
     """
@@ -191,7 +203,10 @@ def read_host(command: Command) -> bytes:
 
 
 def is_same(recorded: bytes, now: bytes) -> bool:
-    """Compares JSON structurally, ignoring timestamps, which libraries often add automatically."""
+    """Returns whether two payloads hold the same JSON value, apart from ISO 8601 timestamps.
+
+    Timestamps are ignored because libraries often add the current time automatically.
+    """
     if recorded == now:
         return True
     recorded, now = _TIME.sub(b"", recorded), _TIME.sub(b"", now)
@@ -214,7 +229,10 @@ def run(completion: int, name: str) -> Command:
 
 
 def timed_run(completion: int, name: str, now_ms: int) -> Command:
-    """Returns a run command with a timestamp. In a replay, it matches a plain run command."""
+    """Returns the command for a step, including the time at which the handler called the step.
+
+    Replays don't compare the time, so this command is interchangeable with one built by ``run``.
+    """
     return Command(_RUN, run(completion, name).payload + wire.number(_CALLED_AT, now_ms))
 
 
@@ -403,7 +421,10 @@ def as_compensation(call: Command) -> Command:
 
 
 def with_ending(output: Command, ending: bytes) -> Command:
-    """Prepends an encoded ``Ending`` to an output command. The server expects that field first."""
+    """Returns an output command with an encoded ``Ending``, which tells the server how a run ended.
+
+    The field is prepended, because the server expects it to come first.
+    """
     return Command(output.kind, wire.data(_ENDING, ending) + output.payload)
 
 

@@ -37,7 +37,7 @@ _OPAQUE = ...
 _attribute = object.__getattribute__  # bypasses the hooks of the value's class
 
 Reader = Callable[[Any], tuple[Any, Collection[Any]]]
-"""Returns a value's own entry in the outline, and the child values to visit."""
+"""A function that splits a value into its own outline entry and the child values to visit next."""
 
 
 def take_fingerprint(values: tuple[Any, ...], keywords: dict[str, Any]) -> bytes:
@@ -61,10 +61,11 @@ def take_fingerprint(values: tuple[Any, ...], keywords: dict[str, Any]) -> bytes
 
 
 def find_bound_values(function: Any, scope: CodeType | None) -> tuple[Any, ...]:
-    """Returns the values bound to a callable, which count as additional arguments.
+    """Returns the values bound to a step's callable, to be fingerprinted with its arguments.
 
     For a method, this is its instance, and for a ``partial``, its arguments. For a local function,
-    it is the default arguments and any variables captured from ``scope``.
+    it is the default arguments and any variables captured from the enclosing function, whose code
+    object is ``scope``.
     """
     kind = type(function)
     if kind is partial:
@@ -88,10 +89,11 @@ def find_bound_values(function: Any, scope: CodeType | None) -> tuple[Any, ...]:
 
 
 def find_origin(function: Any, scope: CodeType | None) -> CodeType | None:
-    """Returns the code of a function that captures variables from ``scope``.
+    """Returns the code object that tells a closure apart from other steps with the same name.
 
-    Editing its body can change what it captures, and all lambdas have the same name. Two
-    fingerprints are therefore compared only if they come from the same code object.
+    All lambdas have the same name, and editing a closure can change which variables it captures.
+    Two fingerprints are therefore compared only if they come from the same code object. Returns
+    None if there is no enclosing ``scope`` to capture variables from.
     """
     return function.__code__ if scope is not None else None
 
@@ -127,7 +129,7 @@ def _sample(text: Any) -> tuple[Any, ...]:
 
 @lru_cache(maxsize=4096)
 def _find_reader(kind: Any) -> Reader | None:
-    """Returns the ``Reader`` for instances of a type, or None if the type is opaque."""
+    """Returns the ``Reader`` for a type, or None if fingerprints ignore the type's contents."""
     if issubclass(kind, Enum):
         # Inserting a member renumbers the others, but only a single flag always has a name.
         name = "_value_" if issubclass(kind, Flag) else "_name_"
@@ -190,7 +192,11 @@ def _read_dict(mapping: Any) -> tuple[Any, list[Any]]:
 
 
 def _sort(keys: list[Any]) -> list[int]:
-    """Returns the indexes of the first ``_ITEMS_MAX`` keys, in a hash-independent order."""
+    """Sorts set members or dictionary keys, and returns the indexes of the first ``_ITEMS_MAX``.
+
+    The order is the same in every process, regardless of hash randomization. To bound the cost, the
+    result is empty if there are more keys than that, unless all are strings or all are integers.
+    """
     if {*map(type, keys)} not in ({str}, {int}):
         if len(keys) > _ITEMS_MAX:
             return []

@@ -82,7 +82,10 @@ class Start(msgspec.Struct, frozen=True, gc=False):
 
 
 class Notification(msgspec.Struct, frozen=True, gc=False):
-    """A command's result (by completion ID) or a signal (by number or name)."""
+    """A message from the server that delivers either a command's result or a signal.
+
+    A result is identified by its completion ID, and a signal by its number or name.
+    """
 
     completion: int | None
     signal: int | str | None
@@ -93,7 +96,11 @@ class Notification(msgspec.Struct, frozen=True, gc=False):
 
 
 class Journal:
-    """Parses messages from the server, and buffers outgoing messages."""
+    """The worker's view of an invocation's journal during one attempt.
+
+    Pass bytes from the server to ``feed``, and the handler's commands to ``add``, which checks them
+    against the recorded ones during a replay. ``take_output`` returns the bytes to send back.
+    """
 
     is_pooled = False  # each retry of a step needs a permit
     is_rate_limited = False  # one of the invocation's pools has a rate limit
@@ -263,7 +270,11 @@ class Journal:
     def _compare(
         self, recorded: Command, command: Command, fingerprint: bytes, position: "Position"
     ) -> None:
-        """Checks a replayed command whose bytes differ from the recorded ones."""
+        """Checks whether a replayed command is acceptable although it differs from the journal.
+
+        Changed arguments are normally tolerated, and collected in ``arguments``. Raises
+        ``JournalMismatch`` if it is a different operation, or if results would be mixed up.
+        """
         number, location, _ = position
         # A rerun may have a new invocation id, so the commands that it has retained can differ.
         run = self.start.run if self.start is not None else None
@@ -303,10 +314,9 @@ class Journal:
         return self._recorded[0] if self._recorded else None
 
     def check_complete(self, now: str) -> None:
-        """Checks that the code has replayed all recorded commands.
+        """Raises ``JournalMismatch`` if the handler hasn't replayed all recorded commands.
 
-        Raises:
-            JournalMismatch: Some recorded commands are left.
+        ``now`` describes what the handler is doing instead, for the error message.
         """
         if self._recorded:
             self._commands += 1

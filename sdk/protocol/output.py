@@ -9,7 +9,7 @@ class Output(Protocol):
     def write(self, data: bytes) -> None: ...
 
     def close(self) -> None:
-        """Called once, after the last message."""
+        """Ends the response. It is called once, after the attempt's last message."""
         ...
 
 

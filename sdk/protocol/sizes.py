@@ -8,12 +8,10 @@ _MIB = 1024 * 1024
 
 
 def check_size(content: bytes, what: str, location: str = "?") -> None:
-    """Checks a value's size up front, since the server would reject it on every retry.
+    """Raises ``NeedsCorrection`` if a value is too large to be recorded in the journal.
 
-    ``location`` is the source location that records the value.
-
-    Raises:
-        NeedsCorrection: The value is too large.
+    This pauses the invocation, since the server would reject the value on every retry. ``what``
+    describes the value and ``location`` is its source location, both for the error message.
     """
     if len(content) + _FIELDS_BYTES >= FRAME_BYTES_MAX:
         where = f" ({location})" if location != "?" else ""

@@ -61,7 +61,7 @@ def text(field: int, value: str) -> bytes:
 
 
 def value(field: int, content: bytes) -> bytes:
-    """Encodes a ``Value`` field."""
+    """Encodes a field that holds a ``Value`` message, the protocol's wrapper for a payload."""
     return data(field, data(1, content) if content else b"")
 
 
@@ -149,7 +149,7 @@ def unpack(packed: bytes) -> Iterator[int]:
 
 
 def read_value(message: bytes) -> bytes:
-    """Returns the content of a ``Value``."""
+    """Returns the payload wrapped in an encoded ``Value`` message."""
     if message[:1] == _CONTENT and len(message) < 130 and message[1] == len(message) - 2:
         return message[2:]  # fast path for short values
     content = b""

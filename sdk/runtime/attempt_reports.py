@@ -20,10 +20,10 @@ _STACKTRACE_BYTES_MAX = 10_000  # so that the server needn't truncate it, even i
 
 
 def send_handler_report(invocation: "Invocation", error: BaseException | None = None) -> None:
-    """Sends the attempt's captured log lines to the server before the failure is reported.
+    """Sends the log lines of a failed handler attempt to the server's attempt history.
 
-    The lines are sent separately because the server passes the failure itself on to callers and
-    hooks. Pass ``error`` if the failure is terminal.
+    Call this before reporting the failure, and pass ``error`` if it is terminal. The lines are sent
+    separately because the server passes the failure itself on to callers and hooks.
     """
     if invocation.logs is not None and invocation.has_attempt_history:
         with invocation.loop.hidden():

@@ -69,7 +69,7 @@ class _Watched(_AwaitTracker, DurableFuture[Any]):
 
 
 class _Guarded(PendingFuture, _Watched):
-    """A future that raises if a synchronous handler uses it as if it were the result."""
+    """A future that raises an error if a synchronous handler mistakes it for its result."""
 
     is_work = False  # a step or call, rather than a value such as a signal
     is_discarded = False  # the handler treated it as a blocking call and didn't store it
@@ -141,7 +141,11 @@ def watch_value(future: DurableFuture[Any], name: str) -> None:
 
 
 def guard_future(future: DurableFuture[Any], subject: str, **attributes: object) -> None:
-    """Makes a new future raise if a synchronous handler uses it as if it were the result."""
+    """Makes a new future raise an error if a synchronous handler mistakes it for its result.
+
+    ``subject`` names the step, call or value in the error message, and ``attributes`` are set on
+    the future. In an async handler, this does nothing.
+    """
     if future.durable_loop.is_paused:
         future.__class__ = _watched(type(future), _Guarded)
         for name, value in {**attributes, "_subject": subject}.items():
@@ -192,7 +196,7 @@ async def check_unawaited(invocation: Any) -> None:
 
 
 def log_unawaited(loop: DurableLoop) -> None:
-    """Logs a warning for the steps and calls that a finished synchronous handler has ignored."""
+    """Logs a warning for each step or call that a synchronous handler never waited for."""
     texts = [
         text
         for future, text in loop.unawaited.values()
@@ -211,7 +215,7 @@ def _watch(future: DurableFuture[Any], text: str) -> None:
 
 
 def note_waiting(result: object) -> None:
-    """Marks a future or task as awaited, or as deliberately ignored."""
+    """Marks a future or task as awaited, which suppresses the missing-``await`` warning for it."""
     if isinstance(result, DurableFuture | WatchedTask):
         result.durable_loop.unawaited.pop(hash(result), None)
 

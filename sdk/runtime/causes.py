@@ -26,7 +26,8 @@ def find_result(
 ) -> TerminalError | None:
     """Converts an exception to a ``TerminalError``, or returns None if it is retryable.
 
-    An exception group is terminal if all of its errors are, in which case the first one is used.
+    ``final`` lists the exception classes that the user has declared terminal. An exception group is
+    terminal if all of its errors are, in which case the first one is used.
 
     ``is_replayed`` is true for handlers. In a handler, an error caused by a recorded failure or a
     timer is also terminal, because every replay would raise it again. This doesn't apply to steps,
@@ -68,9 +69,10 @@ def without_results(
 
 
 def find_fault(error: BaseException) -> BaseException:
-    """Returns the first non-terminal error in an exception group, or else its first error.
+    """Picks the error that represents an exception group in messages and retry decisions.
 
-    An exception that isn't a group is returned unchanged.
+    This is the first error that is neither a ``TerminalError`` nor a cancellation or, failing that,
+    the group's first error. An exception that isn't a group is returned unchanged.
     """
     found = [*_errors_in(error)]
     results = (TerminalError, CancelledError)
@@ -78,9 +80,10 @@ def find_fault(error: BaseException) -> BaseException:
 
 
 def find_root(error: BaseException) -> BaseException:
-    """Returns the root cause: the start of the ``raise ... from`` chain.
+    """Returns an exception's root cause, by following its ``raise ... from`` chain.
 
-    An ``OutsideStep`` is the root even if a library raised its own error without ``from``.
+    An ``OutsideStep`` anywhere in the chain takes precedence, even if a library caught it and
+    raised its own error without ``from``.
     """
     root, seen, is_cause = error, set[int](), True
     earlier: BaseException | None = error
@@ -122,7 +125,7 @@ def drop_tracebacks(error: BaseException) -> None:
 
 
 def drop_failure(task: Task[Any]) -> None:
-    """Calls ``drop_tracebacks`` for the error of a finished task, if it has one."""
+    """Clears the tracebacks of a finished task's exception, if any, to break reference cycles."""
     try:
         task.result()  # the only way to make the task drop its own reference to the traceback
     except BaseException as error:  # bulkhead: the caller doesn't need the error
@@ -142,9 +145,11 @@ def _recurs_on_replay(error: BaseException) -> bool:
 
 
 def _is_timeout(error: BaseException) -> bool:
-    """Returns whether an asyncio timer caused this error, or the handler raised it explicitly.
+    """Returns whether an error is a ``TimeoutError`` that every replay would raise again.
 
-    A socket in a handler's thread can raise ``TimeoutError`` too, but that error is transient.
+    That is the case if it comes from an event loop timer, or from a ``raise`` statement in user
+    code. A socket in a handler's thread can raise ``TimeoutError`` too, but that error is
+    transient.
     """
     trace = error.__traceback__ if isinstance(error, TimeoutError) else None
     if trace is None:

@@ -13,9 +13,10 @@ _MAPPERS = ("map", "starmap")
 
 
 def is_discarded(frame: FrameType | None) -> bool:
-    """Returns whether the SDK's caller discards the result without storing it.
+    """Returns whether the code that called into the SDK discards the return value.
 
-    If the caller just returns the result, as a decorator does, the next frame up is checked.
+    The search starts at ``frame`` and skips the SDK's own frames. If the caller just returns the
+    value, as a decorator does, the next frame up is checked.
     """
     while frame is not None and frame.f_globals.get("__name__", "").startswith("perdure."):
         frame = frame.f_back
@@ -29,7 +30,10 @@ def is_discarded(frame: FrameType | None) -> bool:
 
 @lru_cache(maxsize=1024)
 def _find_consumers(code: CodeType) -> dict[int, str]:
-    """Maps each offset within a call to the name of the instruction that receives its result."""
+    """Maps the bytecode offsets of each call in ``code`` to the opcode that consumes its result.
+
+    For example, ``"POP_TOP"`` means that the result is discarded.
+    """
     instructions = [*dis.get_instructions(code)]
     indexes = {instruction.offset: index for index, instruction in enumerate(instructions)}
     consumers = dict[int, str]()

@@ -25,7 +25,7 @@ FAULTS_NOTED_MAX = 10_000
 
 MISMATCH, PROTOCOL_VIOLATION, FAILED = 570, 571, 500
 NEEDS_CORRECTION = 572
-"""The error code that makes the server respond to clients that are waiting for the invocation."""
+"""The error code for ``NeedsCorrection``. Waiting clients then receive ``InvocationPaused``."""
 _PAUSE = 1
 _UNAWAITED = re.compile(
     r"('|of type )(StepResult|Call|DurableFuture|coroutine"
@@ -48,9 +48,10 @@ class CommandPlace(NamedTuple):
 
 
 def encode_fault(code: int, message: str, delay_ms: int | None = None) -> bytes:
-    """Encodes an error message that doesn't come from an exception in user code.
+    """Encodes the protocol's error message, which fails the attempt, from a code and plain text.
 
-    The server retries after ``delay_ms``, or according to its retry policy if that is None.
+    The server retries after ``delay_ms``, or according to its retry policy if that is None. For an
+    exception in user code, use ``encode_error``.
     """
     delay = b"" if delay_ms is None else wire.number(8, delay_ms)
     return wire.number(1, code) + wire.error_text(2, message) + delay
@@ -62,9 +63,11 @@ def encode_error(
     delay_s: float | None = None,
     command: CommandPlace | None = None,
 ) -> bytes:
-    """Encodes the error message for an exception, including the user's file and line.
+    """Encodes the protocol's error message, which fails the attempt, from an exception.
 
-    The server retries after ``delay_s``, or according to its retry policy if that is None.
+    The message includes the source location and the traceback. The server retries after ``delay_s``
+    or the delay of a ``RetryLater``, and otherwise follows its retry policy. For a
+    ``PauseForPeople``, it pauses the invocation instead.
     """
     primary = find_fault(error)
     if delay_s is None and isinstance(primary, RetryLater):
@@ -85,7 +88,7 @@ def encode_error(
 def encode_description(
     error: BaseException, payloads: Payloads, characters_max: int | None = None
 ) -> str:
-    """Applies the payload codec to an error's description.
+    """Describes an exception for the server, encoding the text if the payload codec covers errors.
 
     The exception's class and source location always stay readable.
     """
@@ -136,7 +139,10 @@ _counts = dict[tuple[object, ...], int]()
 
 
 def _count(*cause: object) -> int:
-    """Counts an occurrence of a cause, and returns the total. Only recent causes are remembered."""
+    """Increments and returns the number of failures with this cause, to throttle logging.
+
+    Only the ``FAULTS_NOTED_MAX`` most recent causes are remembered.
+    """
     # Reinserting the key keeps the dictionary in least-recently-used order.
     times = _counts[cause] = _counts.pop(cause, 0) + 1
     if len(_counts) > FAULTS_NOTED_MAX:

@@ -199,7 +199,11 @@ def _is_called_by(modules: tuple[str, ...]) -> bool:
 
 
 def _opens_for_user() -> bool:
-    """Returns whether user code is opening the file, rather than an import or a library."""
+    """Returns whether the file access or thread start being checked comes from user code.
+
+    Standard library wrappers such as ``pathlib`` are skipped to find the real caller. Imports and
+    third-party libraries don't count as user code.
+    """
     frame: FrameType | None = sys._getframe(2)
     while frame and (_module(frame) in _FILE_MODULES or frame.f_code.co_name in _THREAD_WRAPPERS):
         if frame.f_code.co_name in _SYMBOLIC:
@@ -209,7 +213,10 @@ def _opens_for_user() -> bool:
 
 
 def _is_constant(path: str) -> bool:
-    """Returns whether a file changes only on installation, so replays can safely read it."""
+    """Returns whether a file is safe to read outside a step, because it doesn't change.
+
+    This is assumed for installed libraries, package resources and time zone data.
+    """
     zones = getattr(sys.modules.get("zoneinfo"), "TZPATH", ())
     return not is_users(path) or path.startswith((*zones, *_resources, os.devnull))
 
@@ -277,7 +284,10 @@ def _check_unaudited(effect: str, caller: FrameType) -> None:
 
 
 def _builds(frame: FrameType) -> bool:
-    """Returns whether a frame is a generated constructor, which may call default factories."""
+    """Returns whether a frame belongs to attrs, pydantic or a generated ``__init__``.
+
+    Such code calls default factories, like ``uuid.uuid4``, on behalf of its caller.
+    """
     code = frame.f_code
     is_generated = code.co_name == "__init__" and code.co_filename.startswith("<")
     return is_generated or _module(frame) in _BUILDERS
@@ -295,7 +305,10 @@ def _kind_of(function: Any, caller: FrameType) -> str | None:
 
 
 def _reads_clock(name: str, caller: FrameType) -> bool:
-    """Returns whether a function in ``time`` was called without an explicit time."""
+    """Returns whether a call to the ``time`` function ``name`` reads the system clock.
+
+    This depends on the number of arguments: ``gmtime()`` reads it, but ``gmtime(0)`` doesn't.
+    """
     count = caller.f_code.co_code[caller.f_lasti + 1]  # the call instruction's argument count
     return _CLOCKS.get(name) == count
 

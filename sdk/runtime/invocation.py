@@ -77,14 +77,17 @@ COUNT_REPORT_INTERVAL_MS = 1_000
 
 
 Read = Callable[[Notification], Any]
-"""Returns the result in a notification, or raises the failure."""
+"""A function that decodes a notification, and returns its value or raises its error."""
 
 # Building a report visits every running step. If more than a few are running, the report is delayed
 # so that it covers several results.
 _FEW_STEPS = 8
 _WIDE_REPORT_DELAY_S = 0.05
 _OUTDATED = StepReport(since_ms=-1)
-"""Differs from every real report. It means that the server's copy is from an earlier attempt."""
+"""A sentinel for ``_reported`` that forces the next step report to be sent.
+
+It is used when the server's copy may be stale, for example if it is from an earlier attempt.
+"""
 
 
 class Invocation:
@@ -184,15 +187,19 @@ class Invocation:
 
     @property
     def keeps_retry_times(self) -> bool:
-        """True if the server stores the retry times of steps, and clears them on resume."""
+        """True if the server stores when each failed step is due to be retried.
+
+        Such a server clears these times when the invocation is resumed.
+        """
         # Retry times and named hosts both require apply version 7, so one implies the other.
         return self.start.attempts_report is not None and self.start.supports_hosts
 
     @property
     def has_attempt_history(self) -> bool:
-        """True if the server stores attempt history, which it does from apply version 7 onward.
+        """True if the server stores a history of step and handler attempts.
 
-        The same version introduced stored retry times.
+        There is no separate flag for this, because it was introduced together with stored retry
+        times.
         """
         return self.keeps_retry_times
 
@@ -241,7 +248,11 @@ class Invocation:
             self.drive()
 
     def drain(self) -> None:
-        """Lets running steps finish, and leaves everything else to the next worker."""
+        """Winds the attempt down for a graceful shutdown.
+
+        Running steps can finish, but aren't retried. The attempt then suspends, so that the
+        invocation can continue on another worker.
+        """
         self.is_draining = True
         self.end_input()
 
@@ -388,12 +399,15 @@ class Invocation:
             self._flush()
 
     def update_report(self) -> None:
-        """Schedules a new report of the running steps, if any have been reported before."""
+        """Schedules a new step report, but only if the server has one that needs updating."""
         if self._reported is not NO_STEPS:
             self._report_later(0)
 
     def _add_report(self, is_failing: bool = False) -> None:
-        """Reports the running steps if they have changed and the server accepts reports."""
+        """Queues a ``StepReport``, which tells the server about running steps and their retries.
+
+        Nothing is queued if the report is unchanged, or if the server doesn't accept reports.
+        """
         steps, start = self.steps, self.journal.start
         is_open = not self.is_over or steps.are_stopping
         if start is None or not is_open or not self.runs_steps:
@@ -419,7 +433,7 @@ class Invocation:
             self.journal.send(REPORT, encode_report(report))
 
     def _add_attempts(self) -> None:
-        """Sends the queued reports for the steps' attempt history."""
+        """Queues the unsent reports of step attempts, for the server's attempt history."""
         live = self.steps.live
         if live is not None and not (self.loop.is_paused or self.is_over):
             for reports in live.unreported.values():
@@ -452,7 +466,11 @@ class Invocation:
             self._report_counts()
 
     def on_steps_stopped(self) -> None:
-        """Sends the withheld output once all cancelled steps have ended."""
+        """Called once all cancelled steps have exited, to resume the handler and send its output.
+
+        The output is held back until then, so that a compensation can't start while the cancelled
+        step is still running.
+        """
         if self.loop.is_paused:
             self._postponed.append(self.on_steps_stopped)
             return
@@ -489,7 +507,10 @@ class Invocation:
             raise AttemptOver
 
     def abort(self, error: Exception) -> NoReturn:
-        """Fails the attempt from within the handler, which can't record anything after this."""
+        """Fails the attempt with ``error``, and raises ``AttemptOver`` to unwind the handler.
+
+        Unlike raising ``error`` directly, this ends the attempt even if the handler catches it.
+        """
         if not self.is_over:
             self.fault = error
             if self.runs_steps:
@@ -527,7 +548,7 @@ class Invocation:
         return future
 
     def expect_into(self, future: "DurableFuture[Any]", read: Read) -> None:
-        """Resolves a future when the result of its command arrives."""
+        """Arranges for ``future`` to receive its command's result, as decoded by ``read``."""
         assert future.completion is not None
         self._results[future.completion] = partial(future.settle, read)
 
@@ -551,11 +572,12 @@ class Invocation:
         self._results.pop(completion, None)
 
     def record_now(self, completion: int, name: str, make: Callable[[], bytes]) -> bytes:
-        """Records a value that is available immediately, or returns the recorded one in a replay.
+        """Calls ``make`` and records its value in the journal. A replay returns the recorded value.
 
-        The handler continues without waiting for an acknowledgement. No side effect can depend on a
-        lost value, because steps start only once all tasks are waiting, and the server records
-        entries in order.
+        This is for values that are available immediately, such as the current time. The handler
+        continues without waiting for an acknowledgement. No side effect can depend on a lost value,
+        because steps start only once all tasks are waiting, and the server records entries in
+        order.
         """
         self.journal.add(commands.run(completion, name))
         recorded = self.journal.take_completion(completion)
@@ -568,7 +590,11 @@ class Invocation:
         return made
 
     def record_if_new(self, name: str, make: Callable[[], bytes]) -> bytes | None:
-        """Like ``record_now``, but returns None if older code recorded another command here."""
+        """Records a value like ``record_now``, unless the journal has a different command here.
+
+        In that case it returns None instead of raising ``JournalMismatch``, so that journals
+        written by older code, which didn't record the value, can still be replayed.
+        """
         recorded = self.journal.peek()
         expected = commands.run(self.journal.last_completion + 1, name)
         if recorded is not None and not commands.fits(recorded, expected, is_strict=False):
@@ -626,7 +652,11 @@ class Invocation:
         self.shields += 1
 
     def lower_shield(self) -> None:
-        """Allows a deferred cancellation to be delivered the next time the handler waits."""
+        """Undoes one ``raise_shield``.
+
+        Once no shields remain, any deferred cancellation is delivered the next time the handler
+        waits.
+        """
         self.shields -= 1
         if self._holds_cancel and not self.shields:
             self._holds_cancel = False
@@ -717,7 +747,12 @@ class Invocation:
         self._flush()
 
     def _inherit_steps(self) -> None:
-        """Adopts the running steps and the progress of earlier attempts."""
+        """Restores the state of steps from earlier attempts, before the handler starts.
+
+        Steps that are still running in this process are taken over, or cancelled if they belong to
+        an earlier run. Progress and failure counts come from the last report that the server
+        stored.
+        """
         start = self.start
         if start.id in self._registry:
             live = self.hold_live_steps()
@@ -942,7 +977,10 @@ class Invocation:
         self._unwind()
 
     def _unwind(self) -> None:
-        """Ends all tasks. If the handler's thread is running, ``resume`` does this later."""
+        """Ends the handler's tasks and frees their memory, once the attempt is over.
+
+        If a synchronous handler's thread is still running, ``resume`` does this later.
+        """
         if self.observer is not None:
             self.observer.on_halt(self._task)
             return

@@ -13,7 +13,10 @@ from perdure.sdk.protocol.journal import Journal
 
 
 class LabelState:
-    """The labels during one attempt, initialized from the stored labels in ``text``."""
+    """An invocation's labels during one attempt, including changes that haven't been sent yet.
+
+    ``text`` is the serialized set of labels that the server had stored when the attempt started.
+    """
 
     def __init__(self, text: str) -> None:
         self._stored = dict(parse_labels(text))

@@ -69,7 +69,7 @@ class LiveStep(Protocol):
 
 
 class Attempt(Protocol):
-    """The interface of the attempt that currently owns an invocation's steps."""
+    """The methods of ``Invocation`` that live steps need from the attempt that owns them."""
 
     @property
     def can_be_recalled(self) -> bool: ...
@@ -170,9 +170,10 @@ class LiveSteps:
             done()
 
     def stop_gracefully(self, done: Callable[[], None]) -> None:
-        """Like ``stop_all``, but waits for the steps before ending the attempt.
+        """Cancels all steps and waits for them to exit, then stops the attempt and calls ``done``.
 
-        The order matters because the server retries a stopped attempt immediately.
+        The server retries a stopped attempt immediately, so with ``stop_all``, the retry can begin
+        while the old steps are still running.
         """
         for step in [*self.steps.values(), *self.unattended]:
             step.cancel()
@@ -278,7 +279,10 @@ def make_report(
 
 
 def _rank(step: LiveStep) -> tuple[bool, int, int]:
-    """Sort key: running steps first, then steps by retry time, then steps waiting for a slot."""
+    """Returns the sort key that decides which step a ``StepReport`` names.
+
+    Executing steps come first, then those waiting for a retry, and then those waiting for a slot.
+    """
     retry_at_ms = step.retry_at_ms if step.is_awaiting_retry else 0
     return step.awaited_limit is not None, retry_at_ms, step.started_at_ms
 

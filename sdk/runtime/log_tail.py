@@ -18,7 +18,10 @@ class LogLine(NamedTuple):
 
 
 class LogTail:
-    """A thread-safe buffer of at most ``lines_max`` lines and ``FAILURE_LOG_BYTES_MAX`` bytes."""
+    """A thread-safe buffer of the most recent log lines.
+
+    The oldest lines are dropped once it exceeds ``lines_max`` lines or ``FAILURE_LOG_BYTES_MAX``.
+    """
 
     __slots__ = ("_lines", "_lines_max", "_lock", "_size")
 
@@ -39,9 +42,11 @@ class LogTail:
         return b"\n".join(line.content for line in self._copy()).decode(errors="ignore")
 
     def for_step(self, completion: int, own: "LogTail | None") -> "LogTail":
-        """Returns the lines leading up to a step, followed by the lines of its current attempt.
+        """Returns the log lines to report with a failure of the step with this completion ID.
 
-        Lines from the step's earlier attempts and from concurrent steps are omitted.
+        These are the handler's lines and anything logged before the step was called, followed by
+        ``own``, the lines of the step's current attempt. Lines from its earlier attempts and from
+        concurrent steps are omitted.
         """
         tail = LogTail(self._lines_max)
         for line in self._copy():

@@ -153,7 +153,7 @@ pass_as_coroutine(DurableFuture)
 
 
 class _Handle(asyncio.Handle):
-    """A handle without asyncio's debugging support, which is too slow to set up for every wait."""
+    """An ``asyncio.Handle`` that skips the debugging setup, to speed up ``call_soon``."""
 
     __slots__ = ()
 
@@ -284,10 +284,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
         )
 
     def end_tasks(self) -> bool:
-        """Interrupts all tasks, so that their cleanup code runs. It can't record anything.
+        """Raises ``AttemptOver`` in all tasks, and runs the loop so that they can clean up.
 
-        The newest task is interrupted first, as in a ``TaskGroup``. Returns False if the handler's
-        thread has to run before the remaining tasks can finish.
+        The cleanup code can't add to the journal. The newest task is interrupted first, as in a
+        ``TaskGroup``. Returns False if a synchronous handler's thread has to run before the
+        remaining tasks can finish.
         """
         self._interrupted += self.tasks.values()
         with self:
@@ -314,7 +315,7 @@ class DurableLoop(asyncio.AbstractEventLoop):
         return location if location != "?" else find_waiting_line(reversed(self.tasks.values()))
 
     def hold(self) -> None:
-        """Makes ``run_until_idle`` return after the current callback."""
+        """Stops ``run_until_idle`` after the current callback, so that output can be flushed."""
         self.is_held = True
 
     def log_unseen_failures(self) -> None:
@@ -486,10 +487,11 @@ class DurableLoop(asyncio.AbstractEventLoop):
     def call_soon_threadsafe(  # type: ignore[override]
         self, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> asyncio.Handle:
-        """Acts like ``call_soon`` on the handler's own thread, since some libraries use only this.
+        """Schedules a callback like ``call_soon``, but only from the handler's own thread.
 
-        A call from another thread is rejected. That also ends the attempt, which would otherwise
-        wait forever for the thread's result.
+        Some libraries use this method even when no other thread is involved. A call from another
+        thread raises ``OutsideStep``. That also ends the attempt, which would otherwise wait
+        forever for the thread's result.
         """
         if events._get_running_loop() is self:
             return self.call_soon(callback, *args, context=context)

@@ -1,4 +1,4 @@
-"""The callbacks that let an inspection observe a replay."""
+"""The callbacks through which ``inspect`` collects arguments and stack traces from a replay."""
 
 import asyncio
 from typing import Any, Literal, Protocol
@@ -38,7 +38,7 @@ class Observer(Protocol):
         ...
 
     def on_abort(self) -> None:
-        """Called from the handler's code when the SDK fails the attempt without raising."""
+        """Called when ``Invocation.abort`` fails the attempt, before the handler is unwound."""
         ...
 
     def on_mismatch(self, mismatch: JournalMismatch) -> None:

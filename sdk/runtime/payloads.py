@@ -33,11 +33,12 @@ _ENDINGS = ("canceled", "cancelled", "killed", DEADLINE_MESSAGE)
 
 
 class Payloads:
-    """Encodes and decodes payloads. This base class has no codec and leaves them unchanged.
+    """Applies a payload codec. This base class has no codec, and leaves payloads unchanged.
 
-    Where the server requires text or JSON, encoded bytes are wrapped in a base64 *token*. Any codec
-    decodes tokens, but errors and streams are encoded only if ``covers_text`` is true. This lets
-    you upgrade readers before writers.
+    Where the server requires text or JSON, encoded bytes are wrapped in a *token* of the form
+    ``[encoded <label>: <base64>]``. Error text and stream messages are encoded only if
+    ``covers_text`` is true, which reflects the codec's ``full_coverage`` attribute. Tokens are
+    decoded either way, so that readers can be upgraded before writers.
     """
 
     codec: PayloadCodec | None = None
@@ -103,7 +104,11 @@ class Payloads:
     def encode_text(
         self, text: str, label: str, bytes_max: int | None = ENCODED_EVENT_TEXT_BYTES_MAX
     ) -> str:
-        """Truncates text to ``bytes_max`` and encodes it as a token with a readable ``label``."""
+        """Passes text through the codec, and returns it as ``[encoded <label>: <base64>]``.
+
+        The text is first truncated to ``bytes_max``. If ``covers_text`` is false, it is returned
+        unchanged.
+        """
         if not self.covers_text:
             return text
         content = text.encode(errors="backslashreplace")[:bytes_max]

@@ -60,7 +60,11 @@ class PendingHandle:
 
 
 class PendingResult(PendingHandle):
-    """A mixin for objects that could be mistaken for a result. It has no effect in async code."""
+    """A mixin that raises ``TypeError`` if a synchronous handler uses an awaitable as a value.
+
+    Unlike ``PendingHandle``, it also rejects truth tests, comparisons and string formatting. These
+    still work in async code.
+    """
 
     def _refuse(self) -> None:
         """Raises ``TypeError`` if a synchronous handler is using this object as a value.
@@ -139,7 +143,7 @@ for _name in _UNSUPPORTED:
 
 
 class PendingFuture(PendingResult, asyncio.Future[Any]):
-    """A mixin for the futures that a synchronous handler creates."""
+    """A mixin for futures in sync handlers that explains why an early ``result()`` fails."""
 
     def result(self) -> Any:
         if is_in_sync_handler() and not self.done():
@@ -191,7 +195,7 @@ def guard_coroutine(coroutine: Coroutine[Any, Any, Any], subject: str) -> Corout
 
 
 def guarded(function: F) -> F:
-    """Decorator that applies ``guard_coroutine`` to each coroutine that the function returns."""
+    """Wraps an async function so that sync handlers can't mistake its coroutine for a result."""
 
     @wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:

@@ -42,7 +42,10 @@ class RetryDelays:
 
     @contextmanager
     def waiting(self, step: WaitingStep, error: BaseException) -> Iterator[None]:
-        """Registers a step while it waits, so that it is stopped if the attempt ends."""
+        """Marks a step as backing off after ``error``, for the duration of the ``with`` block.
+
+        If the attempt ends in the meantime, the step is stopped.
+        """
         self._errors[step], step.is_awaiting_retry = error, True
         self.update_soon()
         try:

@@ -1,4 +1,7 @@
-"""Delays step retries until the invocation's pools grant a permit."""
+"""Makes step retries respect the rate limits and temporary holds of the invocation's pools.
+
+The worker retries steps itself, so it asks the server for a *permit* before each retry.
+"""
 
 import asyncio
 from collections.abc import Callable

@@ -50,15 +50,21 @@ def watch_signals() -> None:
 
 
 def count_indirect_child() -> None:
-    """Records the exit of a subprocess that another process reaped on our behalf."""
+    """Records the exit of a subprocess that isn't a direct child of this process.
+
+    ``has_caused`` uses ``getrusage`` to find out whether any subprocess has exited, which misses
+    those reaped by another process.
+    """
     global _indirect_children
     _indirect_children += 1
 
 
 async def has_caused(error: BaseException, earlier_signals: int) -> bool:
-    """Returns whether an error should be attributed to a shutdown.
+    """Returns whether a step's error should be attributed to the worker being shut down.
 
-    ``earlier_signals`` is the value of ``signal_count`` when the step's attempt started.
+    That is the case if a stop signal has arrived since the step's attempt started, when
+    ``signal_count`` was ``earlier_signals``. A subprocess can receive the signal before the worker
+    does, so this may wait briefly for it.
     """
     if isinstance(error, RetryLater | PauseForPeople):
         return False
@@ -75,7 +81,11 @@ async def wait_for_signal(earlier_signals: int, timeout_ms: int) -> bool:
 
 
 async def wait_for_other_steps(step: LiveStep, live: LiveSteps) -> None:
-    """Waits up to the grace period for an interrupted step's sibling steps to finish."""
+    """Waits for the invocation's other steps to finish after a shutdown has interrupted ``step``.
+
+    The wait is limited to the grace period, and ignores steps that were also interrupted or are
+    waiting for a retry.
+    """
 
     def are_done() -> bool:
         running = [each for each in [*live.steps.values()] if each.is_running]

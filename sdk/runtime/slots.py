@@ -107,7 +107,11 @@ class HandlerSlots:
 
     @property
     def free(self) -> int:
-        """The number of further attempts that the server may start. See ``SLOTS_PATH``."""
+        """The number of additional attempts of this handler that the server may start here.
+
+        The number is negated if the worker is full, but still accepts attempts because the handler
+        hasn't run any steps so far. See ``SLOTS_PATH``.
+        """
         free = min(self._total.free, self._service.free, FREE_SLOTS_MAX)
         with_threads = min(free, self.threads.free)
         if self._uses_threads:

@@ -39,11 +39,11 @@ class Step(Protocol):
     def start(self, invocation: "Invocation") -> None: ...
 
     def keep(self) -> None:
-        """Called if the attempt ends before the server has acknowledged the result."""
+        """Retains the result for the next attempt, because the server hasn't acknowledged it."""
         ...
 
     def forget(self) -> None:
-        """Called when the result is recorded."""
+        """Removes the step from the live steps, once the server has recorded its result."""
         ...
 
 
@@ -118,7 +118,7 @@ class StepTable:
         self._journal.add(commands.run(completion, f"{name} begins"))
 
     def hold(self, step: Step, invocation: "Invocation") -> None:
-        """Delays a step until its announcement, the preceding entry, has been recorded."""
+        """Keeps a ``once`` step from starting until the entry added by ``announce`` is stored."""
         announcement = step.completion - 1
         self._held[announcement] = step
         invocation.listen(announcement, self._release)
@@ -218,7 +218,7 @@ class StepTable:
         self.streams.end()
 
     def keep_unrecorded(self) -> None:
-        """Keeps unacknowledged results when the attempt ends, in case the next one needs them."""
+        """Clears the table when an attempt ends, keeping unrecorded results for the next one."""
         self.streams.end()
         if self.delays is not None:
             self.delays.close()

@@ -53,7 +53,10 @@ class StepPieces:
         self._attempts += 1
 
     def name(self, piece: str) -> tuple[str, int]:
-        """Returns a chunk name that is unique in the invocation, and the step's attempt number."""
+        """Allocates a unique chunk name, and returns it with the step's attempt number.
+
+        For example, ``"answer@3.2"`` is the second chunk called ``answer`` in step number 3.
+        """
         self._used[piece] = count = self._used.get(piece, 0) + 1
         return f"{piece}@{self._step}.{count}", self._attempts
 

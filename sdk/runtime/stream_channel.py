@@ -22,14 +22,14 @@ from perdure.sdk.protocol.journal import Journal
 
 
 class ChannelUser(Protocol):
-    """The interface that a writer provides to its channel."""
+    """The callbacks that a stream writer implements in order to use a ``StreamChannel``."""
 
     def push(self) -> None:
         """Sends any buffered messages."""
         ...
 
     def on_stored(self, sequence: int) -> None:
-        """Called when all publications up to ``sequence`` are stored."""
+        """Called when the server has stored the writer's batches up to number ``sequence``."""
         ...
 
     def on_refused(self) -> None:
@@ -54,7 +54,7 @@ class StreamChannel:
         self._count = 0
 
     def join(self, user: ChannelUser) -> int:
-        """Registers a writer, and returns its number."""
+        """Registers a writer, and returns the number that identifies it on this channel."""
         self._count += 1
         self._users[self._count] = user
         return self._count
@@ -104,7 +104,11 @@ class StreamChannel:
 
 
 class AttemptStreams:
-    """Lets an attempt's steps publish, either over its connection or over HTTP to ``address``."""
+    """The transports that an attempt's steps can use to publish stream messages.
+
+    They use a ``StreamChannel`` on the attempt's own connection if one has been offered, and
+    otherwise send HTTP requests to ``address``.
+    """
 
     def __init__(self) -> None:
         self.address = ""
