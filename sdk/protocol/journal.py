@@ -169,7 +169,7 @@ class Journal:
             elif kind == PERMIT and self.on_permit is not None:
                 self.on_permit()
         if self._reader.oversize is not None:
-            raise InvalidMessage("the server sent a message above the limit")
+            raise InvalidMessage("the server sent a message that exceeds the size limit")
 
     @property
     def is_complete(self) -> bool:

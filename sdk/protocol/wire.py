@@ -134,7 +134,7 @@ def fields(message: bytes) -> Fields:
                 found.append((key >> 3, message[at : at + size]))
                 at += size
             else:
-                raise InvalidMessage(f"the protocol has no fields of type {kind}")
+                raise InvalidMessage(f"unsupported protobuf wire type {kind}")
     except IndexError:
         raise InvalidMessage("the message is incomplete") from None
     return found
