@@ -49,7 +49,7 @@ def _check_compatible(meta: Meta, partition: PartitionId, fingerprint: bytes) ->
     if meta.format < STORE_FORMAT_OLDEST:
         raise DataDirectoryTooOld(
             f"the tables of partition {partition} have format {meta.format}, but this release "
-            f"reads {STORE_FORMAT_OLDEST} or later: start the release that wrote them, or an "
+            f"reads {STORE_FORMAT_OLDEST} or later: start the release that wrote them, or use an "
             "empty data directory"
         )
     if (meta.fingerprint, meta.partition) != (fingerprint, partition):

@@ -77,7 +77,7 @@ class TableServer:
                     raise PartitionUnavailable("the tables were read too slowly: try again")
                 lower = rows[-1][0] + b"\0"
             if snapshot.get(META_KEY) != meta:  # growing the map replaces snapshots
-                raise PartitionUnavailable("the tables changed while they were copied: try again")
+                raise PartitionUnavailable("the tables changed while being copied: try again")
         finally:
             snapshot.close()
 
@@ -285,7 +285,7 @@ async def replace_tables(
             store.reload()
         await _commit(store.kv_store, storage, [], rows, may_pack)
     if meta is None:
-        raise PartitionUnavailable(f"the source has no tables of partition {partition}")
+        raise PartitionUnavailable(f"the source has no tables for partition {partition}")
     await _commit(store.kv_store, storage, [], [meta], may_pack)
     store.reload()
 
@@ -293,17 +293,18 @@ async def replace_tables(
 def _check_meta(store: PartitionStore, row: Row, lsn_min: int, check: Check) -> Meta:
     partition = store.opened_meta.partition
     if row[0] != META_KEY:
-        raise PartitionUnavailable(f"the source's tables of partition {partition} are incomplete")
+        raise PartitionUnavailable(f"the source's tables for partition {partition} are incomplete")
     meta = msgspec.msgpack.decode(row[1], type=Meta)
     is_readable = STORE_FORMAT_OLDEST <= meta.format <= STORE_FORMAT_VERSION
     ours = (store.opened_meta.fingerprint, partition)
     if not is_readable or (meta.fingerprint, meta.partition) != ours:
         raise PartitionUnavailable(
-            f"the source's tables of partition {partition} have another format or cluster"
+            f"the source's tables for partition {partition} have an unsupported format or "
+            "belong to another cluster"
         )
     if meta.applied_lsn < lsn_min:
         raise PartitionUnavailable(
-            f"the source's tables of partition {partition} end at {meta.applied_lsn}, but the log "
+            f"the source's tables for partition {partition} end at {meta.applied_lsn}, but the log "
             f"begins after {lsn_min}"
         )
     check(meta)
