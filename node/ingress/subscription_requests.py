@@ -19,7 +19,10 @@ from perdure.node.streams.subscription_state import PULL_WAKE, WEBHOOK, Subscrip
 INVALID = "INVALID_REQUEST"
 
 Check = Callable[[str, str], None]
-"""Takes ``read`` or ``write`` and a stream name, and raises if the caller lacks that access."""
+"""A permission check, called with ``"read"`` or ``"write"`` and a stream name.
+
+It raises if the client doesn't have that kind of access to the stream.
+"""
 
 
 class WebhookBody(msgspec.Struct):
@@ -39,7 +42,10 @@ class SubscriptionBody(msgspec.Struct):
 
 
 class Rejection(Exception):
-    """Rejects a request with one of the protocol's error codes."""
+    """Raised to reject a request with a Durable Streams error code, such as ``INVALID_REQUEST``.
+
+    ``answer`` is the HTTP response to send to the client.
+    """
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)

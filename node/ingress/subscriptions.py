@@ -43,7 +43,7 @@ _BEARER = "bearer "
 
 
 class AckedOffset(msgspec.Struct):
-    """An offset that a stream consumer has processed."""
+    """An item of an acknowledgement request: how far the consumer has processed one stream."""
 
     offset: str
     stream: str = ""
@@ -129,7 +129,7 @@ class SubscriptionEndpoint:
     def _read(
         self, exchange: Exchange, path: ControlPath, key: str, address: str
     ) -> tuple[str, msgspec.Struct | None]:
-        """Routes a request, returning the name of the handler to call and its input."""
+        """Parses a request into a call to the subscription service, as ``(handler, input)``."""
         check = partial(_check_permission, exchange)
         match path.parts[2:]:
             case ["callback" | "ack" | "release" as verb]:

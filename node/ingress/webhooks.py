@@ -1,4 +1,4 @@
-"""Verifies the signatures of incoming webhook requests, and converts the requests to commands.
+"""Receives incoming webhooks, turning each request into a handler call or an awakeable's result.
 
 A request with an invalid signature is never stored. The signature authenticates the sender, so no
 API key is needed even if the port requires authentication.
@@ -64,7 +64,10 @@ class _Rejection(NamedTuple):
 
 
 class WebhookReceiver:
-    """Verifies incoming webhook requests and converts them to commands."""
+    """Verifies incoming webhook requests and converts them to commands for a partition's log.
+
+    It also counts each webhook's requests and remembers its latest rejection, for monitoring.
+    """
 
     def __init__(
         self,

@@ -100,7 +100,7 @@ class Behavior(Enum):
 
 
 class Failed(msgspec.Struct, frozen=True, kw_only=True):
-    """A failed attempt, and how to retry it."""
+    """The outcome of a failed attempt: the error, and whether and when to retry."""
 
     failure: AttemptFailure
     behavior: Behavior = Behavior.RETRY
@@ -121,7 +121,10 @@ class Suspended(msgspec.Struct, frozen=True):
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """The service sent End, which completes the invocation with the preceding Output."""
+    """The handler finished, and the service sent an ``End`` message.
+
+    The invocation's result is in the ``Output`` command that came before it.
+    """
 
 
 class Recalled(msgspec.Struct, frozen=True):
@@ -247,9 +250,10 @@ class Attempt:
         return min(times, default=None)
 
     def send(self, entry: Entry) -> list[bytes]:
-        """Encodes the entry at the cursor and advances the cursor.
+        """Returns the bytes to send to the service for the next journal entry.
 
-        The attempt's own commands aren't echoed, so they produce at most an acknowledgement.
+        ``entry`` must be the entry at ``cursor``, which is then advanced. Commands that the service
+        sent during this attempt aren't echoed back, so they produce at most an acknowledgement.
         """
         index = self.cursor
         self.cursor = index + 1
@@ -291,10 +295,11 @@ class Attempt:
     def confirm(
         self, effects: list[Effect], flags: list[bool], outcome: Recorded
     ) -> list[bytes] | None:
-        """Returns the frames that confirm the attempt's newly recorded effects to the service.
+        """Returns the frames that tell the service that ``effects`` are now in the journal.
 
-        This is equivalent to ``on_recorded`` followed by ``send``, but avoids reading the journal.
-        Returns None if other entries precede the new ones or are interleaved with them.
+        This is a fast path for ``on_recorded`` followed by ``send``, and avoids reading the entries
+        back. It returns None if other unsent entries come before or between the new ones, in which
+        case the caller must take the slow path.
         """
         count = len(effects)
         first = outcome.journal_length - count
@@ -316,9 +321,10 @@ class Attempt:
         return parts
 
     def on_recorded(self, effects: list[Effect], flags: list[bool], outcome: Recorded) -> None:
-        """Marks the newly recorded journal entries that need an acknowledgement.
+        """Notes which of the newly recorded ``effects`` the service asked to have acknowledged.
 
-        This must be called before the cursor passes those entries.
+        ``send`` emits each acknowledgement when it reaches the corresponding journal entry, so this
+        must be called before the cursor passes those entries.
         """
         if True not in flags:
             self._commands_recorded += count_commands(effects)[0]
@@ -598,13 +604,13 @@ def _command_ack(command_index: int) -> bytes:
 
 @lru_cache
 def _run_ack(completion_id: int) -> bytes:
-    """Encodes a run result's acknowledgement. Cached because most attempts use the same ids."""
+    """Encodes an acknowledgement of a step's result. Cached, as most attempts use the same ids."""
     ack = pb.ProposeRunCompletionAckMessage(completion_id=completion_id)
     return encode_frame(MessageType.PROPOSE_RUN_COMPLETION_ACK, ack.SerializeToString())
 
 
 def _read_run_result(payload: bytes) -> CompleteRun:
-    """Converts a ProposeRunCompletion message into an effect.
+    """Parses a step's result (``ProposeRunCompletion``) into the effect that records it.
 
     Raises:
         AttemptError: The message has no result.
@@ -633,10 +639,10 @@ def _read_run_result(payload: bytes) -> CompleteRun:
 
 
 def _parse_awaiting_on(payload: bytes) -> tuple[pb.Future | Future, bool]:
-    """Parses an AwaitingOn message into the awaited future and whether a step is running.
+    """Parses an ``AwaitingOn`` message, and returns ``(awaited future, is a step running)``.
 
-    Flat futures are common and rarely needed, so they are left for ``awaiting_on`` to decode
-    lazily.
+    Most futures have no nested futures and are never inspected. These are returned in protobuf
+    form, and ``Attempt.awaiting_on`` converts them on demand.
     """
     report = pb.AwaitingOnMessage.FromString(payload)
     message = report.awaiting_on

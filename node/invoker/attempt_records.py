@@ -1,4 +1,4 @@
-"""Builds the attempt history entries for failed and interrupted attempts."""
+"""Builds entries for the attempt history, which shows when, where and how each attempt ended."""
 
 import os
 import socket
@@ -26,7 +26,10 @@ _ENTRIES_SEARCHED_MAX = 1_000
 
 
 def record_of_report(report: AttemptReport, worker: Worker | None) -> RecordAttempt:
-    """Converts an SDK's attempt report to a ``RecordAttempt`` effect."""
+    """Returns the effect that adds an attempt reported by the SDK to the attempt history.
+
+    Long texts are truncated. If ``worker`` is given, its host and PID replace the reported ones.
+    """
     host, pid = report.host[:_NAME_CHARACTERS_MAX], report.pid
     if worker is not None:  # A worker without an id runs in this process.
         host, pid = (

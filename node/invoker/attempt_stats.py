@@ -44,7 +44,8 @@ class AttemptStats:
         self._responses: dict[int, int] = {}
 
     def add_response(self, status: int) -> None:
-        """Counts a response. Status codes have three digits, which bounds the number of keys."""
+        """Counts a service's response under its HTTP status code."""
+        # Status codes have three digits, so this dict can't grow without bound.
         self._responses[status] = self._responses.get(status, 0) + 1
 
     def end(self, how: AttemptEnd, seconds: float) -> None:

@@ -184,9 +184,10 @@ class AttemptStream:
     # --- Requests -------------------------------------------------------------------------------
 
     def open(self, step_report: bytes | None = None) -> None:
-        """Opens the stream, then sends Start and as much of the journal as the stream accepts.
+        """Starts the HTTP request, sending the ``Start`` message and as much journal as fits.
 
-        ``step_report`` is passed to ``start_frame``.
+        For a worker, ``step_report`` is the invocation's last recorded step report, which may be
+        empty. It is None if the service doesn't report its running steps.
         """
         if step_report is not None:
             self.protocol.takes_reports = True
@@ -247,7 +248,10 @@ class AttemptStream:
 
     @property
     def is_request_closed_mid_step(self) -> bool:
-        """True if a step is running, but the request has ended, so notifications can't be sent."""
+        """True if a step is still running although this node has already ended the request body.
+
+        Nothing more can be sent to such an attempt, not even a cancellation.
+        """
         return self._has_steps and self._is_half_closed and not self._has_ended
 
     @property
@@ -270,12 +274,17 @@ class AttemptStream:
         self._half_close()
 
     def permit_retry(self) -> None:
-        """Sends a permit for one step retry. Does nothing if the request has ended."""
+        """Tells the service that it may retry one step, in response to a permit request.
+
+        Does nothing if the request body has already ended.
+        """
         if not (self._is_half_closed or self._has_ended):
             self._send([encode_frame(PERMIT, b"")])
 
     def pump(self, opening: bytes = b"") -> None:
-        """Sends ``opening``, followed by pending journal entries while the stream is writable.
+        """Sends unsent journal entries to the service for as long as the stream is writable.
+
+        On the first call, ``opening`` holds the frames that precede the journal, such as ``Start``.
 
         Each write has a high fixed cost for the service, so entries are batched into one write per
         event loop iteration. The service can process one chunk while the next is being collected.
@@ -302,7 +311,11 @@ class AttemptStream:
         self.pump()
 
     def _add_entries(self, chunk: list[bytes], limit: int) -> bool:
-        """Fills ``chunk`` with journal entries before ``limit``. Returns True if any remain."""
+        """Appends unsent journal entries to ``chunk``, until it holds about ``ENTRY_CHUNK_BYTES``.
+
+        Only entries with an index below ``limit`` are sent. Returns True if some of them didn't
+        fit.
+        """
         protocol = self.protocol
         journal = self.session.ports.store.journal
         size = 0
@@ -343,7 +356,7 @@ class AttemptStream:
             self._on_closed()
 
     def wind_down(self) -> None:
-        """Ends the request body once the journal has been replayed.
+        """Ends the attempt gracefully, by closing the request body once the replay has been sent.
 
         The service then receives no more notifications, so it suspends when it next has to wait.
         """
@@ -375,7 +388,11 @@ class AttemptStream:
             self._on_settled = callback
 
     def arm_timer(self) -> None:
-        """Starts the inactivity check. The invoker defers this, so short attempts need no timer."""
+        """Starts the timer that enforces the inactivity and abort timeouts.
+
+        The invoker calls this a little after the attempt starts, so short attempts never need a
+        timer. If the attempt is a retry, this also records its start in the attempt history.
+        """
         if not self.is_closed and self._timer is None:
             self._timer = self._loop.call_later(0, self._check_time)
             if self.session.is_retry_unrecorded and not self._has_ended:
@@ -485,7 +502,7 @@ class AttemptStream:
     # --- Private ----------------------------------------------------------------------------------
 
     def _mark_active(self) -> None:
-        """Records activity on the stream and updates the attempt's busy state in the limiter."""
+        """Resets the inactivity timeout, and tells the limiter whether the attempt is busy."""
         self.last_activity = self._loop.time()
         limiter = self._limiter
         if self.protocol.is_waiting:
@@ -511,7 +528,7 @@ class AttemptStream:
         self.session.on_report(report)
 
     def _take_pool_frames(self) -> None:
-        """Handles the service's requests for pool holds and step retry permits.
+        """Handles the service's requests to pause a pool (holds) and to retry a step (permits).
 
         Holds are proposed first, so that they apply to retries requested at the same time.
         """
@@ -527,10 +544,11 @@ class AttemptStream:
                 self.session.request_permit(flow, step)
 
     def _publish(self, size: int) -> int:
-        """Appends the handler's published messages to their streams.
+        """Writes the messages that the handler just published to the invocation's output streams.
 
-        ``size`` is the number of bytes just received from the service. Returns how many of those
-        bytes weren't part of these messages.
+        ``size`` is the number of bytes just received from the service. For backpressure, a
+        message's share of them is only reported as consumed once the write has finished. Returns
+        the remainder, which the caller must report.
         """
         publications, self.protocol.publications = self.protocol.publications, []
         assert self._stream_writers is not None
@@ -645,10 +663,10 @@ class AttemptStream:
         self._check_settled()
 
     def _confirm(self, effects: list[Effect], flags: list[bool], outcome: Recorded) -> bool:
-        """Acknowledges recorded effects directly. This is the fast path that most steps take.
+        """Tells the service that ``effects`` were recorded, without reading back the journal.
 
-        Returns False if other entries must be sent first, in which case ``pump`` sends everything
-        from the journal.
+        Most steps take this fast path. Returns False if the stream can't be written to now or other
+        entries must be sent first, in which case the caller falls back to ``pump``.
         """
         if self._is_half_closed or not self._is_bidirectional:
             return False
@@ -696,7 +714,11 @@ class AttemptStream:
         self._stream = CLOSED_STREAM
 
     def _check_time(self) -> None:
-        """Asks an idle service to suspend, and aborts the attempt if it then stays silent."""
+        """Timer callback that enforces the inactivity and abort timeouts.
+
+        A service that is silent for the inactivity timeout is asked to suspend. If it stays silent
+        for the abort timeout as well, the attempt fails.
+        """
         self._timer = None
         if self.is_closed or self._has_ended:
             return

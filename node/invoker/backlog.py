@@ -22,10 +22,11 @@ _BEFORE_ALL_IDS = InvocationId(b"")
 
 
 class Backlog:
-    """Round-robin access to the ``invoked`` index, which has one queue per handler and host.
+    """Picks the next ready invocation to start, taking turns between handlers.
 
-    A queue's *window* is its front part, which is cached in memory. If the queue is longer than its
-    window, its *horizon* is the position in the index at which reading continues.
+    Invocations come from the ``invoked`` index, which has one queue per handler and host. A queue's
+    *window* is its front part, which is cached in memory. If the queue is longer than its window,
+    its *horizon* is the position in the index at which reading continues.
 
     Invariant: a waiting invocation is in its queue's window, or in the index at or after the
     queue's horizon. A queue with a horizon always has a non-empty window. During an upgrade, while

@@ -40,11 +40,11 @@ def cancelled_at(store: PartitionStore, invocation: InvocationId) -> int | None:
 def fails_as_before_cancel(
     store: PartitionStore, invocation: InvocationId, progress: Progress, failure: AttemptFailure
 ) -> bool:
-    """Returns whether the first failure after a cancellation repeats the last failure before it.
+    """Returns whether a just-cancelled invocation is still failing with the same error as before.
 
-    A repeat means that the handler hasn't seen the cancellation, unless it recorded a step or
-    suspended in between. Failures to reach the service don't count, because the handler may still
-    get a chance to clean up.
+    If the first failure after the cancellation repeats the last one before it, the handler hasn't
+    seen the cancellation, unless it recorded a step or suspended in between. Failures to reach the
+    service don't count, because the handler may still get a chance to clean up.
     """
     signal_index = cancelled_at(store, invocation)
     if failure.error_code != HandlerFailed.code or signal_index is None or not progress.event_count:
@@ -68,9 +68,10 @@ def has_pending_cancel(store: PartitionStore, invocation: InvocationId, progress
 def end_cancelled(
     store: PartitionStore, invocation: InvocationId, failure: AttemptFailure
 ) -> list[list[Effect]]:
-    """Returns the effects that end a cancelled invocation, as one batch per record.
+    """Returns the effects that complete an invocation as cancelled without running its handler.
 
-    The effects also cancel the invocation's pending calls, as its handler would have done.
+    They also cancel the invocation's pending calls, as the handler would have done. The effects are
+    split into batches that each fit in one log record.
     """
     row = store.invocations.get(invocation)
     assert isinstance(row, Invoked)
@@ -117,5 +118,6 @@ def mask_numbers(message: str) -> str:
 
 
 def _essence(failure: AttemptFailure) -> tuple[object, ...]:
+    """Returns a key for comparing failures that ignores numbers, times and ids in the message."""
     message = mask_numbers(failure.message)
     return failure.code, failure.error_code, failure.command_index, message

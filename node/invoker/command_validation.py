@@ -1,6 +1,7 @@
-"""Validates a handler's commands and resolves its calls before they are recorded.
+"""Validates the journal commands that a handler sends, before they are recorded.
 
-An invalid command fails the attempt, and neither it nor any later frame is stored.
+For a call, this includes looking up the target handler. An invalid command fails the attempt, and
+neither it nor any later frame is stored.
 """
 
 from collections.abc import Callable
@@ -38,9 +39,10 @@ _SHORT_RUN_BYTES = 64
 
 
 def check_command(type_code: int, payload: bytes, kind: int, resolver: Resolver) -> CallInfo | None:
-    """Validates a command for the given kind of handler.
+    """Checks that a command is well-formed, and that a handler of this ``kind`` may send it.
 
-    Returns the resolved ``CallInfo`` if the command is a call, and None otherwise.
+    For example, only workflows may use promises. Returns the resolved ``CallInfo`` if the command
+    is a call, and None otherwise.
 
     Raises:
         AttemptError: The command is malformed or not allowed.

@@ -44,7 +44,7 @@ _SMOOTHING = 1 / 16
 
 
 class LimitedAttempt(Protocol):
-    """The limiter's view of an attempt."""
+    """The attributes that the limiter needs to tell whether an attempt is still busy."""
 
     # A timestamp from the event loop's clock.
     last_activity: float
@@ -121,7 +121,7 @@ class _RemovableStart(QueuedStart):
 
 
 class ConcurrencyLimiter:
-    """Tracks the busy and queued attempts for one origin."""
+    """Limits how many attempts are busy at one service origin, and queues the excess."""
 
     def __init__(self, busy_max: int, read_unsent_bytes: Callable[[], int]) -> None:
         self._loop = asyncio.get_running_loop()
@@ -224,7 +224,7 @@ class ConcurrencyLimiter:
         self._start_waiting()
 
     def _mark_silent_idle(self) -> None:
-        """Marks attempts as idle if their silence has exceeded the threshold."""
+        """Stops counting attempts as busy if their streams have been silent for too long."""
         self._silence_checked_at = now = self._loop.time()
         latest = now - self._silence_seconds()
         for attempt in [each for each in self._busy if each.last_activity <= latest]:

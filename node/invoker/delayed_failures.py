@@ -24,7 +24,10 @@ class DelayedFailures:
         self._ids = OrderedDict[InvocationId, None]()  # the least recently checked first
 
     def note(self, id: InvocationId, row: Invocation | None) -> bool:
-        """Tracks an invocation if its row shows persistent failures. Returns True if so."""
+        """Adds an invocation to the set if it is queued for a retry after repeated failures.
+
+        Returns whether it was added.
+        """
         if isinstance(row, Queued) and max(row.retries, row.failures) >= PERSISTENT_FAILURES:
             self._ids[id] = None
             return True

@@ -1,8 +1,8 @@
-"""The service discovery client, which fetches endpoint manifests and retries transient failures.
+"""The service discovery client, which asks an endpoint for the manifest that lists its services.
 
-Apart from attempts, all other requests to endpoints also go through this client. Responses are
-interpreted by registry/discovery_protocol.py. Each discovery is a single admin API operation, so
-the client is stateless.
+It retries transient failures, and leaves interpreting the responses to
+registry/discovery_protocol.py. Each discovery is a single admin API operation, so the client is
+stateless. The node also uses it for any other request to an endpoint that isn't an attempt.
 """
 
 import asyncio

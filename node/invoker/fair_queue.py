@@ -62,7 +62,7 @@ class SlotPool:
             del self._held[handler]
 
     def transfer(self, source: str, target: str) -> None:
-        """Moves a held slot to another queue without changing the totals."""
+        """Reassigns one acquired slot from the queue ``source`` to the queue ``target``."""
         self.release(source)
         self.acquire(target)
         self.acquired -= 1

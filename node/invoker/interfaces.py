@@ -118,7 +118,10 @@ Raises PerdureError, without calling back, if the log is rejecting records.
 
 
 class StreamWriters(Protocol):
-    """One attempt's writers for its invocation's streams. See node/streams/attempt_writers.py."""
+    """Writes an attempt's output to its invocation's streams.
+
+    See node/streams/attempt_writers.py for the implementation.
+    """
 
     def publish(self, publication: Publication, on_stored: Callable[[bool], None]) -> None:
         """Appends messages to a stream, then calls ``on_stored`` with True on success."""
@@ -135,10 +138,10 @@ def _no_fence() -> "StartFence | None":
 
 
 class StartFence(Protocol):
-    """Confirms that this node still leads the partition. See node/partition/leader_fence.py.
+    """Stops a deposed leader from running attempts that the new leader may also be running.
 
-    ``is_fresh`` returns whether leadership was confirmed recently, and ``wait`` calls ``start``
-    after the next confirmation.
+    ``is_fresh`` returns whether this node's leadership of the partition was confirmed recently, and
+    ``wait`` calls ``start`` after the next confirmation. See node/partition/leader_fence.py.
     """
 
     def is_fresh(self) -> bool: ...
@@ -153,7 +156,7 @@ class WorkerState(Enum):
 
 
 OnClaims = Callable[[Worker, Sequence[InvocationId]], None]
-"""Receives the invocations for which a worker has steps."""
+"""A callback that takes a worker and the invocations whose steps it claims to be running."""
 
 
 class Workers(Protocol):
@@ -166,7 +169,10 @@ class Workers(Protocol):
         ...
 
     def slots_of(self, deployment: str) -> DeploymentSlots | None:
-        """Returns the slots of a deployment's workers, or None if none has connected."""
+        """Returns the object that tracks free slots on a deployment's workers.
+
+        Returns None if no worker of that deployment has connected.
+        """
         ...
 
     async def reserve_slot(self, id: str, invocation: InvocationId, handler: str) -> bool:
@@ -174,7 +180,7 @@ class Workers(Protocol):
         ...
 
     def release_slot(self, id: str, invocation: InvocationId) -> None:
-        """Cancels a reservation, which would otherwise expire after a few seconds."""
+        """Undoes ``reserve_slot``. An unused reservation also expires after a few seconds."""
         ...
 
     async def recall_steps(self, id: str, invocation: InvocationId) -> bool | None:
@@ -204,7 +210,10 @@ class Workers(Protocol):
         ...
 
     def deployments_on(self, host: str) -> set[str]:
-        """Returns the deployments with available workers on a host. An empty name matches any."""
+        """Returns the IDs of the deployments that have an available worker on ``host``.
+
+        If ``host`` is empty, workers on every host are considered.
+        """
         ...
 
     def wait_for_host(self, host: str, start: Callable[[], None]) -> QueuedStart:
@@ -254,7 +263,7 @@ class SessionPorts(msgspec.Struct, frozen=True):
 
 
 class Session(Protocol):
-    """An attempt's view of its session. Implemented by ``InvocationSession``."""
+    """The interface that ``AttemptStream`` uses to call back into its ``InvocationSession``."""
 
     id: InvocationId
     ports: SessionPorts
@@ -289,7 +298,10 @@ class Session(Protocol):
         ...
 
     def request_permit(self, flow: FlowControl, step: str) -> None:
-        """Asks the invocation's pools to permit a retry. An empty ``step`` cancels the request."""
+        """Requests permission to retry a step, subject to the limits of the invocation's pools.
+
+        An empty ``step`` withdraws the request.
+        """
         ...
 
     def is_worker_responsive(self) -> bool: ...
@@ -299,9 +311,9 @@ class Session(Protocol):
         ...
 
     def reserve_buffer(self, size: int) -> bool:
-        """Reserves memory for ``size`` bytes of an incomplete message.
+        """Reserves ``size`` bytes of memory for a partially received message from the service.
 
-        If the budget is exhausted, aborts the attempt and returns False.
+        If the receive budget is exhausted, aborts the attempt and returns False.
         """
         ...
 

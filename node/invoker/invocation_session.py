@@ -371,7 +371,10 @@ class InvocationSession:
         return True
 
     def on_long_journal(self, length: int) -> None:
-        """Winds down the attempt if the journal is at its limit. No new attempt will start."""
+        """Warns about a long journal, and ends the attempt gracefully if it has hit the limit.
+
+        In that case, the invocation is paused when its next attempt would start.
+        """
         error = self.ports.long_journals.check(self.ports.store, self.handler, self.id, length)
         if error is not None and self._attempt is not None and not self._is_winding_down:
             self._is_winding_down = True
@@ -387,9 +390,10 @@ class InvocationSession:
         has_grant: bool,
         host: str | None = None,
     ) -> None:
-        """Opens an attempt once its service has a worker, isn't busy, and has a free slot.
+        """Opens an attempt if the service has capacity for it, and queues the attempt otherwise.
 
-        ``host`` is None unless the invocation is sticky.
+        It may have to wait for a worker to connect, for the concurrency limiter, or for a free
+        worker slot. ``host`` is None unless the invocation is sticky (tied to one host).
         """
         limiter, owners = self.ports.limiters.of(route), self._owners
         if not limiter.has_worker:
@@ -449,7 +453,10 @@ class InvocationSession:
     def open_attempt(
         self, row: Invoked, route: Route, version: int, step_report: bytes | None, worker: str = ""
     ) -> None:
-        """Opens an attempt without checking limits. ``worker`` selects a specific worker."""
+        """Sends a new attempt to the service immediately, bypassing the concurrency limits.
+
+        ``worker`` is the ID of the worker that must run it, or empty if any worker will do.
+        """
         if route.is_sticky and not row.progress.host:
             owners = self._owners
             if owners is None or not self._ensure_placement(owners).bind_host(route, worker):
@@ -520,10 +527,10 @@ class InvocationSession:
         return replace(failed, failure=failure)
 
     def _with_history(self, effects: list[Effect], failed: Failed | None) -> list[Effect]:
-        """Returns ``effects``, extended to record the current attempt in the attempt history.
+        """Returns ``effects`` plus one that adds the current attempt to the attempt history.
 
-        Nothing is added if the attempt never reached the service, or if the partition's apply
-        version predates attempt histories.
+        Nothing is added if the attempt never reached the service, or if the partition hasn't yet
+        been upgraded to store attempt histories.
         """
         attempt = self._attempt
         is_reached = failed is None or failed.is_reached
@@ -610,7 +617,10 @@ class InvocationSession:
             self._end_wait()
 
     def on_moved(self) -> None:
-        """Reroutes an attempt queued for a slot, because an operator has changed its host."""
+        """Called when an operator has moved the invocation to another host.
+
+        If the next attempt is queued for a worker slot on the old host, it is scheduled again.
+        """
         if self.lacks_worker_slot:
             self._stop_waiting()
             self._wait_until(0.0)
@@ -634,9 +644,9 @@ class InvocationSession:
                 self._attempt.wind_down()
 
     def journal_grew(self, journal_length: int) -> None:
-        """Forwards new journal notifications to the running attempt.
+        """Sends new journal entries, such as completions and signals, to the running attempt.
 
-        A cancellation also cuts short the wait for the next attempt, which could otherwise last an
+        Between attempts, a cancellation cuts short the retry delay, which could otherwise last an
         hour or more.
         """
         if self._attempt is not None:
@@ -683,9 +693,9 @@ class InvocationSession:
         return False
 
     def reserve_buffer(self, size: int) -> bool:
-        """Reserves memory for ``size`` bytes of an incomplete message.
+        """Reserves ``size`` bytes of memory for a partially received message from the service.
 
-        If the budget is exhausted, aborts the attempt, schedules a retry and returns False.
+        If the receive budget is exhausted, aborts the attempt, schedules a retry and returns False.
         """
         if self.ports.receive_budget.reserve(self, size):
             return True
@@ -729,7 +739,10 @@ class InvocationSession:
                 self._on_recalled(effects)
 
     def _on_recalled(self, effects: list[Effect]) -> None:
-        """Restarts a recalled attempt immediately, without counting it as a new attempt."""
+        """Reschedules an attempt that its worker gave back because its steps had no free slot.
+
+        Nothing failed, so there is no retry delay and the attempt count doesn't go up.
+        """
         self.attempt_count -= 1
         if self.waiting_steps is not None:
             self.waiting_steps.on_recalled()
@@ -852,10 +865,10 @@ class InvocationSession:
         return self.ports.clock.now_ms() - row.progress.modified_at_ms
 
     def _is_incompatible(self, failed: Failed) -> bool:
-        """Returns whether the invocation moved to a version that doesn't match its journal.
+        """Returns whether the attempt had a journal mismatch after switching to another deployment.
 
         Such an attempt had no effect, so it doesn't count against the retry policy. The invocation
-        waits for a compatible version instead.
+        waits for a compatible version of the code instead.
         """
         row = self.ports.store.invocations.get(self.id)
         pin = row.progress.pin if isinstance(row, Invoked) else None
@@ -888,7 +901,7 @@ class InvocationSession:
         return isinstance(row, Invoked) and row.session == self.session and row.is_pausing
 
     def _yield(self) -> None:
-        """Pauses the invocation between attempts."""
+        """Records that no attempt is running, so that an operator's pause can take effect."""
         failure = self.last_failure.failure if self.last_failure is not None else None
         self._record_end(AttemptEnd.RETRIED, [Yield(failure)], 0.0)
 
@@ -934,7 +947,7 @@ class InvocationSession:
                 self._attempt.trace.end(end.value, error)
 
     def _retry_when_settled(self, delay_ms: float) -> None:
-        """Starts the next attempt once the old one has settled and the delay has passed."""
+        """Schedules a retry once the old attempt's stream is closed and its effects are applied."""
         if self._attempt is not None:
             self._attempt.when_settled(partial(self._retry_in, delay_ms))
         else:
@@ -1015,7 +1028,7 @@ class InvocationSession:
 
 
 def hook_effects_at_end(store: PartitionStore, attempts: int, state: RetryState) -> list[Effect]:
-    """Returns the effects that report the attempt count to hooks on completion or pause.
+    """Returns effects that record the attempt count, for hooks that fire on completion or pause.
 
     The list is empty if there are no hooks, or there was only one attempt. ``attempts`` covers this
     session, while ``state`` also covers earlier sessions that ended because of a long retry delay.

@@ -1,8 +1,9 @@
-"""The scheduler that assigns a partition's slots to its invocations.
+"""The scheduler that decides which of a partition's ready invocations run, and when.
 
-An invocation holds a slot while it runs, but not while it is backing off, suspended or paused. Each
-handler has a guaranteed share of the slots, so a handler that hangs doesn't block the others. The
-invoker receives actions from the leader, and reports the results of attempts back as commands.
+An invocation holds one of the partition's slots while it runs, but not while it is backing off,
+suspended or paused. Each handler has a guaranteed share of the slots, so a handler that hangs
+doesn't block the others. The partition leader tells the invoker what to start or abort, and the
+invoker appends the results of attempts to the partition's log.
 """
 
 import asyncio
@@ -113,8 +114,8 @@ class Invoker:
     def take_over(self, leader_seen_at_ms: int = 0) -> int:
         """Resumes all ``Invoked`` invocations on becoming the leader, and returns their count.
 
-        Followers ignore actions, so these invocations have to be found in the tables.
-        ``leader_seen_at_ms`` is the time of the previous leader's last record.
+        The invoker wasn't told about them while this node was a follower, so it reads them from the
+        tables. ``leader_seen_at_ms`` is the time of the previous leader's last record.
         """
         if self._owners is not None:
             self._owners.take_over()
@@ -130,9 +131,11 @@ class Invoker:
     def start(
         self, invocation: InvocationId, number: int, counters: tuple[int, int] = (0, 0)
     ) -> None:
-        """Starts a session for the invocation as soon as a slot is free.
+        """Starts running an invocation, or queues it until a slot is free.
 
-        ``counters`` holds the retry and failure counts carried over from an earlier session.
+        ``number`` identifies the session to start, and ``counters`` holds the retry and failure
+        counts carried over from an earlier one. If the session already exists, it just skips any
+        retry delay.
         """
         if self._is_stopped:
             return
@@ -160,7 +163,11 @@ class Invoker:
             self._run(queue, invocation, number, row)
 
     def on_queue_changed(self, invocation: InvocationId) -> None:
-        """Handles an invocation's move to another queue of the ``invoked`` index."""
+        """Moves an invocation, and any slots that it holds, to the queue where it now belongs.
+
+        There is one queue per handler and host, so this is needed when a sticky invocation's host
+        changes.
+        """
         row = self._ports.store.invocations.get(invocation)
         if self._is_stopped or not isinstance(row, Invoked):
             return
@@ -181,7 +188,7 @@ class Invoker:
                 session.retry_now()
 
     def is_starting(self, invocation: InvocationId) -> bool:
-        """Returns whether an invocation is near the front of the queue for an attempt."""
+        """Returns whether an invocation is waiting to run, but isn't behind a long backlog."""
         if (session := self._sessions.get(invocation)) is not None:
             return session.is_held_back and not session.attempt_count
         row = self._ports.store.invocations.get(invocation)
@@ -204,7 +211,10 @@ class Invoker:
                 yield HostWait(session.missing_host, 1, store, id=session.id)
 
     def hold(self, is_held: bool) -> None:
-        """Blocks or unblocks new sessions. They are blocked while the log is rejecting records."""
+        """Stops starting new sessions if ``is_held`` is true, and resumes if it is false.
+
+        This is used while the log is rejecting records, when attempts couldn't store their results.
+        """
         self._is_held = is_held
         if not is_held:
             self._start_soon()
@@ -212,7 +222,8 @@ class Invoker:
     async def finish_steps(self) -> None:
         """Stops starting sessions, and waits briefly for running steps to record their results.
 
-        This keeps the next leader from repeating the steps. Handlers that are only waiting suspend.
+        Doing this before giving up leadership keeps the next leader from repeating the steps.
+        Handlers with no running step are asked to suspend.
         """
         self._is_held = True
         attempts = {each: each.attempt for each in self._sessions.values() if each.has_slot}
@@ -228,7 +239,10 @@ class Invoker:
     def abort(
         self, invocation: InvocationId, steps: RunningSteps | None = None, lock: bytes = b""
     ) -> None:
-        """Ends a killed invocation's session, and stops its steps. See ``AbortAttempt``."""
+        """Ends a killed invocation's session, and tells its worker to stop any running steps.
+
+        The arguments come from the ``AbortAttempt`` action.
+        """
         self._counters.pop(invocation, None)
         session = self._sessions.get(invocation)
         if (owners := self._owners) is not None:
@@ -241,7 +255,7 @@ class Invoker:
             session.abort()
 
     def wind_down(self, invocation: InvocationId, number: int) -> None:
-        """Winds down an invocation's session because an operator has requested a pause."""
+        """Pauses an invocation at an operator's request, once any running attempt has ended."""
         session = self._sessions.get(invocation)
         if session is not None and session.session == number:
             session.wind_down()
@@ -258,17 +272,20 @@ class Invoker:
             session.journal_grew(journal_length)
 
     def on_permit(self, invocation: InvocationId, pool: str) -> None:
-        """Delivers a pool's step retry permit, if the invocation is still waiting for one."""
+        """Tells an invocation's session that ``pool`` now allows it to retry a step.
+
+        Does nothing if the invocation is no longer waiting for that permit.
+        """
         session = self._sessions.get(invocation)
         if session is not None and session.permits is not None:
             session.permits.on_granted(pool)
 
     def session_of(self, invocation: InvocationId) -> InvocationSession | None:
-        """Returns the invocation's running session, for display only."""
+        """Returns the invocation's current session, if any, so that its status can be reported."""
         return self._sessions.get(invocation)
 
     def sessions(self) -> list[InvocationSession]:
-        """Returns all running sessions, for display only."""
+        """Returns all current sessions, so that their status can be reported."""
         return list(self._sessions.values())
 
     def count_waiting(self) -> Counter[str]:
@@ -467,7 +484,7 @@ class Invoker:
         return sum(count for _, count in self._backlog.counts()) + max(closed, 0)
 
     def _can_start(self, handler: str) -> bool:
-        """Returns whether the handler may get another session."""
+        """Returns whether there is capacity to start another invocation of ``handler``."""
         if not self._slots.is_available(handler) or not self._session_slots.is_available(handler):
             return False
         is_few = self._session_slots.held_by(handler) < SESSIONS_WITHOUT_WORKER_MAX
@@ -565,4 +582,4 @@ class Invoker:
 
 
 def _ignore(outcome: Outcome) -> None:
-    """Discards an outcome that is already reflected in the tables."""
+    """A no-op callback for proposals whose outcome the invoker doesn't need."""

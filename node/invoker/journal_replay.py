@@ -24,7 +24,7 @@ from perdure.proto.frames import HEADER_BYTES, encode_header
 
 
 class Replay(NamedTuple):
-    """A protocol version, and the encoded frames from StartMessage to the last entry."""
+    """An exported journal: its encoded frames, and the service protocol version that they use."""
 
     version: int
     frames: bytes

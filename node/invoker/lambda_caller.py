@@ -46,7 +46,7 @@ _Outcome = FunctionResponse | StreamFailure | None
 
 
 class FunctionStream:
-    """A request stream for a single Lambda call."""
+    """Makes one Lambda call look like an HTTP request stream, by buffering the request body."""
 
     http_version = ""
 

@@ -20,7 +20,7 @@ class BadPayload(ValueError):
 
 
 class FunctionResponse(msgspec.Struct, frozen=True):
-    """A function's response; header names are in lower case."""
+    """The HTTP response that a Lambda function returned. Header names are lowercase."""
 
     status: int
     headers: Headers

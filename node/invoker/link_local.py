@@ -14,7 +14,10 @@ _AWS_METADATA = IPv6Address("fd00:ec2::254")
 
 
 def without_link_local(resolve: Resolve = resolve_host) -> Resolve:
-    """Wraps a resolver to filter out link-local addresses."""
+    """Wraps a DNS resolver so that it never returns link-local addresses.
+
+    The wrapper raises ``OSError`` if a host has only link-local addresses.
+    """
 
     async def resolve_allowed(host: str, port: int) -> list[str]:
         addresses = await resolve(host, port)

@@ -17,9 +17,11 @@ _ADVICE = "call continue_as_new() in long loops"
 
 
 class LongJournals:
-    """Detects long journals in a partition, keeping one unfinished example per handler.
+    """Detects a partition's invocations whose journals have grown too long.
 
-    Callers can skip ``check`` for journals shorter than ``watched_length``.
+    It remembers one such invocation per handler to show to operators, and doesn't warn about that
+    handler again while the invocation is active. Callers can skip ``check`` for journals shorter
+    than ``watched_length``.
     """
 
     def __init__(self, entries_max: int | None = None) -> None:

@@ -1,4 +1,4 @@
-"""Parks sticky invocations while their host has no connected worker."""
+"""Holds back sticky invocations, which must run on one host, while that host has no worker."""
 
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -18,7 +18,10 @@ PARKED_SESSIONS_MAX = 1_000
 
 
 class HostWait(msgspec.Struct, frozen=True):
-    """The invocations waiting for a host: either a whole ``queue``, or a single ``id``."""
+    """A group of invocations waiting for a worker to connect from ``host``, for status reports.
+
+    The group is either everything in ``queue``, or the single invocation ``id``.
+    """
 
     host: str
     count: int

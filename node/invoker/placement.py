@@ -77,7 +77,7 @@ class PlacedSession(Session, Protocol):
 
 
 class Placement:
-    """Places one session's attempts, and counts the workers that crash while running them.
+    """Chooses the worker for each attempt of one session, and counts worker crashes during them.
 
     ``deaths`` is the crash history carried over from an earlier session, if any.
     """
@@ -95,12 +95,12 @@ class Placement:
 
     @property
     def is_waiting_suspect(self) -> bool:
-        """True if the invocation is suspected of crashing workers and has no ``RunPermit``."""
+        """True if the invocation is suspected of crashing workers, and awaits its turn to run."""
         return self._deaths is not None and self._deaths.is_suspect and self._permit is None
 
     @property
     def is_isolated(self) -> bool:
-        """True while the invocation is assigned to an isolated worker."""
+        """True while the invocation has a worker to itself, to see whether it causes a crash."""
         return self._permit is not None and self._permit.isolated is not None
 
     def start_attempt(
@@ -148,7 +148,7 @@ class Placement:
         return True
 
     def on_effects(self, effects: list[Effect]) -> None:
-        """Clears the crash history and releases the permit if ``effects`` complete a step."""
+        """Stops suspecting the invocation of crashing workers if ``effects`` complete a step."""
         if self._deaths is not None and any(isinstance(each, CompleteRun) for each in effects):
             self._deaths = None
             self._release_permit()
@@ -163,7 +163,7 @@ class Placement:
             self._permit.isolated.is_reusable = end in (AttemptEnd.COMPLETED, AttemptEnd.SUSPENDED)
 
     def on_retry(self) -> None:
-        """Drops the invocation's ``RunPermit``, which covers only one attempt."""
+        """Gives up the ``RunPermit``, so that a crash suspect queues again for its next attempt."""
         self._permit = None
 
     def on_session_end(self) -> None:
@@ -233,7 +233,11 @@ class Placement:
         return True
 
     def _fail_by_crash(self, deaths: CrashHistory, exit: IsolatedExit) -> None:
-        """Fails an attempt that crashed its isolated worker, which proves that it is the cause."""
+        """Fails an attempt whose isolated worker crashed.
+
+        Nothing else was running in that worker, so this invocation must be the cause. It is
+        retried, or paused if it has crashed too often.
+        """
         session = self._session
         step = exit.steps[0] if len(exit.steps) == 1 else None
         handler = session.handler

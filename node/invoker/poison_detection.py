@@ -32,7 +32,10 @@ ISOLATED_EXIT_WAIT_MS = 30_000
 
 
 class IsolatedWorker:
-    """A separate worker process that runs one suspect at a time."""
+    """A separate worker process for invocations that are suspected of crashing workers.
+
+    It runs one suspect at a time, so a crash can only be that suspect's fault.
+    """
 
     def __init__(self, worker: Worker, exit: "asyncio.Future[IsolatedExit | None]") -> None:
         self.worker = worker
@@ -105,7 +108,10 @@ class CrashHistory:
 
 
 class RunPermit(NamedTuple):
-    """A suspect's permit to run. If ``isolated`` is None, it runs in an ordinary worker."""
+    """Permission for an invocation that is suspected of crashing workers to run one attempt.
+
+    ``isolated`` is the worker to run it in, or None to use an ordinary worker.
+    """
 
     isolated: IsolatedWorker | None
 
@@ -129,7 +135,10 @@ class _Queue:
 
 
 class PoisonDetector:
-    """Schedules suspects to run in isolation, across all partitions led by this node."""
+    """Finds the invocations that crash workers, by running each suspect on its own.
+
+    One instance serves all of the partitions that this node leads.
+    """
 
     def __init__(self, isolate: Isolate) -> None:
         self.culprits: dict[InvocationId, CrashHistory] = {}  # retained between sessions
@@ -162,7 +171,10 @@ class PoisonDetector:
         return queued
 
     def on_culprit(self, deaths: CrashHistory) -> None:
-        """Clears the suspects whose last crash is explained by a newly identified culprit."""
+        """Clears and restarts the other suspects of a worker crash, now that its cause is known.
+
+        ``deaths`` is the crash history of the invocation that was found to be the cause.
+        """
         if deaths.last is None or deaths.last.id in self._explained:
             return
         self._explained.append(worker := deaths.last.id)

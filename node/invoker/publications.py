@@ -1,4 +1,7 @@
-"""Encodes and decodes the frames used to publish to streams over an attempt's connection."""
+"""Decodes and acknowledges publications, the frames that a handler sends to write to a stream.
+
+They travel over the attempt's own connection, alongside the service protocol's messages.
+"""
 
 import msgspec
 
@@ -14,7 +17,7 @@ from perdure.proto.stream_frames import (
 
 
 class ReceivedPublication(msgspec.Struct, frozen=True):
-    """A decoded publication frame."""
+    """A handler's request to append messages to a stream, as decoded from one frame."""
 
     content: Publication
     # Whether the service requested a confirmation.

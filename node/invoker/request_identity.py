@@ -46,7 +46,7 @@ class SigningKey(msgspec.Struct, frozen=True):
 
 
 class RequestIdentity:
-    """Signs requests with one key.
+    """Signs the node's requests to services by adding a JSON Web Token to their headers.
 
     A token covers one path and object key, and expires after ``IDENTITY_LEEWAY_S``. Signing is
     slow, so tokens are cached for part of their lifetime.
@@ -132,7 +132,7 @@ def read_signing_key(path: Path) -> SigningKey:
 
 
 def create_signing_key() -> tuple[SigningKey, bytes]:
-    """Generates a key, and returns it along with its private key in PEM format.
+    """Generates an Ed25519 key pair, and returns it along with the PEM-encoded private key.
 
     Raises:
         InvalidConfiguration: The cryptography libraries aren't installed.

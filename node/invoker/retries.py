@@ -129,10 +129,10 @@ def back_off(
     now_ms: int,
     known_entries: int,
 ) -> BackOff | None:
-    """Returns a ``BackOff`` effect that releases the invocation's pool slots, or None.
+    """Returns a ``BackOff`` effect if the invocation should free its pool slots until its retry.
 
-    Slots are released until the retry if the delay is long, or if the retry must queue for a rate
-    limit.
+    It should if the retry delay is long, or if the retry must queue for a rate limit. Otherwise,
+    this returns None and the invocation keeps its slots while it waits.
     """
     needs_start = (
         failed.failure.error_code in _HANDLER_FAILURES

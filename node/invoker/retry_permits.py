@@ -1,4 +1,8 @@
-"""Asks an invocation's pools for a permit when its worker wants to retry a step."""
+"""Makes step retries obey the rate limits and holds of the invocation's pools.
+
+A worker retries a failed step without starting a new attempt of the invocation, so it asks the node
+for a *permit* first.
+"""
 
 from perdure.core.timer import Timer
 from perdure.engine.commands.effects import RequestPermit

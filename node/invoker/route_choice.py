@@ -58,9 +58,10 @@ def choose_route(
 def choose_former(
     catalogue: Catalogue, row: Invoked, has_capacity: Callable[[Route], bool]
 ) -> tuple[Route, int] | None:
-    """Returns a fallback route to an older version, for use when the newest is at capacity.
+    """Returns a route and protocol version for an older deployment that has spare capacity.
 
-    Returns None if no older version has capacity, or if the invocation is already pinned.
+    This is the fallback when the latest deployment is busy. Returns None if no older one has
+    capacity, or if the invocation is already pinned.
     """
     if row.progress.pin is not None:
         return None
@@ -69,7 +70,10 @@ def choose_former(
 
 
 def route_to_worker(catalogue: Catalogue, row: Invoked, worker: Worker) -> tuple[Route, int] | None:
-    """Returns the route and protocol version for a worker, or None if its deployment is gone."""
+    """Returns the route and protocol version for running an invocation on a specific worker.
+
+    Returns None if the worker's deployment is no longer registered.
+    """
     target, pin = row.spec.target, row.progress.pin
     route = catalogue.pinned(worker.deployment, target.service, target.handler)
     if route is None:

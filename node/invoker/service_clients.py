@@ -102,7 +102,7 @@ class ServiceCaller:
 
 
 class SigningCaller:
-    """Wraps another caller to sign its requests."""
+    """Wraps a ``DeploymentCaller``, adding signature headers to every request that it sends."""
 
     def __init__(self, caller: DeploymentCaller, identity: "RequestIdentity") -> None:
         self._caller = caller

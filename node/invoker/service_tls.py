@@ -42,7 +42,9 @@ class ServiceTls:
         return context
 
     def version(self) -> object:
-        """Returns an opaque value that changes whenever one of the files does.
+        """Returns an opaque value that changes whenever a CA, certificate or key file changes.
+
+        The HTTP client uses it to tell when to rebuild its TLS context.
 
         Raises:
             InvalidConfiguration: A file is missing.

@@ -11,9 +11,10 @@ from perdure.engine.tables.partition_store import PartitionStore
 
 
 class AwaitedPermit(msgspec.Struct, frozen=True):
-    """A step that is waiting for a pool's permission to retry.
+    """Describes a failed step that is waiting for a pool's permission to retry.
 
-    If ``has_rate_limit`` is false, the step can only be delayed by a hold on the pool.
+    If ``has_rate_limit`` is false, the only thing that can delay the step is a hold, which pauses
+    the pool temporarily.
     """
 
     step: str
@@ -23,7 +24,10 @@ class AwaitedPermit(msgspec.Struct, frozen=True):
 
 
 class SessionStatistics(msgspec.Struct, frozen=True, kw_only=True):
-    """A snapshot of a session. Times are in milliseconds since the epoch, or 0 if unset."""
+    """A snapshot of an active invocation's attempts, and of what it is currently waiting for.
+
+    Times are in milliseconds since the epoch, or 0 if unset.
+    """
 
     is_running: bool
     is_backing_off: bool

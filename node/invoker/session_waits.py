@@ -22,7 +22,7 @@ class BackingOff(msgspec.Struct, frozen=True):
 
 
 class _Queued(msgspec.Struct, frozen=True):
-    """Waiting in another component's queue."""
+    """The base class for waits that are backed by a cancellable entry in some queue."""
 
     entry: QueuedStart
 

@@ -1,4 +1,8 @@
-"""Builds an attempt's StartMessage, which describes the invocation and carries its eager state."""
+"""Builds the ``StartMessage`` that opens every attempt and describes the invocation.
+
+For objects and workflows, it also carries *eager state*: state entries that are sent up front, so
+that the handler can read them without a round trip.
+"""
 
 from perdure.core.hashing import random_seed
 from perdure.core.ids import InvocationId, format_invocation_id
@@ -96,7 +100,11 @@ def start_frame(
 
 
 def pooled_frame(flow: FlowControl, route: Route, store: PartitionStore) -> bytes:
-    """Returns the frame that tells perdure's SDK to request a permit for each retry."""
+    """Returns the frame that tells the SDK that the invocation belongs to a pool.
+
+    The SDK then requests a permit before retrying a step. Returns ``b""`` if the SDK or the
+    partition doesn't support permits.
+    """
     if not route.takes_stream_frames or store.apply_version < RATE_LIMITED_RETRIES:
         return b""
     return encode_frame(POOLED, RATE_LIMITED if is_rate_limited(store.ruleset, flow) else b"")
@@ -121,7 +129,10 @@ def _seed(id: InvocationId, spec: Spec) -> int:
 def _add_state(
     start: pb.StartMessage, effective: Effective, store: PartitionStore, group: bytes
 ) -> None:
-    """Adds eager state in key order, stopping at the first entry that exceeds the size limit."""
+    """Copies an object's state into ``start``, so that the handler doesn't have to fetch it.
+
+    Entries are added in key order until one would exceed the handler's eager state size limit.
+    """
     keys, limit = effective.eager_state_keys, effective.eager_state_bytes_max
     entries: list[StateEntry] = []
     is_complete = False

@@ -33,7 +33,7 @@ from perdure.proto.step_reports import NO_STEPS, StepReport, encode_report, with
 
 
 class _Owner(NamedTuple):
-    """The latest known state of an invocation's steps."""
+    """A cached record of an invocation's running steps, and of the worker that is running them."""
 
     steps: RunningSteps | None
     # How long to wait for the worker to reconnect.
@@ -87,7 +87,10 @@ class StepOwners:
     # --- Starting an attempt ----------------------------------------------------------------------
 
     def steps_of(self, invocation: InvocationId, row: Invocation | None) -> RunningSteps | None:
-        """Returns the latest known state of an invocation's steps."""
+        """Returns an invocation's running steps and their worker, or None if nothing is known.
+
+        The in-memory copy is newer, so it takes precedence over the one stored in ``row``.
+        """
         if (owner := self._owners.get(invocation)) is not None:
             return owner.steps
         progress = getattr(row, "progress", None)
@@ -109,9 +112,11 @@ class StepOwners:
     def hold_back(
         self, invocation: InvocationId, row: Invoked, is_remote: bool, start: Callable[[], None]
     ) -> QueuedStart | None:
-        """Queues ``start`` if an attempt could overlap a running step. Otherwise returns None.
+        """Delays an attempt that could overlap with a step still running on some worker.
 
-        ``is_remote`` means that the handler runs in workers, which may outlive a leader.
+        Returns None if the attempt can start now. Otherwise, queues ``start`` to be called later
+        and returns the queue entry. ``is_remote`` means that the handler runs in separate worker
+        processes, which may outlive a leader.
         """
         if self._stops and (lock := _exclusion_key(invocation, row)) in self._stops:
             return _enqueue(self._awaiting_stops.setdefault(lock, []), start)
@@ -149,7 +154,11 @@ class StepOwners:
     def on_report(
         self, invocation: InvocationId, worker: Worker, report: StepReport
     ) -> ReportSteps | None:
-        """Caches a worker's step report. Returns an effect if it should also be persisted."""
+        """Remembers which steps a worker says it is running for an invocation.
+
+        Returns an effect that persists the report if it is long-lived or replaces a stored one, and
+        None otherwise.
+        """
         steps = None
         if report != NO_STEPS:
             steps = RunningSteps(worker if report.step else None, encode_report(report))
@@ -200,7 +209,7 @@ class StepOwners:
             self._owners[invocation] = owner._replace(steps=steps)
 
     def forget(self, invocation: InvocationId) -> None:
-        """Drops the cached owner when a session ends. The stored row has all that is needed."""
+        """Drops an invocation's cached steps when its session ends. Later sessions use its row."""
         self._owners.pop(invocation, None)
 
     def stop_steps(self, worker: Worker, invocation: InvocationId, lock: bytes) -> None:
@@ -214,8 +223,9 @@ class StepOwners:
         self.workers.stop_steps(worker, invocation, partial(self._on_stopped, lock))
 
     def stop_run(self, worker: Worker, invocation: InvocationId, lock: bytes = b"") -> None:
-        """Stops a finished run's steps, and blocks its reruns until they have stopped.
+        """Tells a worker to stop the steps left over from a run that has ended.
 
+        Until they have stopped, reruns and invocations that need the same object lock can't start.
         ``lock`` is needed only if the invocation's row may already have been deleted.
         """
         row = self._store.invocations.get(invocation)
