@@ -115,7 +115,11 @@ class Scheduler:
         self._declare_timer.cancel()
 
     def act(self, action: Action) -> None:
-        """Updates the timer, the failure status or the counters in response to an action."""
+        """Handles an action that the state machine emitted while applying a log record.
+
+        Depending on the action, this sets the timer for a schedule's next due time, records whether
+        a schedule is failing, or counts a run in the metrics.
+        """
         if isinstance(action, ScheduleDue):
             if self._window.add(action.key):
                 self._arm()
@@ -174,7 +178,11 @@ class Scheduler:
             self._arm()
 
     def _plan(self, time_key: bytes, now_ms: int) -> SchedulePlan | None:
-        """Plans a due schedule. Returns None if the timer is stale or planning fails."""
+        """Computes the runs to start for the schedule whose timer, ``time_key``, has fired.
+
+        Returns None if the schedule has since been deleted or rescheduled. If its run times can't
+        be computed, this pauses the schedule and also returns None.
+        """
         at_ms, key = split_schedule_time_key(time_key)
         row = self._store.schedules.get(key)
         if row is None or row.look_at_ms != at_ms:
@@ -249,6 +257,7 @@ class Scheduler:
     # --- All schedules ----------------------------------------------------------------------------
 
     def _lead_of_clock(self) -> float:
+        """Returns the wall clock's offset from the monotonic clock, in seconds."""
         return self._clock.now_ms() / 1000 - self._clock.monotonic()
 
     def _notice_clock(self) -> None:
@@ -318,6 +327,7 @@ class Scheduler:
             self._from_code = set(declared)
 
     def _is_news(self, name: str, definition: Definition) -> bool:
+        """Returns True if a schedule declared in code needs to be created or updated."""
         row = self._store.schedules.get(schedule_key(name))
         # Code never overwrites a schedule that an operator or a handler has defined.
         return row is None or (row.definition.is_from_code and row.definition != definition)

@@ -15,7 +15,8 @@ class ScheduleStatistics(msgspec.Struct, frozen=True):
     runs: dict[RunStatus, int]
     # How long after their due time runs started.
     lateness: SummaryStatistics
-    # The reason for each schedule whose recent runs failed or that can't be planned.
+    # Maps the name of each failing schedule to the reason. A schedule is failing if its recent runs
+    # failed or its run times can't be computed.
     failing: dict[str, str]
 
 
@@ -23,7 +24,7 @@ NO_SCHEDULES = ScheduleStatistics({}, NO_DURATIONS, {})
 
 
 class ScheduleCounters:
-    """A node's cumulative run counts and lateness."""
+    """Collects a node's schedule metrics: run counts by status, and how late runs started."""
 
     def __init__(self) -> None:
         self._runs: Counter[RunStatus] = Counter()

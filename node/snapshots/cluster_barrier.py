@@ -84,7 +84,10 @@ class SnapshotBarrier:
     async def step(
         self, token: int, step: str, partitions: Sequence[int]
     ) -> tuple[MessageCounters, ...]:
-        """Executes one step. The *freeze* step returns the partitions' message counters.
+        """Runs the *hold*, *pause* or *freeze* step of the snapshot identified by ``token``.
+
+        *Freeze* returns the partitions' message counters, which the coordinator checks for
+        consistency. The other steps return an empty tuple.
 
         Raises:
             PerdureError: The step failed, which aborts the snapshot.
@@ -101,7 +104,10 @@ class SnapshotBarrier:
             raise
 
     async def store(self, token: int, pinned: frozenset[str]) -> list[SetMember]:
-        """Stores the frozen tables, and returns the published snapshots.
+        """Uploads the tables captured by the *freeze* step, and returns the published snapshots.
+
+        ``pinned`` contains the IDs of older snapshots that must stay published because they belong
+        to a snapshot set.
 
         Raises:
             PerdureError: At least one snapshot couldn't be published.

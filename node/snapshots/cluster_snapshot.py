@@ -53,7 +53,7 @@ class ClusterSnapshotPorts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterSnapshots:
-    """Implements ``SnapshotCoordinator`` for a cluster."""
+    """A ``SnapshotCoordinator`` that has all partition leaders snapshot the same moment."""
 
     def __init__(self, ports: ClusterSnapshotPorts) -> None:
         self._ports = ports
@@ -146,7 +146,10 @@ class ClusterSnapshots:
         leaders: Mapping[NodeId, Sequence[int]],
         request_node: Callable[[NodeId, Sequence[int]], Awaitable[Sequence[T]]],
     ) -> list[T]:
-        """Calls all leaders concurrently and joins their results. A failure cancels the rest."""
+        """Calls ``request_node`` for all leaders concurrently, and concatenates the results.
+
+        If one call fails, the others are cancelled.
+        """
         requests = [
             asyncio.ensure_future(request_node(node, partitions))
             for node, partitions in leaders.items()

@@ -29,7 +29,7 @@ _SEQUENCES, _OUTBOX = bytes([TableId.SEQUENCES]), bytes([TableId.OUTBOX])
 
 
 class HeldPartition(msgspec.Struct, frozen=True):
-    """A partition's tables, pinned as of the applied record ``lsn``."""
+    """A fixed view of a partition's tables as of log position ``lsn``, held open for copying."""
 
     partition: PartitionId
     lsn: int
@@ -37,7 +37,9 @@ class HeldPartition(msgspec.Struct, frozen=True):
 
 
 async def take_cut(processors: Sequence[Processor], hold: Hold) -> list[HeldPartition]:
-    """Flushes and pins the tables of the given partitions, all as of the same moment.
+    """Flushes the given partitions at the same moment, and returns fixed views of their tables.
+
+    The views can be copied while the partitions keep running. The caller must release them.
 
     Raises:
         SnapshotsUnavailable: A partition can't be flushed.
@@ -60,7 +62,11 @@ async def take_cut(processors: Sequence[Processor], hold: Hold) -> list[HeldPart
 
 
 class MessageCounters(msgspec.Struct, frozen=True, array_like=True):
-    """A partition's message sequence numbers at ``lsn``. Tuples are indexed by peer partition."""
+    """The sequence numbers of the messages that a partition had sent and received as of ``lsn``.
+
+    Each tuple is indexed by the number of the peer partition. ``check_cut`` compares these counters
+    to verify that the partitions' snapshots are consistent with each other.
+    """
 
     partition: int
     lsn: int
@@ -75,7 +81,7 @@ class MessageCounters(msgspec.Struct, frozen=True, array_like=True):
 def read_counters(
     partition: int, lsn: int, tables: Snapshot, partition_count: int
 ) -> MessageCounters:
-    """Reads the message counters from tables at ``lsn``."""
+    """Reads a partition's message counters from ``tables``, a view of its state as of ``lsn``."""
     sent: list[int] = []
     waiting: list[int] = []
     received: list[int] = []
@@ -119,7 +125,10 @@ def check_cut(partitions: Sequence[MessageCounters]) -> None:
 
 
 def hold_all(processors: Sequence[Processor], hold: Hold) -> list[HeldPartition]:
-    """Pins the last flushed state of every partition. If one fails, all pins are released."""
+    """Opens a fixed view of each partition's tables as of its last flush.
+
+    If this fails for any partition, the views opened so far are released.
+    """
     held: list[HeldPartition] = []
     try:
         for processor in processors:
@@ -134,12 +143,16 @@ def hold_all(processors: Sequence[Processor], hold: Hold) -> list[HeldPartition]
 
 
 async def all_called(starts: Sequence[Callable[[Callable[[], None]], None]]) -> None:
-    """Starts all operations in one event loop iteration, and waits for all their callbacks."""
+    """Starts callback-based operations with ``start_all``, and waits until all have finished."""
     await start_all(starts).wait()
 
 
 def start_all(starts: Sequence[Callable[[Callable[[], None]], None]]) -> asyncio.Event:
-    """Starts all operations now, and returns an event that is set once all have called back."""
+    """Starts callback-based operations, and returns an event that is set once all have finished.
+
+    Each function in ``starts`` receives a completion callback. They are all called synchronously,
+    so no other task can run in between.
+    """
     waiting = len(starts)
     done = asyncio.Event()
 

@@ -1,7 +1,10 @@
-"""Deletes superseded generations, after a week or when an erasure requires it.
+"""Deletes the snapshots that earlier clusters left in the snapshot destination.
 
-Nothing is deleted until the current generation has saved a set. These functions block and are
-idempotent.
+Each cluster writes to its own namespace, called a generation (see ``generations.py``). An old
+generation is deleted a week after it was replaced, or sooner if it may contain erased data, but
+never before the current generation has saved a snapshot set.
+
+These functions do blocking I/O and are idempotent.
 """
 
 import re

@@ -60,7 +60,10 @@ def read_generations(destination: ObjectStore) -> list[Generation]:
 
 
 def folder_of(owner: SnapshotOwner) -> str:
-    """Returns a cluster's key prefix, which applies to every generation but the first."""
+    """Returns the key prefix under which the cluster ``owner`` stores its snapshots.
+
+    The first cluster to use a destination is the exception: it writes to the root.
+    """
     return f"{FOLDERS_PREFIX}{owner.fingerprint}-{owner.partition_count}/"
 
 
@@ -90,13 +93,15 @@ def start_generation(
     source: SnapshotSet | None,
     now_ms: int,
 ) -> Generation:
-    """Starts a generation for ``owner`` after ``newest``, which becomes read-only.
+    """Takes over the destination for the cluster ``owner`` by starting a new generation.
 
-    This is idempotent, and all nodes of a cluster may call it concurrently.
+    The previous generation, ``newest``, becomes read-only. ``source`` is the snapshot set that the
+    cluster was restored from, if any. This is idempotent, and all nodes of a cluster may call it
+    concurrently.
 
     Raises:
         SnapshotForeign: Another cluster started the generation first.
-        ObjectStoreUnavailable: The outcome is unknown.
+        ObjectStoreUnavailable: The generation may or may not have been started.
     """
     proposed = Generation(
         fingerprint=owner.fingerprint,

@@ -1,6 +1,8 @@
-"""Key rotation: re-encrypts a destination's documents, and finds the keys still in use.
+"""Encryption key rotation for the snapshot destination.
 
-These functions block. See "Key rotation" in DESIGN.md.
+Long-lived JSON documents (``cluster.json``, ``latest.json`` and the snapshot sets) are re-encrypted
+with the current key. Snapshot data isn't, so this module also reports which older keys are still
+needed. These functions do blocking I/O. See "Key rotation" in DESIGN.md.
 """
 
 from collections.abc import Iterator

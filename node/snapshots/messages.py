@@ -6,14 +6,18 @@ from perdure.node.snapshots.snapshot_format import SetMember
 
 
 class CutDone(Message, frozen=True, tag=0x040D):
-    """Response to ``CutStep``."""
+    """A leader's confirmation that it has completed the step requested by ``CutStep``."""
 
     # One entry per partition after the *freeze* step, and empty otherwise.
     counters: tuple[MessageCounters, ...] = ()
 
 
 class CutStep(Request[CutDone], frozen=True, tag=0x040E):
-    """Asks a leader to run one barrier step on ``partitions``. ``token`` identifies the cut."""
+    """Asks a leader to run one step of a cluster-wide snapshot on the given partitions.
+
+    ``step`` is "hold", "pause" or "freeze" (see ``cluster_barrier.py``). ``token`` is a random ID
+    shared by all messages for the same snapshot.
+    """
 
     token: int
     step: str
@@ -21,7 +25,7 @@ class CutStep(Request[CutDone], frozen=True, tag=0x040E):
 
 
 class CutStored(Message, frozen=True, tag=0x040F):
-    """Response to ``StoreCut``: the published snapshots."""
+    """A leader's response to ``StoreCut``, listing the snapshots that it has published."""
 
     members: tuple[SetMember, ...]
 
@@ -35,7 +39,7 @@ class StoreCut(Request[CutStored], frozen=True, tag=0x0410):
 
 
 class ReleaseCut(Message, frozen=True, tag=0x0411):
-    """Tells a leader to abort a cut and resume its partitions."""
+    """Tells a leader to abort the snapshot identified by ``token`` and resume its partitions."""
 
     token: int
 

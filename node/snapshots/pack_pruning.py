@@ -1,8 +1,8 @@
-"""Garbage collection for packs: finds the packs that no snapshot needs.
+"""Garbage collection for packs, the data objects that incremental snapshots share.
 
 A pack that is reported as unused can never be used again, so it is safe to delete after any delay.
-That guarantee depends on the order of the requests here (see "Pruning packs" in DESIGN.md). These
-functions block.
+That guarantee depends on the order of the object store requests in this module (see "Pruning packs"
+in DESIGN.md). These functions do blocking I/O.
 """
 
 from collections.abc import Generator

@@ -1,7 +1,8 @@
-"""Adds and removes pins in response to operators, upgrades and erasures.
+"""Manages pins, which protect snapshot sets from automatic deletion.
 
-Every node does this independently, without locks. The policy and the storage operations are in
-``pins.py``.
+Operators can pin a set manually. The last set before an upgrade is pinned automatically, until the
+pin expires or data in the set is erased. Every node maintains the pins independently, without
+locks. The policy and the storage operations are in ``pins.py``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,7 +26,7 @@ NEWEST = "newest"
 
 
 class PinKeeper:
-    """Maintains the destination's pins on behalf of one node."""
+    """Pins and unpins snapshot sets in the object store, and caches the current pins."""
 
     def __init__(self, repository: SnapshotRepository, clock: Clock) -> None:
         # The pins in this cluster's generation, as of the last read.

@@ -42,10 +42,11 @@ UPGRADE_PIN_MS = 7 * 24 * 3_600_000
 
 
 def sets_to_pin(recent: Sequence[SnapshotSet], software: str) -> list[SnapshotSet]:
-    """Returns the last set before each upgrade, unless it has already been pinned automatically.
+    """Returns the snapshot sets to pin so that an upgrade can be rolled back.
 
-    ``recent`` must be sorted newest first. An upgrade has two steps that a rollback may have to
-    undo: starting the new release, and raising the apply version.
+    An upgrade has two steps: starting the new release, and raising the apply version. The last set
+    before each step is returned, unless it has already been pinned automatically. ``recent`` must
+    be sorted newest first, and ``software`` is the running release.
     """
     newest = {_era(document): document for document in reversed(recent)}
     apply_version = max((version for _, version in newest), default=0)
@@ -74,6 +75,7 @@ def holds_erased_data(pin: Pin, lsns: Mapping[int, int]) -> bool:
 
 
 def _era(document: SnapshotSet) -> tuple[tuple[int, ...], int]:
+    """Returns the release and the apply version that a snapshot set was taken with."""
     # Release 0.6.0 doesn't record the apply version, so assume the highest that it supports.
     versions = (member.snapshot.apply_version for member in document.members)
     return _release(document.software), max(INCREMENTAL_SNAPSHOTS, *versions)

@@ -1,8 +1,9 @@
 """The snapshot policy: when a snapshot is due, how it is published, and what may be deleted.
 
-``latest.json`` is changed only by a ``Publication``, a compare-and-set loop written as a state
-machine without I/O. When it succeeds, the file lists either this snapshot or one that is at least
-as new (I-25). After a lost response it rereads the file, because the write may have succeeded.
+To publish a snapshot is to list it in its partition's ``latest.json``. That file is changed only by
+a ``Publication``, a compare-and-set loop written as a state machine without I/O. When the loop
+succeeds, the file lists either the new snapshot or one that is at least as recent (I-25). After a
+lost response, the file is read again, because the write may have succeeded.
 """
 
 from collections.abc import Iterable
@@ -99,7 +100,11 @@ PublicationStep = Read | Write | Published | Superseded | Outdated | GaveUp
 
 
 class Publication(msgspec.Struct, kw_only=True):
-    """The state machine that publishes one snapshot in ``latest.json``."""
+    """A sans-I/O state machine that adds an uploaded snapshot to ``latest.json``.
+
+    Each method returns either a final outcome or a ``Read`` or ``Write`` for the caller to perform.
+    The caller reports the result through the matching ``on_*`` method.
+    """
 
     fingerprint: str
     partition: int
@@ -117,7 +122,7 @@ class Publication(msgspec.Struct, kw_only=True):
     _evicted: dict[str, Retained] = msgspec.field(default_factory=dict[str, Retained])
 
     def start(self) -> PublicationStep:
-        """Returns the first step."""
+        """Returns the first step, which is always to read ``latest.json``."""
         return Read()
 
     def on_read(self, stored: tuple[Latest, str] | None) -> PublicationStep:
@@ -144,7 +149,10 @@ class Publication(msgspec.Struct, kw_only=True):
         return Published(document, self._evicted_without(document.retained))
 
     def on_failed(self) -> PublicationStep:
-        """Retries immediately after losing to another writer, up to the retry limit."""
+        """Returns the next step after a write failed because ``latest.json`` had changed.
+
+        The step is an immediate ``Read``, or ``GaveUp`` once the retry limit is reached.
+        """
         return self._next_round(0)
 
     def on_unclear(self) -> PublicationStep:
@@ -180,7 +188,10 @@ class Publication(msgspec.Struct, kw_only=True):
 
 
 def check_successor(before: Latest | None, after: Latest) -> None:
-    """Asserts that ``after`` is a valid successor to ``before`` in ``latest.json`` (I-25)."""
+    """Asserts that ``latest.json`` may be changed from ``before`` to ``after`` (I-25).
+
+    The file must keep its cluster and partition, and its version and newest LSN must increase.
+    """
     lsns = [item.lsn for item in after.retained]
     invariant(
         bool(lsns) and lsns == sorted(lsns, reverse=True),

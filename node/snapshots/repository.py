@@ -122,7 +122,7 @@ class SnapshotRepository:
         self._failed_uploads: list[tuple[int, int, str]] = []  # partition, LSN and id
 
     async def claim(self) -> None:
-        """Marks the prefix as owned by this cluster.
+        """Records in ``cluster.json`` that the store's key prefix belongs to this cluster.
 
         Raises:
             SnapshotForeign: The prefix belongs to another cluster.
@@ -130,7 +130,10 @@ class SnapshotRepository:
         await self._retry(partial(claim_prefix, self._ports.store, self.owner))
 
     async def call(self, job: Callable[[ObjectStore], T]) -> T:
-        """Runs an idempotent job against the store on a thread, with retries."""
+        """Calls ``job`` with the object store on a worker thread, and returns the result.
+
+        Transient store errors are retried, so ``job`` must be idempotent.
+        """
         return await self._retry(partial(job, self._ports.store))
 
     async def test(self) -> str | None:
@@ -139,15 +142,15 @@ class SnapshotRepository:
         return await StoreSelfTest(ports.store, ports.threads, ports.entropy).find_fault()
 
     async def latest(self, partition: int) -> Latest | None:
-        """Returns the published snapshots of a partition."""
+        """Reads a partition's list of published snapshots. Returns None if there is no list yet."""
         job = partial(read_latest, self._ports.store, partition, self.owner.fingerprint)
         return await self._retry(job)
 
     async def upload(self, image: TableImage) -> Upload:
-        """Uploads an image as a complete snapshot, without publishing it.
+        """Uploads a copy of a partition's tables as a snapshot, without publishing it.
 
-        Leftovers from failed uploads are deleted first. Uploads are retried twice a minute, so the
-        leftovers would otherwise fill the store.
+        Objects left by failed uploads are deleted first. Uploads are retried twice a minute, so
+        those objects would otherwise fill the store.
         """
         store = self._ports.store
         while self._failed_uploads:
@@ -165,7 +168,10 @@ class SnapshotRepository:
     async def publish(
         self, partition: int, upload: Upload, pinned: frozenset[str] = frozenset()
     ) -> Published | Superseded:
-        """Publishes an uploaded snapshot, unless it has been superseded.
+        """Adds an uploaded snapshot to the partition's ``latest.json``.
+
+        If the file already lists a snapshot that is at least as recent, the upload is deleted
+        instead. ``pinned`` contains the IDs of older snapshots that must stay listed.
 
         Raises:
             ObjectStoreUnavailable: The outcome is unknown, and the write may still take effect.
@@ -257,7 +263,10 @@ class SnapshotRepository:
         return await self._retry(partial(prune_erased, store, lsns))
 
     async def delete_expired_generations(self) -> None:
-        """Deletes expired generations. Failures are logged and left for the next run."""
+        """Deletes the snapshots of earlier clusters once their retention period has passed.
+
+        Errors are logged rather than raised, and the next call tries again.
+        """
         store = self._ports.store
         if isinstance(store, OwnGeneration):
             try:
@@ -307,13 +316,13 @@ class SnapshotRepository:
         return await self._retry(lambda: list(list_sets(self._ports.store, self.owner.fingerprint)))
 
     async def delete_set(self, document: SnapshotSet) -> None:
-        """Deletes a set, but not its snapshots."""
+        """Deletes a snapshot set's document, leaving the snapshots that it lists in place."""
         await self._retry(partial(self._ports.store.delete, set_key(document.name)))
 
     # --- Steps ----------------------------------------------------------------------------------
 
     async def _upload_file(self, image: TableImage, id: str) -> Upload:
-        """Uploads the whole image in format 1, for compatibility with release 0.5.0."""
+        """Uploads the whole LMDB file as a format 1 snapshot, which release 0.5.0 can read."""
         chunks = await asyncio.gather(
             *(
                 self._put_chunk(image, id, number, byte_range)
@@ -356,7 +365,10 @@ class SnapshotRepository:
         return Upload(snapshot, base.id if base and len(manifest.packs) > written else None)
 
     async def _find_base(self, partition: int) -> Manifest | None:
-        """Returns the newest published manifest, or None if it is missing or unreadable."""
+        """Returns the manifest of the newest published snapshot, whose packs an upload may reuse.
+
+        Returns None if there is no such snapshot or its manifest can't be read.
+        """
         latest = await self.latest(partition)
         if latest is None or not latest.retained:
             return None

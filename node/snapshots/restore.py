@@ -73,7 +73,10 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """A snapshot set, its generation, and a store scoped to that generation."""
+    """A snapshot set to restore from, together with its location in the destination.
+
+    ``store`` is rooted at the folder of the generation that contains the set.
+    """
 
     store: ObjectStore
     generation: Generation
@@ -197,7 +200,10 @@ def check_empty(folder: Path) -> None:
 
 
 def partition_registers(document: SnapshotSet) -> dict[str, bytes]:
-    """Returns partition registers whose logs start right after the set's snapshots."""
+    """Returns the initial metadata register of each partition in a restored cluster.
+
+    Each register describes an empty log that starts right after the partition's snapshot.
+    """
     registers: dict[str, bytes] = {}
     for member in document.members:
         chain = msgspec.structs.replace(
@@ -231,7 +237,11 @@ def _restore_partition(
 async def _write_registers(
     document: SnapshotSet, target: Target, partial: Path, fingerprint: str
 ) -> None:
-    """Writes the set's saved registers, plus new ones for the cluster and its partitions."""
+    """Writes the restored node's metadata into the staging directory ``partial``.
+
+    The registers that describe the cluster and its partitions are new. The others are copied from
+    the snapshot set.
+    """
     metadata = FileMetadata(open_disk(partial))
     cluster = ClusterMeta(
         CLUSTER_FORMAT_VERSION, target.cluster, fingerprint, len(document.members)

@@ -1,9 +1,10 @@
 """Bootstraps a new cluster from a snapshot set (``cluster.restore-from``).
 
 The new cluster inherits the state but gets a new fingerprint, so surviving nodes of the old cluster
-can't join it. Its registers, including a copy of the set's document, are written in one entry, with
-logs that start after the snapshots. Each replica then finds a gap between its empty tables and the
-log, and downloads the tables from the set. No node therefore has to hold every partition.
+can't join it. Bootstrapping writes only metadata, in a single entry. That metadata includes a copy
+of the set's document, and makes each partition's log start after its snapshot. Each replica then
+finds a gap between its empty tables and the log, and downloads the tables from the set. As a
+result, no node has to hold every partition.
 """
 
 import msgspec

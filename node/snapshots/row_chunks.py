@@ -130,9 +130,10 @@ class Packer:
         self._pending_usage = _Usage()
 
     def read(self, rows: Iterable[Row]) -> bytes | None:
-        """Reads about one pack's worth of ``rows``, which begin at ``next_key``.
+        """Consumes about one pack's worth of ``rows``, which must begin at ``next_key``.
 
-        Returns the content of a pack if one is complete. Store it, then call ``on_stored``.
+        Returns an encoded pack if one is ready, or None otherwise. The caller must upload the pack
+        and call ``on_stored`` before reading more rows.
         """
         read_bytes = 0
         for chunk in split_rows(rows, self._chunk_bytes):
@@ -149,12 +150,12 @@ class Packer:
         return msgspec.msgpack.encode(pending)
 
     def on_stored(self, name: str, stored: Chunk) -> None:
-        """Records the name and stored object of the pack last returned by ``read``."""
+        """Records that the pack last returned by ``read`` has been uploaded as ``name``."""
         self._written.append(self._pending_usage.as_pack(name, stored))
         self._pending_usage = _Usage()
 
     def packs(self) -> tuple[Pack, ...]:
-        """Returns all packs that the snapshot needs."""
+        """Returns the packs to list in the snapshot's manifest, both reused and newly uploaded."""
         reused = [
             usage.as_pack(pack.name, pack.stored) for pack, usage in self._reused if usage.digests
         ]

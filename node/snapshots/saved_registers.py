@@ -43,11 +43,14 @@ PORTS_CLOSED = (
     "keys and rules. On a node's machine, create keys with `perdure auth create`, or open the "
     "ports with `perdure auth open ingress admin`"
 )
-"""The warning for operators after restoring a set that has no ``registers``."""
+"""The warning shown after restoring a snapshot set that is too old to include access settings."""
 
 
 def registers_to_save(registers: Mapping[str, Versioned]) -> tuple[bytes, dict[str, bytes]]:
-    """Returns the metadata to save in a set: the registry, and the other registers by key."""
+    """Selects the metadata registers to save in a snapshot set.
+
+    Returns the encoded deployment registry, and a dict of the other registers' values by key.
+    """
     saved = {key: each.value for key, each in registers.items() if _is_saved(key)}
     return saved.pop(registry_store.KEY, msgspec.msgpack.encode(Registry())), saved
 

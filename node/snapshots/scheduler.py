@@ -117,7 +117,10 @@ class SnapshotStatistics(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SnapshotScheduler:
-    """Schedules one node's snapshots. ``destination`` is used only for display."""
+    """Takes a node's periodic and on-demand snapshots, and deletes old ones.
+
+    ``destination`` names the object store in logs and status reports, and has no other use.
+    """
 
     def __init__(
         self, ports: SnapshotSchedulerPorts, policy: SnapshotPolicy, destination: str
@@ -217,12 +220,13 @@ class SnapshotScheduler:
             task.exception()  # already recorded; the caller may be gone
 
     def archived_lsn(self, partition: int) -> int | None:
-        """Returns the LSN up to which snapshots can replace a partition's log.
+        """Returns the LSN up to which snapshots allow a partition's log to be trimmed.
 
-        Returns None if there are no snapshots or the store is unsound. Otherwise, the LSN is
-        covered by every retained snapshot or by every retained set, whichever is higher. The second
-        case matters for an idle partition, which retains an old snapshot indefinitely even if no
-        set uses it. Pins don't affect the result.
+        This is the LSN of the oldest retained snapshot or of the oldest retained set, whichever is
+        higher. The sets matter for an idle partition, which keeps an old snapshot indefinitely even
+        if no set uses it. Pins don't affect the result.
+
+        Returns None if there are no snapshots, or the store hasn't passed its self-test.
         """
         latest = self._writer.latest.get(partition)
         if latest is None or not self._is_sound:
@@ -322,7 +326,10 @@ class SnapshotScheduler:
         return any(item.newest_lsn > lsns_in_set.get(partition, 0) for partition, item in latest)
 
     def _is_set_due(self, coordinator: SnapshotCoordinator) -> bool:
-        """Returns True if a partition has changed enough since the newest set."""
+        """Returns True if the policy calls for a new cluster-wide snapshot set.
+
+        Elapsed time and new records are counted from the newest set. One due partition is enough.
+        """
         since_ms, lsns_in_set = self._age_ms(self._started_at), dict[int, int]()
         if self.sets:
             since_ms = self._since_ms(self.sets[0].created_ms)
@@ -348,7 +355,12 @@ class SnapshotScheduler:
     # --- The destination ------------------------------------------------------------------------
 
     async def _prepare(self) -> None:
-        """Runs daily maintenance: claims the prefix, reads the sets, tests and cleans the store."""
+        """Checks that the destination is usable, and performs routine maintenance on it.
+
+        This claims the destination, reloads its snapshot sets, tests its conditional writes,
+        re-encrypts documents and deletes unneeded objects. The work is done on the first call, and
+        then only once a day or after a failure.
+        """
         repository = self._repository
         if self._tested_at is not None and self._age_ms(self._tested_at) < OBJECT_STORE_TEST_MS:
             return

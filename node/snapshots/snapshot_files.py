@@ -99,7 +99,7 @@ def claim_prefix(store: ObjectStore, owner: SnapshotOwner) -> None:
 
 
 def chunk_ranges(size: int) -> list[tuple[int, int]]:
-    """Returns the offset and size of each chunk of an image."""
+    """Splits a file of ``size`` bytes into upload chunks, returned as (offset, length) pairs."""
     length = max(SNAPSHOT_CHUNK_BYTES_MIN, -(-size // SNAPSHOT_CHUNKS_TARGET))
     length = min(length, SNAPSHOT_CHUNK_BYTES_MAX)
     return [(start, min(length, size - start)) for start in range(0, size, length)]
@@ -108,7 +108,10 @@ def chunk_ranges(size: int) -> list[tuple[int, int]]:
 def put_chunk(
     store: ObjectStore, key: str, image: TableImage, chunk_range: tuple[int, int]
 ) -> Chunk:
-    """Compresses and writes one chunk of an image."""
+    """Uploads one chunk of a partition's table file, and returns the chunk's manifest entry.
+
+    ``chunk_range`` is the chunk's offset and length within ``image``.
+    """
     offset, size = chunk_range
     content = image.read(size, offset)
     invariant(len(content) == size, "an image doesn't shrink", key=key, read=len(content))
@@ -116,7 +119,10 @@ def put_chunk(
 
 
 def put_data(store: ObjectStore, key: str, content: bytes) -> Chunk:
-    """Compresses and writes a chunk or a pack."""
+    """Uploads a file chunk or a pack, and returns its sizes and checksum for the manifest.
+
+    The content is stored compressed if that saves at least 10%.
+    """
     size = len(content)
     with _compressing:
         stored, encoding = zlib.compress(content, _COMPRESSION_LEVEL), "zlib"
@@ -131,7 +137,11 @@ def put_data(store: ObjectStore, key: str, content: bytes) -> Chunk:
 def make_manifest(
     image: TableImage, chunks: tuple[Chunk, ...], owner: SnapshotOwner, id: str, now_ms: int
 ) -> Manifest:
-    """Returns the manifest for an image and its chunks."""
+    """Builds the manifest for a snapshot of the tables in ``image``.
+
+    ``chunks`` lists the uploaded pieces of the table file. It is empty for an incremental snapshot,
+    in which case the caller adds the packs.
+    """
     meta = image.meta
     invariant(
         meta.fingerprint.hex() == owner.fingerprint,
@@ -217,7 +227,10 @@ def delete_upload(store: ObjectStore, partition: int, lsn: int, id: str) -> None
 
 
 def read_owner(store: ObjectStore) -> ClusterDocument | None:
-    """Returns the document that identifies the prefix's owner, or None if it is unclaimed."""
+    """Reads ``cluster.json``, which names the cluster that owns the store's snapshots.
+
+    Returns None if no cluster has claimed the store yet.
+    """
     stored = store.get(CLUSTER_KEY)
     return decode(stored.content, ClusterDocument, CLUSTER_KEY) if stored is not None else None
 
@@ -301,7 +314,11 @@ def _get_data(store: ObjectStore, key: str, chunk: Chunk) -> bytes:
 
 
 def get_image(store: ObjectStore, manifest: Manifest) -> Iterator[ImagePart]:
-    """Downloads and verifies a snapshot, yielding its file chunks in order or each pack's rows."""
+    """Downloads and verifies a snapshot's data, one object at a time.
+
+    For a format 1 snapshot, this yields consecutive pieces of the table file as bytes. For an
+    incremental snapshot, it yields a list of rows for each pack.
+    """
     for number in range(len(manifest.chunks)):
         yield get_chunk(store, manifest, number)
     for pack in manifest.packs:
@@ -385,7 +402,10 @@ def read_set(store: ObjectStore, name: str, fingerprint: str) -> SnapshotSet | N
 
 
 def list_sets(store: ObjectStore, fingerprint: str) -> Iterator[SnapshotSet]:
-    """Yields all readable sets, newest first. A stale listing may omit the most recent."""
+    """Yields the store's snapshot sets, newest first. Damaged sets are logged and skipped.
+
+    A recently saved set may be missing, because an object store's listings can be stale.
+    """
     names = {name for item in store.list(SETS_PREFIX) if (name := parse_set_key(item.key))}
     for name in sorted(names, reverse=True):
         try:

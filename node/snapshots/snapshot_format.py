@@ -24,11 +24,18 @@ import msgspec
 from perdure.core.errors import SnapshotDamaged, SnapshotForeign
 
 SNAPSHOT_FORMAT_VERSION = 2
-"""Only the manifests of incremental snapshots have this format. Other documents have format 1."""
+"""The newest document format that this release can read.
+
+Only the manifests of incremental snapshots use it. All other documents are written in format 1.
+"""
 CLUSTER_KEY = "cluster.json"
 SETS_PREFIX = "sets/"
 PINS_PREFIX = "sets/0-pin-"
-"""Release 0.6.0 mistakes pins for sets. This prefix sorts first, so they count as the oldest."""
+"""The object key prefix for pins.
+
+Release 0.6.0 mistakes pins for snapshot sets. The prefix sorts before every set name, so that
+release treats pins as the oldest sets.
+"""
 
 PinKind = Literal["manual", "upgrade"]
 PIN_KINDS: tuple[PinKind, ...] = ("manual", "upgrade")
@@ -37,7 +44,7 @@ D = TypeVar("D", bound="Document")
 
 
 class Document(msgspec.Struct, frozen=True, kw_only=True):
-    """The fields common to all documents."""
+    """Base class for the JSON documents that are stored alongside snapshot data."""
 
     format: int = 1
     # The owning cluster's fingerprint, as 32 hex digits (I-23).
@@ -45,7 +52,7 @@ class Document(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterDocument(Document, frozen=True, kw_only=True):
-    """Identifies the cluster that owns the prefix."""
+    """The contents of ``cluster.json``, which names the cluster that owns the stored snapshots."""
 
     name: str
 
@@ -62,7 +69,11 @@ class Chunk(msgspec.Struct, frozen=True):
 
 
 class Pack(msgspec.Struct, frozen=True):
-    """A pack of row chunks, and the subset that a snapshot uses. See ``row_chunks.py``."""
+    """A manifest's reference to a pack, which is a stored object containing chunks of rows.
+
+    Incremental snapshots share packs, so this also records which of the chunks belong to this
+    snapshot (see ``row_chunks.py``).
+    """
 
     name: str
     stored: Chunk
@@ -248,7 +259,7 @@ def chunk_key(partition: int, lsn: int, id: str, number: int) -> str:
 
 
 def packs_prefix(partition: int) -> str:
-    """Returns the prefix of a partition's packs."""
+    """Returns the key prefix under which a partition's incremental snapshot data is stored."""
     return f"p/{partition}/packs/"
 
 

@@ -57,7 +57,10 @@ class Unpacked(Protocol):
 
 
 Unpack = Callable[[int, Iterator[ImagePart]], Unpacked]
-"""Unpacks a partition's snapshot from its parts, on a thread. Raises SnapshotDamaged, OSError."""
+"""A blocking function that builds local tables from a partition's downloaded snapshot data.
+
+It may raise ``SnapshotDamaged`` or ``OSError``.
+"""
 
 
 class SnapshotStore(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,9 +82,10 @@ class SnapshotStore(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SnapshotSource:
-    """Provides a node's replicas with tables, trying each of ``sources`` in order.
+    """Downloads snapshots for replicas that are too far behind to catch up from the log.
 
     Args:
+        sources: The object stores to search, in order.
         fingerprint: The fingerprint of this node's cluster.
         free_bytes: Returns the free space on the disk where snapshots are unpacked.
     """

@@ -34,7 +34,11 @@ _ROUNDS_MAX = 8
 
 
 class StoreSelfTest:
-    """A single run of the test. ``threads`` must be able to run requests concurrently."""
+    """Checks that a store enforces ``If-None-Match`` and ``If-Match``, using a temporary object.
+
+    ``threads`` must be able to run several requests at once, because the test races writers against
+    each other.
+    """
 
     def __init__(self, store: ObjectStore, threads: Executor, entropy: Entropy) -> None:
         self._store = store

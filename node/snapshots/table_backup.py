@@ -23,11 +23,14 @@ TABLES_FILE = "data.mdb"
 _UPPER = b"\xff"  # above all table numbers
 
 ImagePart = bytes | list[Row]
-"""A part of a stored snapshot: the next bytes of its file (format 1), or some rows (format 2)."""
+"""One piece of a downloaded snapshot: table file bytes (format 1) or a list of rows (format 2)."""
 
 
 class TableImage(Protocol):
-    """A copy of a partition's tables, readable as bytes or rows, with its own metadata."""
+    """A temporary local copy of a partition's tables, from which a snapshot is uploaded.
+
+    The copy can be read either as raw file bytes or as rows.
+    """
 
     @property
     def meta(self) -> Meta: ...
@@ -49,7 +52,10 @@ class TableImage(Protocol):
 
 
 class TableBackup(Protocol):
-    """A committed state of a partition's tables, pinned until it is copied or released."""
+    """A fixed view of a partition's tables, which can be copied while writes continue.
+
+    The view stays open until ``copy`` or ``release`` is called.
+    """
 
     @property
     def size(self) -> int:
@@ -57,7 +63,7 @@ class TableBackup(Protocol):
         ...
 
     def copy(self) -> TableImage:
-        """Copies the state to an image, then releases the state. Call it once, from any thread.
+        """Writes the tables to a local copy and closes the view. Call this once, from any thread.
 
         Raises:
             SnapshotDamaged: The copy doesn't contain valid tables.
@@ -66,7 +72,7 @@ class TableBackup(Protocol):
         ...
 
     def release(self) -> None:
-        """Releases the state without copying it. This is idempotent."""
+        """Closes the view without copying the tables. This is idempotent."""
         ...
 
 
@@ -118,10 +124,10 @@ class LmdbTableBackup:
 
 
 class UnpackedTables:
-    """An image's tables, installed in a temporary folder so that their rows can be scanned.
+    """A downloaded snapshot, unpacked into a temporary folder so that its rows can be scanned.
 
     Raises:
-        SnapshotDamaged: The image doesn't contain valid tables.
+        SnapshotDamaged: The snapshot doesn't contain valid tables.
         OSError: The disk is full or has failed.
     """
 
@@ -175,13 +181,14 @@ def install_tables(
     *,
     may_pack: bool = False,
 ) -> Meta:
-    """Durably and atomically writes an image to ``folder``, which must not exist.
+    """Builds a partition's tables from downloaded snapshot data, and returns their metadata row.
 
-    ``check`` can reject the tables by raising, in which case the folder isn't created. Unless
-    ``may_pack`` is set, rows are stored in the layout that earlier releases can read.
+    ``folder`` must not exist, and is created atomically and durably. ``check`` can reject the
+    tables by raising, in which case the folder isn't created. Unless ``may_pack`` is set, rows are
+    stored in the layout that earlier releases can read.
 
     Raises:
-        SnapshotDamaged: The image doesn't contain valid tables.
+        SnapshotDamaged: The snapshot doesn't contain valid tables.
     """
     partial = folder.with_name(folder.name + ".partial")
     shutil.rmtree(partial, ignore_errors=True)

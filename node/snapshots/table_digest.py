@@ -23,7 +23,11 @@ _BEYOND = b"\xff"  # Every key starts with a table number below 0xff.
 
 
 class TableDigest:
-    """Hashes a snapshot incrementally. The caller is responsible for closing the snapshot."""
+    """Hashes a partition's tables in small batches, to avoid blocking the event loop.
+
+    Call ``read_chunk`` until it returns False, and then ``value``. ``snapshot`` is a read-only view
+    of the tables, which the caller must close.
+    """
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot

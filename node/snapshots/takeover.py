@@ -1,8 +1,11 @@
-"""Lets a restored cluster take over a snapshot destination.
+"""Lets a restored cluster take over a snapshot destination from the cluster that it replaces.
 
-A restore doesn't write to the destination. It only records the *head* of each destination that the
-new cluster may take over. The first writable startup then begins a new generation there, provided
-that the head hasn't moved. Functions that access the store block.
+A restore doesn't write to the destination. It only records the destination's *head*: its newest
+generation and snapshot set. When the new cluster first starts without ``read-only``, it begins its
+own generation there, provided that the head hasn't moved. This protects the backups of an old
+cluster that is still running.
+
+Functions that access the store do blocking I/O.
 """
 
 import msgspec
@@ -22,7 +25,10 @@ from perdure.storage.object_store import ObjectStore
 
 
 class Head(msgspec.Struct, frozen=True):
-    """A destination's newest generation, and the name of the newest set in it, if any."""
+    """A destination's newest generation and snapshot set, recorded to detect later writes.
+
+    ``set_name`` is empty if that generation has no set yet.
+    """
 
     fingerprint: str
     generation: int
@@ -38,7 +44,10 @@ class Head(msgspec.Struct, frozen=True):
 
 
 class Takeover(msgspec.Struct, frozen=True):
-    """The value of the ``takeover`` register, which is cleared once the takeover is done."""
+    """Records which snapshot destinations a restored cluster is allowed to take over.
+
+    This is stored in the ``takeover`` metadata register until the takeover is done.
+    """
 
     # The restored set, without its registers.
     source: SnapshotSet
@@ -78,7 +87,11 @@ def survey(destination: ObjectStore) -> Survey:
 
 
 def plan_takeover(document: SnapshotSet, replaced: list[Survey]) -> Takeover:
-    """Authorizes a cluster restored from ``document`` to take over the surveyed destinations."""
+    """Builds the record that will let a restored cluster take over snapshot destinations.
+
+    ``document`` is the set being restored, and ``replaced`` describes the current contents of those
+    destinations.
+    """
     bare: SnapshotSet = msgspec.structs.replace(document, registry=b"", registers=None)
     return Takeover(bare, tuple(dict.fromkeys(each.head for each in replaced if each.head)))
 
@@ -111,12 +124,14 @@ def check_nothing_newer(document: SnapshotSet, found: Survey, url: str, advice: 
 def take_over(
     destination: ObjectStore, takeover: Takeover, owner: SnapshotOwner, now_ms: int
 ) -> Generation | None:
-    """Starts and returns the cluster's generation. Returns None if the destination is empty.
+    """Takes over a snapshot destination for the restored cluster ``owner``.
 
+    Returns the cluster's generation, or None if the destination is empty and needs no takeover.
     This is idempotent, and all nodes of the cluster may call it concurrently.
 
     Raises:
-        SnapshotForeign: The destination has changed since the restore, or wasn't part of it.
+        SnapshotForeign: The destination has changed since the restore, or isn't listed in
+            ``takeover``.
     """
     found = survey(destination)
     head = found.head

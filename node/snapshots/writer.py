@@ -1,4 +1,4 @@
-"""The snapshot writer, which copies, uploads and publishes locally led partitions' tables.
+"""Writes snapshots of the partitions that this node leads.
 
 Tables are copied in the background, one partition at a time, and then uploaded and published.
 Unchanged partitions are skipped, and superseded snapshots are deleted after a grace period.
@@ -137,9 +137,11 @@ class SnapshotWriter:
         images: dict[int, TableImage],
         pinned: frozenset[str],
     ) -> list[SetMember]:
-        """Uploads and publishes the copies, and returns a snapshot for every held partition.
+        """Uploads and publishes the ``images`` returned by ``copy``.
 
-        The local copies are always deleted, even after an error.
+        Returns a snapshot for every partition in ``held``, reusing the previous one if the
+        partition is unchanged. ``pinned`` contains the IDs of older snapshots that must stay
+        published. The images are always deleted, even after an error.
 
         Raises:
             PerdureError: At least one snapshot couldn't be published.
@@ -235,7 +237,11 @@ class SnapshotWriter:
         return upload.snapshot
 
     def _accept_other(self, item: HeldPartition, latest: Latest) -> Retained:
-        """Adopts a snapshot that another node published, provided that it has the same LSN."""
+        """Returns the snapshot that another node published first, to use in place of our upload.
+
+        Raises an error if that snapshot has a different LSN, or if this is meant to be the only
+        node.
+        """
         newest = latest.retained[0]
         if self.ports.is_single_node:
             raise SnapshotForeign(

@@ -13,10 +13,12 @@ _REGION = re.compile(r"\.kafka(?:-serverless)?\.([a-z0-9-]+)\.amazonaws\.com", r
 
 
 def make_sign_in(brokers: str) -> SignIn:
-    """Returns the OAuth callback, taking the region from the broker names or ``AWS_REGION``.
+    """Returns a librdkafka OAuth callback that generates IAM tokens for Amazon MSK.
+
+    The AWS region is taken from the host names in ``brokers``, or else from ``AWS_REGION``.
 
     Raises:
-        ValueError: the region is unknown, or a library is missing.
+        ValueError: the region is unknown, or the MSK signer package isn't installed.
     """
     if find_spec("aws_msk_iam_sasl_signer") is None:
         raise ValueError(

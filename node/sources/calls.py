@@ -31,9 +31,12 @@ SOURCE_PARKED_BYTES_MAX = 1 * MIB
 
 
 SUBSCRIPTION_HEADER = "restate.subscription.id"
-"""Restate's server uses this header name, and handlers rely on it."""
+"""The header that tells a handler which subscription called it.
+
+The name is the one used by Restate's server, which existing handlers rely on.
+"""
 _RESERVED = ("x-restate-", "x-perdure-", "restate.")
-"""Handlers trust these headers, so only the server may set them."""
+"""Prefixes of headers that are stripped from records, because only the server may set them."""
 
 
 class Callee(msgspec.Struct, frozen=True):
@@ -77,9 +80,9 @@ class RecordCalls:
         self._partition_key = partition_key_of_source(id, source_partition)
 
     def make(self, callee: Callee, record: SourceRecord, era: int | None) -> Invoke:
-        """Returns the command for a record. The same record always gets the same invocation ID.
+        """Builds the ``Invoke`` command for a record, with a deterministic invocation ID.
 
-        Passing ``era`` makes the invocation a sample, which reports back when it completes.
+        If ``era`` is given, the invocation reports its completion, which is used for backpressure.
 
         Raises:
             ValueError: the record can't be converted to a call.
@@ -146,7 +149,9 @@ def _is_reserved(header: str) -> bool:
 def _coalesce(
     callee: Callee, rule: CoalescingRule, record: SourceRecord
 ) -> tuple[int, CoalescingOptions]:
-    """Returns the partition key of a record's group, and the options for joining the group.
+    """Assigns a record to the group of calls that it will be batched or debounced with.
+
+    Returns the group's partition key, and the coalescing options for the ``Invoke`` command.
 
     Raises:
         ValueError: the record can't be part of a batch.

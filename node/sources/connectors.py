@@ -11,7 +11,7 @@ _SCHEMES = (KAFKA, POSTGRES)
 
 
 def open_source(id: str, subscription: Subscription, connection: Connection) -> SourceClient:
-    """Creates the client for a subscription. See ``OpenSource``."""
+    """Creates a Kafka or PostgreSQL client, depending on the subscription's source URL."""
     # Connectors are imported lazily, so that nodes without subscriptions don't load them.
     if split_source(subscription.source)[0] == POSTGRES:
         from perdure.node.sources.postgres import PostgresClient

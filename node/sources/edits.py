@@ -1,7 +1,7 @@
 """Adds, changes and removes the connections and subscriptions in the cluster rules.
 
-Each edit returns a new ruleset. Pausing, resuming or seeking gives a subscription a new version,
-which its readers notice, so a request never has to locate them.
+Each edit returns a new ruleset. Pausing, resuming or seeking gives a subscription a new version.
+Readers watch for that change, so an admin request doesn't have to find the nodes they run on.
 """
 
 from collections.abc import Mapping
@@ -132,7 +132,9 @@ def resume_subscription(ruleset: Ruleset, id: str) -> Ruleset:
 
 
 def seek(ruleset: Ruleset, id: str, to: str) -> Ruleset:
-    """Moves a subscription to a new position. See ``SourceClient.find_position`` for ``to``.
+    """Makes a subscription continue reading from a different position.
+
+    ``to`` is ``beginning``, ``end``, or a Unix timestamp in milliseconds.
 
     Raises:
         NotFound: there is no such subscription.
@@ -150,7 +152,10 @@ def find_subscription(ruleset: Ruleset, id: str) -> Subscription:
 
 
 def address_of(source: str) -> str:
-    """Returns the key of a source's connection, such as ``kafka/main``."""
+    """Returns the address of the connection that a source URL refers to.
+
+    For example, ``kafka://main/orders`` uses the connection ``kafka/main``.
+    """
     scheme, name, _ = split_source(source)
     return f"{scheme}/{name}"
 

@@ -136,10 +136,11 @@ class KafkaClient:
         return tuple(str(each.id) for each in description.partitions)
 
     async def first_position(self, source_partition: str) -> bytes:
-        """Returns the group's committed offset, falling back to ``auto.offset.reset``.
+        """Returns the position at which a new subscription starts reading a Kafka partition.
 
-        ``latest`` refers to when the subscription was created, so that records produced while the
-        reader starts aren't skipped.
+        This is the consumer group's committed offset if there is one. Otherwise,
+        ``auto.offset.reset`` decides. Its value ``latest`` means the time at which the subscription
+        was created, so that records produced while the reader starts aren't skipped.
         """
         await self._find_topic()
         partition = self._partition(source_partition)
@@ -319,7 +320,10 @@ class KafkaClient:
         self._problem = error.str()
 
     async def _check_often(self) -> None:
-        """Periodically checks for a recreated topic, and commits offsets for lag monitors."""
+        """Periodically checks whether the topic has been recreated, and commits offsets to Kafka.
+
+        The committed offsets let external monitoring tools report the consumer's lag.
+        """
         while True:
             await asyncio.sleep(KAFKA_CHECK_MS / 1000)
             if not self._source_partitions:
@@ -519,7 +523,7 @@ def _fail_future(future: "asyncio.Future[T]", failure: Exception) -> None:
 
 
 def encode_position(topic_id: str, offset: int) -> bytes:
-    """Encodes a topic ID and the next record's offset as a position."""
+    """Encodes a read position as ``<topic ID>/<offset of the next record>``."""
     return f"{topic_id}/{offset}".encode()
 
 

@@ -118,7 +118,10 @@ def is_in_library(name: str) -> bool:
 def make_config(
     id: str, properties: Mapping[str, str], options: Mapping[str, str]
 ) -> dict[str, str | SignIn]:
-    """Builds a client configuration. ``options`` override the connection's ``properties``.
+    """Builds the librdkafka configuration for the subscription ``id``.
+
+    The subscription's ``options`` override the connection's ``properties``. ``group.id`` defaults
+    to the subscription's ID.
 
     Raises:
         ValueError: a secret can't be read, or a property is invalid.

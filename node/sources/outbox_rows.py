@@ -9,7 +9,7 @@ from perdure.node.sources.settings import split_source
 _POSTGRES = "postgres"
 _LOCAL = ("", "localhost", "127.0.0.1", "::1")
 _Rows = tuple[frozenset[tuple[str, str]], tuple[str, ...]]
-"""A server's alternative addresses, and the database, schema and table on that server."""
+"""Locates an outbox table: its server's (host, port) pairs, and its (database, schema, table)."""
 
 
 def find_other_reader(ruleset: Ruleset, id: str, subscription: Subscription) -> str | None:

@@ -1,8 +1,9 @@
-"""Consumes one source partition during a leadership term, proposing its records as calls.
+"""The consumer loop that turns a source partition's records into handler calls.
 
-Reading is pipelined: the next batch is fetched while the previous one is being committed. Each
-proposal is conditional on the stored position. If that no longer matches, the proposal has no
-effect, and the consumer starts over from the position in the tables.
+It runs on a partition's leader, and proposes each batch of calls to the log. Reading is pipelined:
+the next batch is fetched while the previous one is being committed. A proposal takes effect only if
+the batch starts at the stored read position. Otherwise, the consumer starts over from the stored
+position.
 """
 
 import asyncio
@@ -51,7 +52,10 @@ SOURCE_SAMPLES = 200
 
 
 Propose = Callable[[Ingest, Callable[[Outcome], None], Callable[[PerdureError], None]], None]
-"""Proposes a command, and later calls exactly one callback. May raise ``PerdureError``."""
+"""Proposes an ``Ingest`` command to the log. May raise ``PerdureError``.
+
+Exactly one callback runs later: the first if the command is applied, or the second if it is lost.
+"""
 
 
 class ReadingPorts(msgspec.Struct, frozen=True):
@@ -70,7 +74,10 @@ class _Moved(Exception):
 
 
 class PartitionConsumer:
-    """Consumes one source partition for one version of a subscription."""
+    """Reads a Kafka partition or an outbox, and calls the subscribed handler for each record.
+
+    A consumer serves a single version of the subscription, and is replaced when that changes.
+    """
 
     def __init__(
         self,

@@ -87,12 +87,15 @@ def check_installed() -> None:
 
 
 def encode_position(rows: Iterable[RowId]) -> bytes:
-    """Builds a position from the rows that have been delivered but may not be deleted yet."""
+    """Encodes an outbox's read position, which lists delivered rows that may not be deleted yet.
+
+    The format is a comma-separated list of ``<id>@<created_us>``, or ``-`` if there are no rows.
+    """
     return b",".join(b"%d@%d" % row for row in rows) or _NOTHING
 
 
 def decode_position(position: bytes) -> list[RowId]:
-    """Returns the rows listed in a position."""
+    """Parses the output of ``encode_position`` back into a list of row IDs."""
     if position == _NOTHING:
         return []
     return [RowId(*map(int, row.split(b"@"))) for row in position.split(b",")]

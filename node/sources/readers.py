@@ -79,7 +79,7 @@ class SourceReaders:
         self._update_timer = Timer()
 
     def make(self, store: PartitionStore, leader: Leader) -> LeaderTask:
-        """Returns the ``LeaderTask`` for a partition's next leadership term."""
+        """Creates the task that reads sources for a partition while this node is its leader."""
         ports = ReadingPorts(
             store,
             partial(_propose, leader),
@@ -205,7 +205,10 @@ class SubscriptionReader:
         self._task.cancel()
 
     def assign(self, terms: "dict[int, SourceLeaderTask]") -> None:
-        """Starts a consumer for each locally assigned source partition that lacks one."""
+        """Starts any missing consumers for the source partitions that this node should read.
+
+        ``terms`` maps each partition that this node leads to its leader task.
+        """
         self._terms = terms
         led = self._find_led()
         if led:
@@ -286,7 +289,11 @@ class SubscriptionReader:
                 await self._client.close()
 
     def _find_led(self) -> list[tuple[str, int]]:
-        """Returns the (source partition, partition) pairs that this node is responsible for."""
+        """Returns the source partitions that this node should read, each with its owning partition.
+
+        A source partition is assigned to a perdure partition by hash, and is read by that
+        partition's leader.
+        """
         count = self._readers.partition_count
         homes = {
             source_partition: partition_of(
@@ -301,7 +308,10 @@ class SubscriptionReader:
         ]
 
     async def _rest(self) -> None:
-        """Disconnects until this node is assigned work or the idle interval has elapsed."""
+        """Closes the client while this node has nothing to read for the subscription.
+
+        Returns once the node is assigned a source partition, or after ``SOURCE_IDLE_MS``.
+        """
         client, self._client = self._client, None
         assert client is not None
         await asyncio.gather(*self._stopping_tasks, return_exceptions=True)

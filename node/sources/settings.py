@@ -143,7 +143,10 @@ def is_secret(name: str) -> bool:
 
 
 def redirects(options: Mapping[str, str]) -> bool:
-    """Returns whether a subscription's options override any connection settings."""
+    """Returns whether a subscription's options could change where or how its client connects.
+
+    Any option counts unless it is known to affect only reading, like ``fetch.*`` or ``group.id``.
+    """
     return not all(name.startswith(_READING) for name in options)
 
 
@@ -153,9 +156,10 @@ def redacted(options: Mapping[str, str]) -> dict[str, str]:
 
 
 def revealed(options: Mapping[str, str]) -> dict[str, str]:
-    """Returns the options for a client library, with secret references resolved on this node.
+    """Returns the options to pass to the Kafka or PostgreSQL library, with secrets in plain text.
 
-    The ``perdure.*`` options are omitted.
+    Secrets given as ``env:`` or ``file:`` references are read on this node. The ``perdure.*``
+    options are omitted.
 
     Raises:
         ValueError: a referenced secret can't be read.

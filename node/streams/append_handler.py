@@ -1,7 +1,8 @@
-"""The built-in ``perdure.Streams`` service, which lets any SDK publish with an ordinary call.
+"""The built-in ``perdure.Streams`` service, which appends messages to a stream.
 
-Because the call is recorded in the caller's journal, its messages are appended exactly once and in
-order. They are retracted only if a rerun discards the call.
+It lets a handler written with any SDK write to a stream by making an ordinary call. Because the
+call is recorded in the caller's journal, its messages are appended exactly once and in order. They
+are retracted only if a rerun discards the call.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,8 @@
-"""Converts stream frames received on an attempt's connection into appends.
+"""Appends the stream messages that a running handler sends over its attempt's connection.
 
-A writer's first frame takes the same path as a write request, which finds or creates the stream and
-registers the writer. Later frames become compact extensions that refer to that writer.
+A writer's first frame is handled like an ordinary write request, which finds or creates the stream
+and registers the writer. Later frames are logged as smaller ``Extension`` entries, which refer to
+the registered writer.
 """
 
 from collections.abc import Callable
@@ -54,10 +55,10 @@ class AttemptWriters:
         self._writers: dict[int, _WriterState] = {}
 
     def publish(self, publication: Publication, on_stored: OnStored) -> None:
-        """Appends a publication's messages, and calls ``on_stored`` with True if that succeeded.
+        """Appends a batch of messages from a handler, and tells ``on_stored`` whether it succeeded.
 
-        A publication without messages acts as a flush: ``on_stored`` is called once the writer's
-        earlier publications have completed.
+        An empty batch acts as a flush: ``on_stored`` is called once the writer's earlier batches
+        have completed.
         """
         writer = publication.writer
         if writer is not None:
@@ -115,7 +116,7 @@ class AttemptWriters:
 
 
 class _WriterState:
-    """A writer and its progress in this attempt."""
+    """Tracks one stream writer's pending appends during an attempt, and whether any has failed."""
 
     def __init__(self, invocation: str, writer: Writer) -> None:
         self.writer = writer
@@ -134,7 +135,10 @@ class _WriterState:
         self.end(on_stored, is_stored)
 
     def end(self, on_stored: OnStored, is_stored: bool) -> None:
-        """Reports a publication's result. Runs the ``when_stored`` callbacks after the last one."""
+        """Marks one pending append as finished, and passes its result to ``on_stored``.
+
+        If no others are pending, this also runs the callbacks registered with ``when_stored``.
+        """
         self.waiting -= 1
         if not is_stored:
             self._is_rejected = True

@@ -41,7 +41,7 @@ class StreamLifetimes:
         self._started_ms = 0
 
     def start(self) -> None:
-        """Starts a leadership term by scanning for streams that can expire."""
+        """Schedules the expiry of existing streams. Called when this node becomes the leader."""
         self._term += 1
         self._started_ms = self._clock.now_ms()
         self._find_all(b"", self._term)

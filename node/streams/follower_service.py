@@ -1,7 +1,8 @@
-"""The built-in ``perdure.StreamFollowers`` service, which registers subscriptions with partitions.
+"""The built-in ``perdure.StreamFollowers`` service, which records who is following which streams.
 
-Each partition has one object of this service, whose state lists the subscriptions that follow the
-partition's streams.
+A *follower* is a stream subscription that has to be notified when certain streams change. The
+service has one virtual object per partition, whose state lists the followers of that partition's
+streams.
 """
 
 import asyncio
@@ -32,7 +33,10 @@ RETRY = RetryOptions(
     interval_ms_max=SUBSCRIPTION_RETRY_MS_MAX,
     attempts_max=1_000_000,
 )
-"""Subscription handlers fail only while a partition is unreachable, so they keep retrying."""
+"""The retry policy for the built-in handlers of stream subscriptions.
+
+These handlers fail only while a partition is unreachable, so retries are practically unlimited.
+"""
 _OPTIONS = Options(journal_retention_ms=0, lazy_state=True, retry=RETRY)
 
 
@@ -62,7 +66,10 @@ class FollowerService:
         self._access, self._calls = access, calls
 
     def partitions(self, followed: Followed) -> list[int]:
-        """Returns the partitions that may own a followed stream."""
+        """Returns the partitions that own the streams in ``followed``.
+
+        A pattern can match streams anywhere, so it selects every partition.
+        """
         assert self._access is not None
         if followed.pattern:
             return list(range(self._access.partition_count))

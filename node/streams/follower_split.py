@@ -20,7 +20,11 @@ from perdure.node.streams.stream_patterns import Followed
 
 
 def divide_followers(split: Split, rows: Iterator[ChildRow]) -> Iterator[ChildRow]:
-    """Yields ``rows``, assigning each follower to the child partitions that must notify it."""
+    """Rewrites the follower registrations among the rows of a partition that is being split.
+
+    Each registration is copied to every child partition that has to notify the follower. All other
+    rows are yielded unchanged.
+    """
     count = split.partition_count
     parent = _state_prefix(split.partition, count // split.factor)
     prefixes = {child: _state_prefix(child, count) for child in split.children}
