@@ -118,9 +118,9 @@ def check_cut(partitions: Sequence[MessageCounters]) -> None:
             ):
                 raise SnapshotsUnavailable(
                     f"the partitions' tables are not from the same moment: {target.partition} has "
-                    f"received {received} messages of {source.partition}, which has sent "
-                    f"{source.sent[target.partition]} and keeps them from "
-                    f"{source.waiting[target.partition]} on; the snapshot will be retried"
+                    f"received {received} messages from {source.partition}, which has sent "
+                    f"{source.sent[target.partition]} and whose outbox starts at "
+                    f"{source.waiting[target.partition]}; the snapshot will be retried"
                 )
 
 

@@ -66,7 +66,7 @@ class StoreSelfTest:
         if isinstance(created, str):
             return f"{created} (If-None-Match)"
         if await self._is_overwritten(ABSENT, created):
-            return "it overwrites objects although they must only be created (If-None-Match)"
+            return "it overwrites objects on create-only writes (If-None-Match)"
         replaced = await self._race(Match(created.etag), created)
         if isinstance(replaced, str):
             return f"{replaced} (If-Match)"

@@ -45,7 +45,7 @@ KAFKA_REQUEST_MS = 5_000
 
 T = TypeVar("T")
 
-_WRONG = "the settings of the client are wrong"
+_WRONG = "invalid client settings"
 _EARLIEST = ("earliest", "smallest", "beginning")
 
 _SERIALS = count(1)
@@ -130,7 +130,7 @@ class KafkaClient:
         self._problem = ""
         topic_id = str(description.topic_id)
         if self.topic_id and not is_same_topic(self.topic_id, topic_id):
-            self._fail(self._source_partitions, "the topic was deleted and made again")
+            self._fail(self._source_partitions, "the topic was deleted and recreated")
         if topic_id != UNKNOWN_TOPIC_ID or not self.topic_id:
             self.topic_id = topic_id
         return tuple(str(each.id) for each in description.partitions)

@@ -99,7 +99,7 @@ class PartitionConsumer:
         self._reader: PartitionReader | None = None
         self._in_flight: deque[asyncio.Future[Outcome | PerdureError]] = deque()
         self._capacity_freed = asyncio.Event()
-        self._waits_for = "it has just begun"
+        self._waits_for = "the consumer is starting"
         self._is_failing = False
         # The position and record count that will be stored once all proposals are applied.
         self._position = b""
@@ -125,7 +125,7 @@ class PartitionConsumer:
                 await self._stop(str(error))
                 return
             except Exception as error:  # bulkhead: other consumers keep running
-                self._fail(f"there is a bug: {error!r}")
+                self._fail(f"internal error: {error!r}")
                 log.error(
                     "source.failed", cause=error, subscription=self._id, part=self._source_partition
                 )

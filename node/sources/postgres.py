@@ -111,7 +111,7 @@ class PostgresClient:
         try:
             properties = revealed(connection.properties)
         except ValueError as error:
-            raise SourceUnavailable(f"the settings of the client are wrong: {error}") from error
+            raise SourceUnavailable(f"invalid client settings: {error}") from error
         self._properties = {"application_name": "perdure", **properties}
         self._table = split_source(subscription.source)[2].split(".")
         self._handler = "/".join(split_sink(subscription.sink))
@@ -315,9 +315,9 @@ class Outbox:
         except DataError as error:
             raise _Unreadable(_text(error)) from error
         except Error as error:
-            raise SourceUnavailable(f"the database refuses it: {_text(error)}") from error
+            raise SourceUnavailable(f"the database query failed: {_text(error)}") from error
         except TimeoutError as error:
-            raise SourceUnavailable("the database doesn't answer") from error
+            raise SourceUnavailable("the database query timed out") from error
 
     async def _listen(self) -> None:
         """Wakes the reader on each notification, until the connection is lost."""

@@ -271,7 +271,7 @@ class SubscriptionReader:
                         self._problem = str(error)
                         log.warning("source.unavailable", subscription=self._id, reason=error)
                 except Exception as error:  # bulkhead: other subscriptions keep running
-                    self._problem = f"there is a bug: {error!r}"
+                    self._problem = f"internal error: {error!r}"
                     log.error("source.failed", cause=error, subscription=self._id, part="all")
                 else:
                     backoff.reset()

@@ -74,7 +74,7 @@ class AttemptWriters:
         state.waiting += 1
         try:
             if len(publication.messages) > STREAM_REQUEST_BYTES_MAX:
-                raise BodyTooLarge("the messages exceed the limit of a request")
+                raise BodyTooLarge("the messages exceed the request size limit")
             count = count_messages(publication.messages)
             if writer is not None:
                 self._introduce(state, publication, count, on_stored)
